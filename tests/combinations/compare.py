@@ -91,6 +91,11 @@ class Server:
         """Run statements that must not fail."""
         self._connection.execute("; ".join(statements).encode())
 
+    def stop_syncing(self) -> None:
+        """Turn PostgreSQL's fsync off."""
+        self.run(["ALTER SYSTEM SET fsync = off"])
+        self.run(["SELECT pg_reload_conf()"])
+
     def create(self, definition: Sequence[str]) -> None:
         self.run(["DROP SCHEMA IF EXISTS combined CASCADE"])
         self.run(["CREATE SCHEMA combined", "GRANT ALL ON SCHEMA combined TO PUBLIC", *definition])
@@ -119,7 +124,8 @@ class Server:
             values = [[result.get_value(r, c) for c in range(result.nfields)] for r in range(result.ntuples)]
             rows = sorted(b"|".join(b"NULL" if value is None else value for value in row).decode() for row in values)
             found.append(Answer((result.command_status or b"").decode(), tuple(rows), tuple(self._calls)))
-        self.run([ending])
+        if ending:
+            self.run([ending])
         return found
 
 
@@ -211,8 +217,7 @@ class Comparison:
 def compare(postgres_dsn: str, shardforge_dsn: str, seeds: Sequence[int]) -> Counter[str]:
     """Print the differences of some seeds. Both servers must be made for this: PostgreSQL's fsync is turned off."""
     with closing(Server(postgres_dsn)) as postgres, closing(Server(shardforge_dsn)) as shardforge:
-        postgres.run(["ALTER SYSTEM SET fsync = off"])
-        postgres.run(["SELECT pg_reload_conf()"])
+        postgres.stop_syncing()
         comparison = Comparison(postgres, shardforge)
         for found in comparison.differences(seeds):
             print(found, flush=True)
@@ -224,18 +229,22 @@ def dsn_of(dsn: str, *, fast_paths: bool) -> str:
     return make_conninfo(dsn, options=f"-c shardforge.fast_paths_off={not fast_paths}")
 
 
-def main(run: Callable[[str, str, Sequence[int]], Counter[str]], description: str) -> int:
-    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+def main(run: Callable[..., Counter[str]], description: str, *options: argparse.ArgumentParser) -> int:
+    """Run a search. It gets both connection strings, the seeds, and its own `options` as keywords."""
+    parser = argparse.ArgumentParser(
+        description=description, parents=options, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--count", type=int, default=20_000, help="how many seeds")
     parser.add_argument("--fast-paths-off", action="store_true", help="ShardForge runs everything the ordinary way")
     parser.add_argument("--large-ways", choices=GATEWAYS, help="at this gateway of tests/large_ways.py")
     arguments = parser.parse_args()
+    own = {name: value for one in options for name, value in vars(one.parse_known_args()[0]).items()}
     if postgres_folder() is None:
         parser.error("PostgreSQL's server programs are not installed")
     with compared(arguments.large_ways) as (postgres, shardforge):
         ours = dsn_of(shardforge, fast_paths=not arguments.fast_paths_off)
-        counts = run(postgres, ours, range(arguments.first, arguments.first + arguments.count))
+        counts = run(postgres, ours, range(arguments.first, arguments.first + arguments.count), **own)
     print(f"-- {counts.pop('combinations')} combinations, {counts['differences']} differences")
     print("\n".join(f"--   {name}: {count}" for name, count in sorted(counts.items())))
     return 1 if counts["differences"] else 0

@@ -1,0 +1,1 @@
+"""Stored definitions under later DDL, on ShardForge and on PostgreSQL: see `compare`."""

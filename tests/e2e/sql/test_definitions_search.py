@@ -1,0 +1,48 @@
+"""The search of definitions under later DDL. `make soak SOAK=definitions` runs many more seeds."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+import pytest
+
+from bench.servers import postgres_folder, start_postgres
+from tests.combinations.definitions.compare import SEEDS_PER_WORLD, Pair, ask, compare, failed
+from tests.combinations.definitions.kinds import KINDS
+from tests.combinations.definitions.subjects import SUBJECTS
+from tests.combinations.definitions.worlds import COMMON_CHANGES, MIGRATOR, World
+
+pytestmark = pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
+
+
+@pytest.fixture(scope="module")
+def postgres() -> Iterator[str]:
+    with start_postgres("fsync=off") as server:
+        yield server.dsn
+
+
+@pytest.mark.slow
+def test_postgresql_does_not_differ_from_itself(postgres: str) -> None:
+    counts = compare(postgres, postgres, range(len(SUBJECTS) * SEEDS_PER_WORLD), per_world=3)
+    assert counts["differences"] == 0
+    assert counts["dumps restored"] == len(SUBJECTS)
+    assert counts["use without error"] > counts["combinations"] / 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("subject", SUBJECTS)
+def test_no_term_kind_or_change_is_misspelt(postgres: str, subject: str) -> None:
+    """Both servers would refuse it, and so the search would pass without it."""
+    world = World(subject)
+    texts = [f"{world.definition(0, 'select', term).made}; SELECT d0(2)" for term in world.terms]
+    for name, kind in KINDS.items() if subject == "columns" else ():
+        one = world.definition(0, name, "$row.id > 0" if name == "publication" else "$v > 0")
+        texts += [f"{one.made}; {one.spelled(text, ())}" for text in (*kind.uses, kind.printed)]
+    one = world.definition(0, "default", "true")
+    for change in (*world.own_changes, *world.object_changes, *COMMON_CHANGES):
+        texts.append(f"{one.made}; {MIGRATOR}; {one.spelled(change, ())}")
+    with ExitStack() as stack, Pair([postgres] * 2, stack).database("spelling", *world.setup()) as pair:
+        answers = {text: ask(pair.servers[0], f"BEGIN; {text}", "ROLLBACK") for text in texts}
+    intended = ("ERROR 2BP01", "ERROR 0A000 constant of the type regrole")
+    assert not {text: answer for text, answer in answers.items() if failed(answer) and not answer.startswith(intended)}
