@@ -34,7 +34,7 @@ def call_of(routine: Routine) -> str:
     """A body in SQL that does what the routine's function does. Raises: 42883, 0A000."""
     extension = PurePosixPath(routine.library).stem
     if routine.language == "c" and extension not in pgdata.extensions():
-        raise unsupported(f'loading file "{routine.library}"', hint="LANGUAGE c takes the files of extensions only.")
+        raise unsupported(f'loading file "{routine.library}"', hint="LANGUAGE c takes only built-in extensions.")
     rows = [*pgdata.procs(extension), *(() if extension else pgdata.procs(pgdata.NEWER))]
     named = [row for row in rows if row.prosrc == routine.source and row.prolang in OF_SYMBOLS]
     if not named and routine.language == "internal":
