@@ -19,7 +19,7 @@ from shardforge.sim.workloads.backups import memory_archive
 from shardforge.txn.coordinator import Coordinator
 from shardforge.versions import OLDEST
 from tests.inprocess import MEMORY, failure, run, run_each, run_text, running_node, session_of
-from tests.locks import until_blocked
+from tests.locks import begin_waiting, until_blocked
 from tests.paths import ROOT
 from tests.unit.sql.routines.test_routines import answers
 
@@ -111,6 +111,38 @@ async def test_a_script_may_lie_in_a_subfolder_and_name_the_schema_of_a_requirem
         await run(session, "DISCARD TEMP")
         assert await run(session, "TABLE v") == [('ä "S"',)]
         assert (await failure(session, "ALTER EXTENSION citext SET SCHEMA public")).sqlstate == "0A000"
+
+
+async def test_a_trusted_script_lends_its_rights_to_no_temporary_table_and_no_later_statement(tmp_path: Path) -> None:
+    write(
+        tmp_path,
+        "own",
+        "CREATE TABLE t (); ALTER TABLE t ADD n int; INSERT INTO t VALUES (1); TABLE gate",
+        "trusted on",
+    )
+    async with running_node(with_folder(tmp_path)) as node:
+        one, ann = session_of(node), session_of(node)
+        await run_each(one, "CREATE ROLE ann", "GRANT ALL ON DATABASE shardforge TO ann", "CREATE TABLE gate ()")
+        await run_each(ann, "SET ROLE ann", "CREATE TEMP TABLE t ()")
+        await run_each(one, "BEGIN", "LOCK gate")
+        creating = await begin_waiting(ann, "CREATE EXTENSION own")
+        creating.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await creating
+        await run(one, "COMMIT")
+        assert (await failure(ann, "TABLE gate")).sqlstate == "42501"
+        await run(ann, "CREATE EXTENSION own")
+        assert (await run(ann, "TABLE t"), await run(one, "TABLE t")) == ([], [(1,)])
+
+
+async def test_an_update_changes_all_committed_rows_and_no_column_takes_a_member_along() -> None:
+    async with running_node(with_folder()) as node:
+        one, other = session_of(node), session_of(node)
+        await run_each(one, "CREATE EXTENSION trail VERSION a", "BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT 1")
+        await run(other, "INSERT INTO trail VALUES ('x')")
+        await run_each(one, "ALTER EXTENSION trail UPDATE TO d", "COMMIT", "CREATE EXTENSION shelf")
+        assert await run(other, "TABLE trail ORDER BY 1") == [("acd",), ("xcd",)]
+        assert (await failure(one, "ALTER TABLE book DROP title CASCADE")).sqlstate == "2BP01"
 
 
 async def test_a_slow_file_stops_no_other_session(monkeypatch: pytest.MonkeyPatch) -> None:
