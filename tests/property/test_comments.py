@@ -15,7 +15,7 @@ from shardforge.server.redaction import redacted
 from shardforge.server.statement_texts import counted_as
 from shardforge.sql.parse import parse
 from shardforge.sql.parse.lexemes import constants_and_comments, lexemes
-from tests.inprocess import run_text, running_node, session_of
+from tests.inprocess import run_text
 
 GOLDEN = Path(__file__).parents[1] / "golden"
 COMMENTS = ["/**/", "/* it's /* nested; */ \"é */", "-- it's $$ /* 名\n", "--\r", "/* -- 7 */", " -- -\n-- 'x'\n"]
@@ -79,19 +79,17 @@ def test_comments_change_neither_the_tree_nor_the_place_of_an_error(count: int) 
         pytest.param("types/datetimes", marks=pytest.mark.slow),
     ],
 )
-async def test_comments_change_no_answer(name: str) -> None:
+async def test_comments_change_no_answer(session, name: str) -> None:
     chance = random.Random(name)
-    async with running_node() as node:
-        session = session_of(node)
-        for recorded in _recorded(f"execute/{name}.jsonl"):
-            text = _commented(recorded["sql"], chance, in_bodies=True)
-            try:
-                rows, _ = await run_text(session, text)
-            except DatabaseError as error:
-                found: Any = error.sqlstate
-            else:
-                found = sorted(rows, key=repr)
-            assert found == (recorded["error"][0] if "error" in recorded else sorted(recorded["rows"], key=repr)), text
+    for recorded in _recorded(f"execute/{name}.jsonl"):
+        text = _commented(recorded["sql"], chance, in_bodies=True)
+        try:
+            rows, _ = await run_text(session, text)
+        except DatabaseError as error:
+            found: Any = error.sqlstate
+        else:
+            found = sorted(rows, key=repr)
+        assert found == (recorded["error"][0] if "error" in recorded else sorted(recorded["rows"], key=repr)), text
 
 
 def test_an_error_behind_a_comment_in_a_phrase_has_its_place() -> None:

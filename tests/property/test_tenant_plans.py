@@ -204,40 +204,38 @@ async def test_each_difference_is_heeded_by_each_statement(difference):
 
 
 @pytest.mark.parametrize("qualified", [False, pytest.param(True, marks=pytest.mark.slow)])
-async def test_more_tenants_need_no_more_plans(qualified):
-    async with running_node() as node:
-        session, planned = session_of(node), []
-        await add_tenants(session, 4)
-        counters = session.instance.telemetry
-        for n in range(4):
-            await run_script(session, f"SET ROLE r{n}; SET search_path = {'' if qualified else f't{n}, '}public")
-            for statement in SHARED:
-                before = counters.plan_cache_copies_total
-                await answer(session, statement.format(q=f"t{n}." if qualified else "", k=2))
-                if counters.plan_cache_copies_total == before:
-                    planned.append((n, statement))
-        assert planned == [(0, statement) for statement in SHARED]
+async def test_more_tenants_need_no_more_plans(node, qualified):
+    session, planned = session_of(node), []
+    await add_tenants(session, 4)
+    counters = session.instance.telemetry
+    for n in range(4):
+        await run_script(session, f"SET ROLE r{n}; SET search_path = {'' if qualified else f't{n}, '}public")
+        for statement in SHARED:
+            before = counters.plan_cache_copies_total
+            await answer(session, statement.format(q=f"t{n}." if qualified else "", k=2))
+            if counters.plan_cache_copies_total == before:
+                planned.append((n, statement))
+    assert planned == [(0, statement) for statement in SHARED]
 
 
-async def test_a_copy_has_the_locks_rights_and_digest_of_a_fresh_plan():
+async def test_a_copy_has_the_locks_rights_and_digest_of_a_fresh_plan(node):
     """A leader may have planned what the sender has copied, and runs it only if the digests are equal."""
 
     def traits(prepared: Prepared) -> object:
         signature = prepared.route().signature()
         return prepared.locks, prepared.needs, prepared.columns, signature and signature.number
 
-    async with running_node() as node:
-        session, found = session_of(node), []
-        await add_tenants(session, 2)
-        before = session.instance.telemetry.plan_cache_copies_total
-        for tenants in ("t0", "t1"), ("t1",):
-            session.instance.plans = PlanCache(100, 100)
-            for tenant in tenants:
-                await run_script(session, f"SET search_path = {tenant}, public")
-                prepared = [session.prepare(statement.format(q="", k=2)) for statement in SHARED]
-            found.append([traits(one) for one in prepared])
-        assert session.instance.telemetry.plan_cache_copies_total - before == len(SHARED)
-        assert found[0] == found[1]
+    session, found = session_of(node), []
+    await add_tenants(session, 2)
+    before = session.instance.telemetry.plan_cache_copies_total
+    for tenants in ("t0", "t1"), ("t1",):
+        session.instance.plans = PlanCache(100, 100)
+        for tenant in tenants:
+            await run_script(session, f"SET search_path = {tenant}, public")
+            prepared = [session.prepare(statement.format(q="", k=2)) for statement in SHARED]
+        found.append([traits(one) for one in prepared])
+    assert session.instance.telemetry.plan_cache_copies_total - before == len(SHARED)
+    assert found[0] == found[1]
 
 
 async def test_a_copy_follows_the_roles_of_its_own_user():
@@ -268,17 +266,15 @@ async def test_a_copy_has_the_labels_and_casts_of_its_own_enum(difference):
     assert await compare(script(), 3) >= len(SHARED[15:])
 
 
-async def test_a_much_larger_tenant_has_its_own_plan_and_few_copies_are_kept():
-    async with running_node() as node:
-        session = session_of(node)
-        for n in range(20):
-            await run_script(session, f"CREATE SCHEMA t{n}; CREATE TABLE t{n}.a (id int PRIMARY KEY)")
-        await run_script(session, "INSERT INTO t19.a SELECT generate_series(1, 300); ANALYZE t19.a")
-        cache = session.instance.plans = PlanCache(1, 8)
-        for n in range(20):
-            assert (await run_text(session, f"SELECT count(*) FROM t{n}.a"))[0] == [["300" if n == 19 else "0"]]
-        assert session.instance.telemetry.plan_cache_copies_total == 18
-        assert len(cache.copies._values) == 8
+async def test_a_much_larger_tenant_has_its_own_plan_and_few_copies_are_kept(session):
+    for n in range(20):
+        await run_script(session, f"CREATE SCHEMA t{n}; CREATE TABLE t{n}.a (id int PRIMARY KEY)")
+    await run_script(session, "INSERT INTO t19.a SELECT generate_series(1, 300); ANALYZE t19.a")
+    cache = session.instance.plans = PlanCache(1, 8)
+    for n in range(20):
+        assert (await run_text(session, f"SELECT count(*) FROM t{n}.a"))[0] == [["300" if n == 19 else "0"]]
+    assert session.instance.telemetry.plan_cache_copies_total == 18
+    assert len(cache.copies._values) == 8
 
 
 def test_each_field_of_a_statement_is_known_to_its_copies():
@@ -295,15 +291,13 @@ class NewNode:
     value: object
 
 
-async def test_a_plan_with_an_unknown_part_is_not_copied():
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(session, "CREATE SCHEMA t; CREATE TABLE t.a (id int PRIMARY KEY)")
-        plan, table = session.prepare("SELECT * FROM t.a").executable.plan, session.catalog.table("t", "a")
-        assert Rebinder(replace(plan, query=NewNode(table)), [table], [], {table.id}, "t").changes_anything
-        for part in table.id, {table.id: 1}, "t", object(), lambda: table, tree.Const(table.id, 26):
-            with pytest.raises(NotRebindableError):
-                Rebinder(replace(plan, query=NewNode(part)), [table], [], {table.id}, "t")
+async def test_a_plan_with_an_unknown_part_is_not_copied(session):
+    await run_script(session, "CREATE SCHEMA t; CREATE TABLE t.a (id int PRIMARY KEY)")
+    plan, table = session.prepare("SELECT * FROM t.a").executable.plan, session.catalog.table("t", "a")
+    assert Rebinder(replace(plan, query=NewNode(table)), [table], [], {table.id}, "t").changes_anything
+    for part in table.id, {table.id: 1}, "t", object(), lambda: table, tree.Const(table.id, 26):
+        with pytest.raises(NotRebindableError):
+            Rebinder(replace(plan, query=NewNode(part)), [table], [], {table.id}, "t")
 
 
 MUTANTS = {

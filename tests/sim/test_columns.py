@@ -14,6 +14,7 @@ from shardforge.node.incarnation import Incarnation
 from shardforge.sql.columnar import database, keeper, sharing
 from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.txn.feeds import change_watcher
+from tests.asynchronous import given_by
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
 
 ROWS = 400
@@ -94,17 +95,15 @@ def test_columns_have_the_commits_of_all_nodes_and_the_view_of_the_transaction(n
     play(scene)
 
 
-def test_rows_answer_while_the_first_process_is_away() -> None:
-    async def scene(cluster: Cluster, _writer: SceneClient) -> None:
-        client = await cluster.session(FURTHER)
-        assert await by_columns(cluster, FURTHER, client)
-        await cluster.crash(FIRST)
-        assert not await by_columns(cluster, FURTHER, client)
-        await cluster.restart(FIRST)
-        await asyncio.sleep(1)
-        assert await by_columns(cluster, FURTHER, client)
-
-    play(scene)
+@given_by(play)
+async def test_rows_answer_while_the_first_process_is_away(cluster: Cluster, _writer: SceneClient) -> None:
+    client = await cluster.session(FURTHER)
+    assert await by_columns(cluster, FURTHER, client)
+    await cluster.crash(FIRST)
+    assert not await by_columns(cluster, FURTHER, client)
+    await cluster.restart(FIRST)
+    await asyncio.sleep(1)
+    assert await by_columns(cluster, FURTHER, client)
 
 
 @pytest.mark.parametrize("ending", ["timeout", "crash"])

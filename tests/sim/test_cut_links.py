@@ -18,6 +18,7 @@ from shardforge.node.stale_reads import StaleReads
 from shardforge.sim.cluster import DOWN_AFTER_SECONDS, founding_shards
 from shardforge.sim.cuts import judge_cut, unanswered_at
 from shardforge.sim.run import simulate
+from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, now, run_scene, until
 
@@ -114,24 +115,22 @@ def test_the_others_go_on_with_their_sessions(name: str) -> None:
     play_cut(excluded, **how)
 
 
-def test_an_excluded_node_names_the_link_keeps_its_replicas_and_comes_back() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client = await cluster.session(2)
-        voters = [replica.group.members for replica in cluster[1].host.replicas]
-        cluster.cut(1, 2)
-        assert await client.outcome("SELECT pg_sleep(10)") in ("57P01", "08006")
-        began = now()
-        with pytest.raises(DatabaseError, match="the link between nodes 1 and 2 is cut") as refusal:
-            await cluster[2].sessions.connected.serving()
-        assert (refusal.value.sqlstate, now()) == ("57P03", began)
-        await asyncio.sleep(2 * DOWN_AFTER_SECONDS)
-        assert [replica.group.members for replica in cluster[1].host.replicas] == voters
-        assert "the link between nodes 1 and 2 is cut" in [one["event"] for one in cluster[1].controller.events]
-        cluster.heal()
-        await until(lambda: not idle(cluster), 10)
-        assert await unanswered_at(cluster.nodes) == {}
-
-    run_scene(scene, nodes=4)
+@given_by(run_scene, nodes=4)
+async def test_an_excluded_node_names_the_link_keeps_its_replicas_and_comes_back(cluster: Cluster) -> None:
+    client = await cluster.session(2)
+    voters = [replica.group.members for replica in cluster[1].host.replicas]
+    cluster.cut(1, 2)
+    assert await client.outcome("SELECT pg_sleep(10)") in ("57P01", "08006")
+    began = now()
+    with pytest.raises(DatabaseError, match="the link between nodes 1 and 2 is cut") as refusal:
+        await cluster[2].sessions.connected.serving()
+    assert (refusal.value.sqlstate, now()) == ("57P03", began)
+    await asyncio.sleep(2 * DOWN_AFTER_SECONDS)
+    assert [replica.group.members for replica in cluster[1].host.replicas] == voters
+    assert "the link between nodes 1 and 2 is cut" in [one["event"] for one in cluster[1].controller.events]
+    cluster.heal()
+    await until(lambda: not idle(cluster), 10)
+    assert await unanswered_at(cluster.nodes) == {}
 
 
 async def only_a_bridge_joins_two_pairs(cluster: Cluster) -> None:
@@ -153,15 +152,13 @@ def test_replication_takes_a_detour() -> None:
     play_bridge()
 
 
-def test_an_excluded_node_serves_when_the_other_end_of_its_link_is_lost() -> None:
-    async def scene(cluster: Cluster) -> None:
-        cluster.cut(2, 3)
-        await until(lambda: idle(cluster) == {3})
-        await cluster.crash(2)
-        await asyncio.sleep(8)
-        assert await unanswered_at([cluster[1], cluster[3]]) == {}
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_an_excluded_node_serves_when_the_other_end_of_its_link_is_lost(cluster: Cluster) -> None:
+    cluster.cut(2, 3)
+    await until(lambda: idle(cluster) == {3})
+    await cluster.crash(2)
+    await asyncio.sleep(8)
+    assert await unanswered_at([cluster[1], cluster[3]]) == {}
 
 
 async def a_link_flaps(cluster: Cluster) -> None:

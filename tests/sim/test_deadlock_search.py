@@ -83,24 +83,22 @@ async def test_a_reader_overtakes_a_waiting_table_lock_to_end_a_deadlock(cluster
     assert await asyncio.gather(reader.start("TABLE a", "COMMIT"), *waits) == ["ok"] * 3
 
 
-def test_waits_that_did_not_exist_at_one_time_are_no_deadlock() -> None:
-    async def scene(cluster: Cluster) -> None:
-        rows, *_ = await locks_of(cluster, (3, 2))
-        clients = [await cluster.session(node) for node in (2, 3)]
-        for first in (0, 1):  # either is the younger one once
-            one, other = clients[first], clients[1 - first]
-            for client, row in zip(clients, rows, strict=True):
-                await client.run("BEGIN", row, "SAVEPOINT s")
-            question = cluster.hold(TRACE)
-            assert await one.outcome("SET statement_timeout = 150", rows[1 - first]) == "57014"
-            wait = await waiting(other, rows[first], "COMMIT")
-            assert question.parcels
-            question.release()
-            await asyncio.sleep(0.2)
-            await one.run("ROLLBACK")
-            assert await wait == "ok"
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_waits_that_did_not_exist_at_one_time_are_no_deadlock(cluster: Cluster) -> None:
+    rows, *_ = await locks_of(cluster, (3, 2))
+    clients = [await cluster.session(node) for node in (2, 3)]
+    for first in (0, 1):  # either is the younger one once
+        one, other = clients[first], clients[1 - first]
+        for client, row in zip(clients, rows, strict=True):
+            await client.run("BEGIN", row, "SAVEPOINT s")
+        question = cluster.hold(TRACE)
+        assert await one.outcome("SET statement_timeout = 150", rows[1 - first]) == "57014"
+        wait = await waiting(other, rows[first], "COMMIT")
+        assert question.parcels
+        question.release()
+        await asyncio.sleep(0.2)
+        await one.run("ROLLBACK")
+        assert await wait == "ok"
 
 
 @pytest.mark.mutant

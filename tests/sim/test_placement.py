@@ -20,6 +20,7 @@ from shardforge.node.controller import splits
 from shardforge.node.shard_leaders import CUT, HAND_OVER, ORDER, PAGE, SEAL
 from shardforge.rpc.calls import Method
 from shardforge.sim.network import Parcel
+from tests.asynchronous import given_by
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
 
 DEFAULTS = Settings(Balance(0.2))
@@ -54,31 +55,27 @@ def events(cluster: Cluster, words: str) -> list[str]:
     return [one["event"] for one in cluster[cluster.controller].controller.events if words in one["event"]]
 
 
-def test_idle_shards_are_spread_within_seconds_and_every_node_shows_them() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await asyncio.sleep(4)
-        shown = [await (await cluster.session(node)).rows("SHOW SHARDS") for node in (1, 6)]
-        assert [row[:6] for row in shown[0]] == [row[:6] for row in shown[1]]
-        assert Counter(row[4] for row in shown[0][:-1]) == dict.fromkeys(range(1, 7), 1)
-        assert max(Counter(node for row in shown[0][:-1] for node in row[5].split(",")).values()) <= 4
-        moves = events(cluster, "moves from")
-        await asyncio.sleep(8)
-        assert events(cluster, "moves from") == moves, "background work moves nothing"
-
-    run_scene(scene, nodes=6, shards=6, led=1, settings=DEFAULTS)
+@given_by(run_scene, nodes=6, shards=6, led=1, settings=DEFAULTS)
+async def test_idle_shards_are_spread_within_seconds_and_every_node_shows_them(cluster: Cluster) -> None:
+    await asyncio.sleep(4)
+    shown = [await (await cluster.session(node)).rows("SHOW SHARDS") for node in (1, 6)]
+    assert [row[:6] for row in shown[0]] == [row[:6] for row in shown[1]]
+    assert Counter(row[4] for row in shown[0][:-1]) == dict.fromkeys(range(1, 7), 1)
+    assert max(Counter(node for row in shown[0][:-1] for node in row[5].split(",")).values()) <= 4
+    moves = events(cluster, "moves from")
+    await asyncio.sleep(8)
+    assert events(cluster, "moves from") == moves, "background work moves nothing"
 
 
-def test_the_only_shard_follows_the_controller() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await cluster.lead(0, 2)
-        await until(lambda: cluster.leader_of(1) == 2, 1)
-        lost = cluster.hold(HAND_OVER)
-        await cluster.lead(0, 3)
-        await lost.caught()
-        lost.drop()
-        await until(lambda: cluster.leader_of(1) == 3, 4)
-
-    run_scene(scene, shards=1, settings=DEFAULTS)
+@given_by(run_scene, shards=1, settings=DEFAULTS)
+async def test_the_only_shard_follows_the_controller(cluster: Cluster) -> None:
+    await cluster.lead(0, 2)
+    await until(lambda: cluster.leader_of(1) == 2, 1)
+    lost = cluster.hold(HAND_OVER)
+    await cluster.lead(0, 3)
+    await lost.caught()
+    lost.drop()
+    await until(lambda: cluster.leader_of(1) == 3, 4)
 
 
 @pytest.mark.interpreted
@@ -106,15 +103,13 @@ def test_a_busy_leader_gives_half_away_until_the_load_ends(monkeypatch: pytest.M
     )
 
 
-def test_a_shard_beyond_max_shard_load_is_split_where_its_requests_halve() -> None:
-    async def scene(cluster: Cluster) -> None:
-        keys = cluster.ids_in(2)
-        await read_for(13, await filled(cluster, 2), keys)
-        [event] = events(cluster, "is split")
-        assert event.startswith("shard 2 is split for its load, ")
-        assert 0.35 < len(cluster.ids_in(2)) / len(keys) < 0.65
-
-    run_scene(scene, configure=sharding(max_shard_load=40))
+@given_by(run_scene, configure=sharding(max_shard_load=40))
+async def test_a_shard_beyond_max_shard_load_is_split_where_its_requests_halve(cluster: Cluster) -> None:
+    keys = cluster.ids_in(2)
+    await read_for(13, await filled(cluster, 2), keys)
+    [event] = events(cluster, "is split")
+    assert event.startswith("shard 2 is split for its load, ")
+    assert 0.35 < len(cluster.ids_in(2)) / len(keys) < 0.65
 
 
 @pytest.mark.interpreted
@@ -131,28 +126,24 @@ def test_a_leader_goes_to_its_user(monkeypatch: pytest.MonkeyPatch) -> None:
     run_scene(scene, shards=3, settings=DEFAULTS)
 
 
-def test_large_shards_are_split_once_each_wherever_they_are_led() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await cluster.lead(2, 2)
-        client = await cluster.session(3)
-        await client.run("CREATE TABLE t (id int PRIMARY KEY, note text)")
-        await client.run("INSERT INTO t SELECT generate_series(1, 600), repeat('x', 450)")
-        await asyncio.sleep(8)
-        assert [event[:7] for event in events(cluster, "is split")] == ["shard 1", "shard 2"]
-
-    run_scene(scene, configure=sharding(max_shard_size=100_000))
+@given_by(run_scene, configure=sharding(max_shard_size=100_000))
+async def test_large_shards_are_split_once_each_wherever_they_are_led(cluster: Cluster) -> None:
+    await cluster.lead(2, 2)
+    client = await cluster.session(3)
+    await client.run("CREATE TABLE t (id int PRIMARY KEY, note text)")
+    await client.run("INSERT INTO t SELECT generate_series(1, 600), repeat('x', 450)")
+    await asyncio.sleep(8)
+    assert [event[:7] for event in events(cluster, "is split")] == ["shard 1", "shard 2"]
 
 
-def test_a_shard_without_a_leader_is_still_shown() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await until(lambda: len(cluster[1].host.meta.group.members.voters) == 5)
-        await asyncio.sleep(1)
-        await cluster.crash(2)
-        await cluster.crash(3)
-        await until(lambda: not cluster.leader_of(1))
-        assert [(row[0], row[4]) for row in await (await cluster.session(5)).rows("SHOW SHARDS")] == [(1, None), (0, 1)]
-
-    run_scene(scene, nodes=5, shards=1)
+@given_by(run_scene, nodes=5, shards=1)
+async def test_a_shard_without_a_leader_is_still_shown(cluster: Cluster) -> None:
+    await until(lambda: len(cluster[1].host.meta.group.members.voters) == 5)
+    await asyncio.sleep(1)
+    await cluster.crash(2)
+    await cluster.crash(3)
+    await until(lambda: not cluster.leader_of(1))
+    assert [(row[0], row[4]) for row in await (await cluster.session(5)).rows("SHOW SHARDS")] == [(1, None), (0, 1)]
 
 
 @pytest.mark.parametrize("crash", [False, True])
@@ -188,7 +179,8 @@ def test_a_step_that_is_lost_or_late_is_settled(step: str, answers: bool, crash:
     run_scene(scene)
 
 
-def test_repeated_steps_of_a_merge_lose_nothing() -> None:
+@given_by(run_scene)
+async def test_repeated_steps_of_a_merge_lose_nothing(cluster: Cluster) -> None:
     seen: list[Parcel] = []
 
     def repeat_earlier(parcel: Parcel) -> bool:
@@ -197,21 +189,16 @@ def test_repeated_steps_of_a_merge_lose_nothing() -> None:
         seen[:] = [*seen, parcel][:3]  # these clear the place of the copy
         return False
 
-    async def scene(cluster: Cluster) -> None:
-        await cluster.lead(1, 2)
-        client = await filled(cluster, 3)
-        cluster.hold(ORDER, when=repeat_earlier)
-        assert await cluster[1].begin(cluster[1].controller.merging.merge(1)) == 2
-        assert await client.value("SELECT count(*) FROM t") == ROWS
-
-    run_scene(scene)
+    await cluster.lead(1, 2)
+    client = await filled(cluster, 3)
+    cluster.hold(ORDER, when=repeat_earlier)
+    assert await cluster[1].begin(cluster[1].controller.merging.merge(1)) == 2
+    assert await client.value("SELECT count(*) FROM t") == ROWS
 
 
-def test_a_former_controller_admits_nobody() -> None:
-    async def scene(cluster: Cluster) -> None:
-        former = cluster[1].controller
-        await cluster.lead(0, 2)
-        with pytest.raises(ConsensusError, match="not the controller"):
-            await cluster[1].begin(former.admit("token", "somewhere:1", former.members[0].version, 0))
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_a_former_controller_admits_nobody(cluster: Cluster) -> None:
+    former = cluster[1].controller
+    await cluster.lead(0, 2)
+    with pytest.raises(ConsensusError, match="not the controller"):
+        await cluster[1].begin(former.admit("token", "somewhere:1", former.members[0].version, 0))

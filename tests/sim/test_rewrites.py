@@ -9,6 +9,7 @@ import pytest
 from shardforge.sim.workloads import basic as workloads
 from shardforge.sql.ddl.backfill import catchup, rewrite
 from shardforge.sql.ddl.tables import alter_table
+from tests.asynchronous import given_by
 from tests.sim.scenes import Cluster, run_scene, until
 from tests.sim.seeds import assert_noticed, assert_sound
 from tests.slow import slow_after
@@ -47,20 +48,18 @@ def test_shards_move_and_split_meanwhile(seed: int, rounds: list[int]) -> None:
     run(seed, faults=("move", "split"), streaming=seed == 512, until=lambda _: sum(rounds))
 
 
-def test_any_node_writes_a_table_anew_while_its_leaders_change(rounds: list[int]) -> None:
-    async def scene(cluster: Cluster) -> None:
-        writer, owner = await cluster.session(2), await cluster.session(3)
-        await writer.run("CREATE TABLE t (id int PRIMARY KEY, n int)", "INSERT INTO t SELECT generate_series(1, 50), 0")
-        await writer.run("BEGIN", "UPDATE t SET n = 1")
-        altering = owner.start("ALTER TABLE t ALTER n TYPE bigint")
-        await until(lambda: rounds)
-        await cluster.lead(1, 2)
-        await writer.run("COMMIT")
-        assert await altering == "ok"
-        assert await writer.rows("SELECT sum(n)::int, min(pg_typeof(n)::text) FROM t") == [(50, "bigint")]
-        assert rounds == [0, 50]
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_any_node_writes_a_table_anew_while_its_leaders_change(cluster: Cluster, *, rounds: list[int]) -> None:
+    writer, owner = await cluster.session(2), await cluster.session(3)
+    await writer.run("CREATE TABLE t (id int PRIMARY KEY, n int)", "INSERT INTO t SELECT generate_series(1, 50), 0")
+    await writer.run("BEGIN", "UPDATE t SET n = 1")
+    altering = owner.start("ALTER TABLE t ALTER n TYPE bigint")
+    await until(lambda: rounds)
+    await cluster.lead(1, 2)
+    await writer.run("COMMIT")
+    assert await altering == "ok"
+    assert await writer.rows("SELECT sum(n)::int, min(pg_typeof(n)::text) FROM t") == [(50, "bigint")]
+    assert rounds == [0, 50]
 
 
 @pytest.mark.mutant

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from shardforge.sql.catalog.sharing.sequence_service import SEQUENCE
+from tests.asynchronous import given_by
 from tests.sim.scenes import run_scene
 from tests.sim.test_ddl import as_scene, clients_with_table
 
@@ -79,24 +80,22 @@ async def test_a_repeated_request_counts_once(cluster):
     assert await one.value(NEXT) == 12
 
 
-def test_a_row_without_a_key_goes_where_its_transaction_writes():
-    async def scene(cluster):
-        one, _, _ = await clients_with_table(cluster)
-        await one.run("CREATE TABLE history (n int)")
+@given_by(run_scene, shards=4)
+async def test_a_row_without_a_key_goes_where_its_transaction_writes(cluster):
+    one, _, _ = await clients_with_table(cluster)
+    await one.run("CREATE TABLE history (n int)")
 
-        async def shards_written(node, key, rows):
-            client = await cluster.session(node)
-            await client.run("BEGIN", f"INSERT INTO t VALUES ({key})", *[f"INSERT INTO history {rows}"] * 3)
-            session = cluster[node].instance.sessions[await client.value("SELECT pg_backend_pid()")]
-            found = {cluster[node].store.router.shard_of(key).id for key in session.open_transaction.writes.values}
-            await client.run("COMMIT")
-            return found
+    async def shards_written(node, key, rows):
+        client = await cluster.session(node)
+        await client.run("BEGIN", f"INSERT INTO t VALUES ({key})", *[f"INSERT INTO history {rows}"] * 3)
+        session = cluster[node].instance.sessions[await client.value("SELECT pg_backend_pid()")]
+        found = {cluster[node].store.router.shard_of(key).id for key in session.open_transaction.writes.values}
+        await client.run("COMMIT")
+        return found
 
-        for shard in (1, 2, 3):
-            keys = cluster.ids_in(shard)
-            assert await shards_written(shard, keys.pop(), "VALUES (1)") == {shard}
-            assert await shards_written(shard, keys.pop(), "VALUES (1), (2)") == {shard}
-        assert await shards_written(2, keys.pop(), "SELECT generate_series(1, 100)") == {1, 2, 3, 4}
-        assert await one.value("SELECT count(*) FROM history") == 327
-
-    run_scene(scene, shards=4)
+    for shard in (1, 2, 3):
+        keys = cluster.ids_in(shard)
+        assert await shards_written(shard, keys.pop(), "VALUES (1)") == {shard}
+        assert await shards_written(shard, keys.pop(), "VALUES (1), (2)") == {shard}
+    assert await shards_written(2, keys.pop(), "SELECT generate_series(1, 100)") == {1, 2, 3, 4}
+    assert await one.value("SELECT count(*) FROM history") == 327

@@ -19,6 +19,7 @@ from shardforge.shard.replica.replica import Replica
 from shardforge.shard.replica.sleep import WAKES_A_TICK, Sleep
 from shardforge.shard.transport.wire import decode_frame
 from shardforge.sim.network import RAFT, Parcel
+from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
 
@@ -45,47 +46,43 @@ def has_lease(replica: Replica) -> bool:
     return replica.lease_until_us(replica.group.now_us()) > replica.group.now_us()
 
 
-def test_sleeping_groups_send_nothing_and_only_a_write_wakes_one() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client = await at_rest(cluster)
-        parcels: list[Parcel] = []
-        cluster.world.watch = parcels.append
-        for _ in range(30):
-            await asyncio.sleep(0.033)
-            assert all(map(has_lease, replicas(cluster, 1)))
-        sent = [one for parcel in parcels if parcel.method == RAFT for one in decode_frame(parcel.body).raft]
-        assert {shard for shard, _ in sent} == {0}
-        assert 0 < sum(message.kind is MessageKind.BEAT for _, message in sent) <= 2 * 21
-        assert await client.value("SELECT count(*) FROM t") == 0
-        await client.run(f"INSERT INTO t VALUES ({cluster.ids_in(5)[0]})")
-        assert {one.id for one in replicas(cluster) if not one.group.asleep} == {5}
-        await asleep(cluster)
-
-    run_scene(scene, shards=MANY)
+@given_by(run_scene, shards=MANY)
+async def test_sleeping_groups_send_nothing_and_only_a_write_wakes_one(cluster: Cluster) -> None:
+    client = await at_rest(cluster)
+    parcels: list[Parcel] = []
+    cluster.world.watch = parcels.append
+    for _ in range(30):
+        await asyncio.sleep(0.033)
+        assert all(map(has_lease, replicas(cluster, 1)))
+    sent = [one for parcel in parcels if parcel.method == RAFT for one in decode_frame(parcel.body).raft]
+    assert {shard for shard, _ in sent} == {0}
+    assert 0 < sum(message.kind is MessageKind.BEAT for _, message in sent) <= 2 * 21
+    assert await client.value("SELECT count(*) FROM t") == 0
+    await client.run(f"INSERT INTO t VALUES ({cluster.ids_in(5)[0]})")
+    assert {one.id for one in replicas(cluster) if not one.group.asleep} == {5}
+    await asleep(cluster)
 
 
-def test_rounds_are_left_out_at_rest_until_something_changes() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client = await at_rest(cluster)
-        await asyncio.sleep(6)
-        controller, calls = cluster[1].controller, []
-        since = controller.lull.since
-        cluster.world.watch = lambda parcel: calls.append(isinstance(parcel.call, Close) and not parcel.is_answer)
-        await asyncio.sleep(4)
-        assert controller.lull.since == since is not None
-        assert sum(calls) <= 4 * (MANY + 1)
-        calls.clear()
-        await client.run("CREATE ROLE somebody")
-        await until(lambda: any(calls), 1)
-        applied = controller.sight_of(5).applied
-        await client.run(f"INSERT INTO t VALUES ({cluster.ids_in(5)[0]})")
-        assert controller.sight_of(5).applied > applied
-        await asleep(cluster)
-        await asyncio.sleep(5)
-        await cluster.crash(3)
-        await until(lambda: len(controller.health.problems) > MANY, 3)
-
-    run_scene(scene, shards=MANY)
+@given_by(run_scene, shards=MANY)
+async def test_rounds_are_left_out_at_rest_until_something_changes(cluster: Cluster) -> None:
+    client = await at_rest(cluster)
+    await asyncio.sleep(6)
+    controller, calls = cluster[1].controller, []
+    since = controller.lull.since
+    cluster.world.watch = lambda parcel: calls.append(isinstance(parcel.call, Close) and not parcel.is_answer)
+    await asyncio.sleep(4)
+    assert controller.lull.since == since is not None
+    assert sum(calls) <= 4 * (MANY + 1)
+    calls.clear()
+    await client.run("CREATE ROLE somebody")
+    await until(lambda: any(calls), 1)
+    applied = controller.sight_of(5).applied
+    await client.run(f"INSERT INTO t VALUES ({cluster.ids_in(5)[0]})")
+    assert controller.sight_of(5).applied > applied
+    await asleep(cluster)
+    await asyncio.sleep(5)
+    await cluster.crash(3)
+    await until(lambda: len(controller.health.problems) > MANY, 3)
 
 
 async def still(cluster: Cluster, *nodes: int) -> None:
@@ -95,61 +92,55 @@ async def still(cluster: Cluster, *nodes: int) -> None:
 
 
 @pytest.mark.parametrize("nodes", [(1, 2, 3), (2, 3)], ids=["all nodes", "after a crash"])
-def test_still_nodes_send_five_beats_a_second_and_do_no_work_for_each_shard(nodes) -> None:
-    async def scene(cluster: Cluster) -> None:
-        await at_rest(cluster)
-        if 1 not in nodes:
-            await cluster.crash(1)
-        await asyncio.sleep(10)
-        await still(cluster, *nodes)
-        parcels: list[Parcel] = []
-        cluster.world.watch = parcels.append
-        with patch.object(Orphans, "tick") as tick:
-            await asyncio.sleep(3)
-        assert all(one.group.asleep for one in replicas(cluster, *nodes))
-        assert tick.call_count <= MANY
-        sent = [one for parcel in parcels if parcel.method == RAFT for _, one in decode_frame(parcel.body).raft]
-        assert max(Counter((one.sender, one.to) for one in sent if one.kind is MessageKind.BEAT).values()) <= 16
-        node, other = cluster[cluster.controller], max({*nodes} - {cluster.controller})
-        last, calls = node.controller.reports[other], node.controller._peering.calls
-        answer = await node.begin(calls.to(other, REPORT, Poll(last.book, None, last.edition)))
-        assert (len(answer.shards), len(last.shards)) == (1, MANY + 1)
-
-    run_scene(scene, shards=MANY)
+@given_by(run_scene, shards=MANY)
+async def test_still_nodes_send_five_beats_a_second_and_do_no_work_for_each_shard(cluster: Cluster, *, nodes) -> None:
+    await at_rest(cluster)
+    if 1 not in nodes:
+        await cluster.crash(1)
+    await asyncio.sleep(10)
+    await still(cluster, *nodes)
+    parcels: list[Parcel] = []
+    cluster.world.watch = parcels.append
+    with patch.object(Orphans, "tick") as tick:
+        await asyncio.sleep(3)
+    assert all(one.group.asleep for one in replicas(cluster, *nodes))
+    assert tick.call_count <= MANY
+    sent = [one for parcel in parcels if parcel.method == RAFT for _, one in decode_frame(parcel.body).raft]
+    assert max(Counter((one.sender, one.to) for one in sent if one.kind is MessageKind.BEAT).values()) <= 16
+    node, other = cluster[cluster.controller], max({*nodes} - {cluster.controller})
+    last, calls = node.controller.reports[other], node.controller._peering.calls
+    answer = await node.begin(calls.to(other, REPORT, Poll(last.book, None, last.edition)))
+    assert (len(answer.shards), len(last.shards)) == (1, MANY + 1)
 
 
-def test_a_still_node_gets_a_lapsed_lease_back_in_one_round_trip() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await at_rest(cluster)
-        await still(cluster, 1)
-        leader = cluster[1].services.leaders.led[5]
-        await until(lambda: has_lease(leader.replica))
-        await until(lambda: not has_lease(leader.replica))
-        assert not leader.lease.held()
-        await asyncio.sleep(0.02)
-        for _ in range(30):
-            assert leader.lease.held()
-            await asyncio.sleep(0.033)
-        assert leader.replica.group.asleep
-
-    run_scene(scene, shards=MANY)
+@given_by(run_scene, shards=MANY)
+async def test_a_still_node_gets_a_lapsed_lease_back_in_one_round_trip(cluster: Cluster) -> None:
+    await at_rest(cluster)
+    await still(cluster, 1)
+    leader = cluster[1].services.leaders.led[5]
+    await until(lambda: has_lease(leader.replica))
+    await until(lambda: not has_lease(leader.replica))
+    assert not leader.lease.held()
+    await asyncio.sleep(0.02)
+    for _ in range(30):
+        assert leader.lease.held()
+        await asyncio.sleep(0.033)
+    assert leader.replica.group.asleep
 
 
-def test_a_read_ends_the_stillness_and_a_lock_is_watched_in_it() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client = await at_rest(cluster)
-        await client.run(f"INSERT INTO t VALUES ({cluster.ids_in(5)[0]})")
-        await still(cluster, 1)
-        await client.run("BEGIN")
-        await client.run("SELECT * FROM t FOR UPDATE")
-        assert cluster[1].host.stillness is None
-        await still(cluster, 1)
-        [holder] = cluster[1].services.leaders.led[5].holders.values()
-        ticks = holder.ticks
-        await asyncio.sleep(1)
-        assert holder.ticks >= ticks + 3
-
-    run_scene(scene, shards=MANY)
+@given_by(run_scene, shards=MANY)
+async def test_a_read_ends_the_stillness_and_a_lock_is_watched_in_it(cluster: Cluster) -> None:
+    client = await at_rest(cluster)
+    await client.run(f"INSERT INTO t VALUES ({cluster.ids_in(5)[0]})")
+    await still(cluster, 1)
+    await client.run("BEGIN")
+    await client.run("SELECT * FROM t FOR UPDATE")
+    assert cluster[1].host.stillness is None
+    await still(cluster, 1)
+    [holder] = cluster[1].services.leaders.led[5].holders.values()
+    ticks = holder.ticks
+    await asyncio.sleep(1)
+    assert holder.ticks >= ticks + 3
 
 
 async def the_leader_is_lost(cluster: Cluster, how: str = "cut", *, is_still: bool = False) -> None:

@@ -26,6 +26,7 @@ from shardforge.sim.run import simulate
 from shardforge.sim.upgrade import Upgrade, install
 from shardforge.sql.session.instance import Instance
 from shardforge.versions import NEWEST, OLDEST, VersionState
+from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
 
@@ -194,17 +195,15 @@ def test_the_next_controller_finds_a_version_that_nobody_was_told() -> None:
     assert not play_upgrade(scene)
 
 
-def test_the_book_goes_only_to_a_node_that_lacks_it() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await asyncio.sleep(ROUNDS_SECONDS)
-        polls: list[Parcel] = []
-        cluster.world.watch = lambda one: polls.append(one) if one.method == REPORT.name and not one.is_answer else None
-        await cluster.restart(3)
-        await asyncio.sleep(ROUNDS_SECONDS)
-        assert {one.to for one in polls} == {2, 3}
-        assert [one.to for one in polls if unpack(one.body, Poll).book] == [3]
-
-    run_scene(scene, shards=1)
+@given_by(run_scene, shards=1)
+async def test_the_book_goes_only_to_a_node_that_lacks_it(cluster: Cluster) -> None:
+    await asyncio.sleep(ROUNDS_SECONDS)
+    polls: list[Parcel] = []
+    cluster.world.watch = lambda one: polls.append(one) if one.method == REPORT.name and not one.is_answer else None
+    await cluster.restart(3)
+    await asyncio.sleep(ROUNDS_SECONDS)
+    assert {one.to for one in polls} == {2, 3}
+    assert [one.to for one in polls if unpack(one.body, Poll).book] == [3]
 
 
 @pytest.mark.parametrize(("seed", "workload"), [(1, "bank"), *SLOW])

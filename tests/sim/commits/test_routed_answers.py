@@ -14,6 +14,7 @@ from shardforge.errors import DatabaseError
 from shardforge.shard.calls.lone_changes import ChangeMade, QueryRows
 from shardforge.shard.transport import wire
 from shardforge.sim.network import Parcel
+from tests.asynchronous import given_by
 from tests.sim.commit_scenes import SNAPSHOT, Stage, moment, play
 
 VALUES = {
@@ -199,10 +200,8 @@ async def counters(c: Comparison) -> None:
 @pytest.mark.parametrize(
     "part", [types, settings, functions_of_the_session, changes, queries, names_and_rights, counters]
 )
-def test_a_routed_statement_answers_as_an_ordinary_one(part: Any) -> None:
-    async def scene(stage: Stage) -> None:
-        await stage.other.run("BEGIN", *TABLES, "COMMIT")
-        await moment()  # the leader declines until the intents are resolved
-        await part(Comparison(stage))
-
-    play(scene)
+@given_by(play)
+async def test_a_routed_statement_answers_as_an_ordinary_one(stage: Stage, *, part: Any) -> None:
+    await stage.other.run("BEGIN", *TABLES, "COMMIT")
+    await moment()  # the leader declines until the intents are resolved
+    await part(Comparison(stage))

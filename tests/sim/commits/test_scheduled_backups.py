@@ -104,22 +104,20 @@ def test_the_next_controller_knows_the_state_and_finishes_the_backup() -> None:
 
 
 @pytest.mark.slow
-def test_a_place_that_hangs_counts_as_failing_and_costs_no_moment() -> None:
-    async def scene(s: Stage) -> None:
-        assert metrics(s) == {"backup_failing": 0, "backup_missing": 1}
-        await s.schedule("10s")
-        await s.next_backup()
-        s.place.hung_until = inf
-        await until(lambda: s.status["state"] == "failing", 35)
-        assert metrics(s)["backup_failing"] == 1
-        assert metrics(s)["backup_age_seconds"] > 2 * metrics(s)["backup_interval_seconds"]
-        await asyncio.sleep(60)
-        s.place.hung_until = 0
-        await s.next_backup()
-        assert (await s.spans(), metrics(s)["backup_failing"], metrics(s)["backup_missing"]) == (1, 0, 0)
-        assert "has not answered" in s.status["last_error"]["message"]
-
-    play(scene)
+@given_by(play)
+async def test_a_place_that_hangs_counts_as_failing_and_costs_no_moment(s: Stage) -> None:
+    assert metrics(s) == {"backup_failing": 0, "backup_missing": 1}
+    await s.schedule("10s")
+    await s.next_backup()
+    s.place.hung_until = inf
+    await until(lambda: s.status["state"] == "failing", 35)
+    assert metrics(s)["backup_failing"] == 1
+    assert metrics(s)["backup_age_seconds"] > 2 * metrics(s)["backup_interval_seconds"]
+    await asyncio.sleep(60)
+    s.place.hung_until = 0
+    await s.next_backup()
+    assert (await s.spans(), metrics(s)["backup_failing"], metrics(s)["backup_missing"]) == (1, 0, 0)
+    assert "has not answered" in s.status["last_error"]["message"]
 
 
 async def the_place_refuses_files_for_long(s: Stage) -> None:
@@ -142,21 +140,19 @@ def test_a_long_outage_releases_old_versions_and_leaves_a_gap(monkeypatch: pytes
 
 
 @pytest.mark.slow
-def test_a_short_disk_ends_the_wait_for_a_place() -> None:
-    async def scene(s: Stage) -> None:
-        await s.schedule()
-        await s.next_backup()
-        s.place.hung_until = inf
-        await asyncio.sleep(rules.GRACE_SECONDS + 5)
-        assert s.kept
-        s.cluster[1].host.lacks_space = lambda: True
-        await until(lambda: not s.kept)
-        s.place.hung_until = 0
-        await s.next_backup()
-        await s.next_backup()
-        assert await s.spans() == 2
-
-    play(scene)
+@given_by(play)
+async def test_a_short_disk_ends_the_wait_for_a_place(s: Stage) -> None:
+    await s.schedule()
+    await s.next_backup()
+    s.place.hung_until = inf
+    await asyncio.sleep(rules.GRACE_SECONDS + 5)
+    assert s.kept
+    s.cluster[1].host.lacks_space = lambda: True
+    await until(lambda: not s.kept)
+    s.place.hung_until = 0
+    await s.next_backup()
+    await s.next_backup()
+    assert await s.spans() == 2
 
 
 @given_by(play)

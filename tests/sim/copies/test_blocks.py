@@ -12,6 +12,7 @@ from shardforge.sql.catalog.sharing.notes import RELEASE
 from shardforge.sql.catalog.sharing.publisher import PUBLISHED
 from shardforge.sql.session.transaction.admission import try_admit
 from shardforge.txn.transaction import Transaction
+from tests.asynchronous import given_by
 from tests.sim.copies.stage import ADD, BY_KEY, SCAN, SNAPSHOT, TABLE, Stage, play
 from tests.sim.mutation import mutated
 
@@ -56,14 +57,12 @@ async def ddl_is_seen_elsewhere_and_not_announced_yet(s: Stage, node: int) -> No
 
 
 @pytest.mark.parametrize("node", [4, 5], ids=["on the controller's machine", "on another machine"])
-def test_a_block_sees_all_that_was_committed_before_it(node: int) -> None:
-    async def scene(s: Stage) -> None:
-        await a_write_comes_just_before(s, node)
-        await ddl_comes_just_before(s, node)
-        await s.writer.run("UPDATE t SET n = 0")
-        await ddl_is_seen_elsewhere_and_not_announced_yet(s, node)
-
-    play(scene)
+@given_by(play)
+async def test_a_block_sees_all_that_was_committed_before_it(s: Stage, *, node: int) -> None:
+    await a_write_comes_just_before(s, node)
+    await ddl_comes_just_before(s, node)
+    await s.writer.run("UPDATE t SET n = 0")
+    await ddl_is_seen_elsewhere_and_not_announced_yet(s, node)
 
 
 @pytest.mark.mutant

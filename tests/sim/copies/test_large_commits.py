@@ -15,6 +15,7 @@ from shardforge.shard.leader.read_priority import PAUSE_SECONDS, STEP_PARTS
 from shardforge.shard.sharing import mirrors
 from shardforge.shard.state.command import Resolve
 from shardforge.sim.network import RAFT
+from tests.asynchronous import given_by
 from tests.sim.copies.stage import BY_KEY, SCAN, Stage, play
 from tests.sim.copies.test_sharing import PERIOD_SECONDS, count_reading_calls
 from tests.sim.scenes import now, until
@@ -68,23 +69,21 @@ def test_only_the_written_tables_are_read_at_the_leader(sql: dict[str, int]) -> 
     play_with(scene, sql)
 
 
-def test_many_medium_commits_do_not_list_their_keys_and_hide_no_other_table() -> None:
-    async def scene(s: Stage) -> None:
-        readers = [await s.warm_reader(node) for node in (2, 4)]
-        writers = [await s.cluster.session(1) for _ in range(4)]
-        for number, writer in enumerate(writers):
-            await writer.run("BEGIN", f"INSERT INTO a SELECT {number} * 100 + g, 1 FROM generate_series(1, 15) g")
-        held = s.cluster.hold(RAFT, to=1, count=None)
-        commits = [writer.start("COMMIT") for writer in writers]
-        await until(lambda: len(leader_of(s).pending.commits) == len(writers))
-        counts = count_reading_calls(s)
-        assert [await reader.value("SELECT sum(n) FROM b") for reader in readers] == [7, 7]
-        assert {kind for kind, _ in counts} <= {"AskSnapshot", "AskReadIndex"}
-        assert [keys for _, _, keys in s.copy_at(2).reached.running] == [None] * len(writers)
-        held.release()
-        assert set(await asyncio.gather(*commits)) == {"ok"}
-
-    play_with(scene, {})
+@given_by(play_with, {})
+async def test_many_medium_commits_do_not_list_their_keys_and_hide_no_other_table(s: Stage) -> None:
+    readers = [await s.warm_reader(node) for node in (2, 4)]
+    writers = [await s.cluster.session(1) for _ in range(4)]
+    for number, writer in enumerate(writers):
+        await writer.run("BEGIN", f"INSERT INTO a SELECT {number} * 100 + g, 1 FROM generate_series(1, 15) g")
+    held = s.cluster.hold(RAFT, to=1, count=None)
+    commits = [writer.start("COMMIT") for writer in writers]
+    await until(lambda: len(leader_of(s).pending.commits) == len(writers))
+    counts = count_reading_calls(s)
+    assert [await reader.value("SELECT sum(n) FROM b") for reader in readers] == [7, 7]
+    assert {kind for kind, _ in counts} <= {"AskSnapshot", "AskReadIndex"}
+    assert [keys for _, _, keys in s.copy_at(2).reached.running] == [None] * len(writers)
+    held.release()
+    assert set(await asyncio.gather(*commits)) == {"ok"}
 
 
 def test_a_large_commit_at_a_leader_of_the_previous_release_hides_all_keys() -> None:

@@ -60,7 +60,8 @@ async def test_the_processes_of_a_lone_machine_read_without_a_message(s: Stage) 
 
 
 @pytest.mark.parametrize("leader", [1, 3])
-def test_a_machine_asks_once_for_all_its_busy_processes(leader: int) -> None:
+@given_by(play, processes=3)
+async def test_a_machine_asks_once_for_all_its_busy_processes(s: Stage, *, leader: int) -> None:
     async def scene(s: Stage) -> None:
         await s.cluster.lead(1, leader)
         clients = [await s.warm_reader(node) for node in (2, 5, 8) for _ in range(6)]
@@ -73,11 +74,8 @@ def test_a_machine_asks_once_for_all_its_busy_processes(leader: int) -> None:
         assert set(await asyncio.gather(writes, *reads)) == {"ok"}
         assert counts.total() < len(clients) * 40 / 5
 
-    async def with_a_row_apart(s: Stage) -> None:
-        await s.writer.run("INSERT INTO t VALUES (300)")
-        await scene(s)
-
-    play(with_a_row_apart, processes=3)
+    await s.writer.run("INSERT INTO t VALUES (300)")
+    await scene(s)
 
 
 async def held_commits(s: Stage, count: int) -> tuple[Held, list[asyncio.Task[str]]]:
@@ -197,7 +195,8 @@ async def test_writes_without_values_count_towards_a_catch_up(s: Stage) -> None:
     assert mirror.behind_bytes >= 20 * WRITE_BYTES
 
 
-def test_mirrors_that_mostly_follow_writes_stay_closed_for_longer_each_time_until_one_pays() -> None:
+@given_by(play, machines=1)
+async def test_mirrors_that_mostly_follow_writes_stay_closed_for_longer_each_time_until_one_pays(s: Stage) -> None:
     async def seconds_without_a_mirror(s: Stage, first: int) -> int:
         await s.writer.run(f"INSERT INTO t SELECT generate_series({first}, {first} + 500)")
         await until(lambda: s.copy_at(2) is None, PERIOD_SECONDS + 1)
@@ -205,14 +204,11 @@ def test_mirrors_that_mostly_follow_writes_stay_closed_for_longer_each_time_unti
         await s.reader(2)
         return round(now() - closed)
 
-    async def scene(s: Stage) -> None:
-        reader = await s.warm_reader(2)
-        assert [await seconds_without_a_mirror(s, first) for first in (1000, 2000)] == [1, 2]
-        await reader.run(SCAN)
-        await asyncio.sleep(PERIOD_SECONDS + 0.5)
-        assert await seconds_without_a_mirror(s, 4000) == 1
-
-    play(scene, machines=1)
+    reader = await s.warm_reader(2)
+    assert [await seconds_without_a_mirror(s, first) for first in (1000, 2000)] == [1, 2]
+    await reader.run(SCAN)
+    await asyncio.sleep(PERIOD_SECONDS + 0.5)
+    assert await seconds_without_a_mirror(s, 4000) == 1
 
 
 def test_a_mirror_that_ends_on_an_internal_error_is_followed_by_another() -> None:

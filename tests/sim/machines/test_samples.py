@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from shardforge.sql.statistics.examination import EXAMINE, Examiner
+from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
 
@@ -40,13 +41,11 @@ def test_a_controller_that_samples_by_itself_is_noticed() -> None:
         run_scene(a_process_ends_amid_its_sample, nodes=3, processes=3, shards=1, analyzing=True)
 
 
-def test_a_sample_that_is_ordered_before_ddl_is_taken_again() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client, orders = await cluster.session(1), cluster.hold(EXAMINE)
-        await client.run(TABLE)
-        await orders.caught()
-        await client.run("ALTER TABLE t ALTER kind TYPE text USING kind % 3")
-        orders.release()
-        assert await distinct_kinds(cluster, client) == 3
-
-    run_scene(scene, nodes=2, processes=2, shards=1, analyzing=True)
+@given_by(run_scene, nodes=2, processes=2, shards=1, analyzing=True)
+async def test_a_sample_that_is_ordered_before_ddl_is_taken_again(cluster: Cluster) -> None:
+    client, orders = await cluster.session(1), cluster.hold(EXAMINE)
+    await client.run(TABLE)
+    await orders.caught()
+    await client.run("ALTER TABLE t ALTER kind TYPE text USING kind % 3")
+    orders.release()
+    assert await distinct_kinds(cluster, client) == 3

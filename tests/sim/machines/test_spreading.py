@@ -13,6 +13,7 @@ from shardforge.cluster import splitpoint, usage, work
 from shardforge.cluster.placement import View
 from shardforge.node.controller import splits
 from shardforge.shard.leader.request_rate import RequestRate
+from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
 from tests.sim.test_placement import DEFAULTS, events, keep_busy, sharding
@@ -98,33 +99,29 @@ def test_a_build_that_spreads_badly_is_noticed(function: Any, old: str, new: str
 @pytest.mark.slow
 @pytest.mark.interpreted
 @pytest.mark.usefixtures("impatient")
-def test_reads_of_copies_split_nothing() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client, random = await cluster.session(4), Random(1)
-        await client.run(*TABLES[:2])
-        keep_busy(cluster, 1, 0.9)
-        end = now() + 10
-        while now() < end:
-            await client.run(f"SELECT n FROM account WHERE id = {random.randint(1, ACCOUNTS)}")
-            await asyncio.sleep(0.008)
-        assert not events(cluster, "is split")
-
-    run_scene(scene, nodes=6, processes=6, shards=1, settings=DEFAULTS, configure=sharding(max_shard_load=2500))
+@given_by(run_scene, nodes=6, processes=6, shards=1, settings=DEFAULTS, configure=sharding(max_shard_load=2500))
+async def test_reads_of_copies_split_nothing(cluster: Cluster) -> None:
+    client, random = await cluster.session(4), Random(1)
+    await client.run(*TABLES[:2])
+    keep_busy(cluster, 1, 0.9)
+    end = now() + 10
+    while now() < end:
+        await client.run(f"SELECT n FROM account WHERE id = {random.randint(1, ACCOUNTS)}")
+        await asyncio.sleep(0.008)
+    assert not events(cluster, "is split")
 
 
 @pytest.mark.slow
-def test_no_shard_of_three_large_machines_moves_when_the_controller_changes() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client = await cluster.session(7)
-        await client.run("CREATE TABLE t (id int PRIMARY KEY)", "INSERT INTO t SELECT generate_series(1, 100)")
-        await until(lambda: min(holders(cluster), default=0) > 3, 30)
-        await asyncio.sleep(4)
-        before = [(row[0], row[4], row[5]) for row in await client.rows("SHOW SHARDS") if row[0]]
-        await cluster.lead(0, 2)
-        await asyncio.sleep(5)
-        await cluster.restart(2)
-        await asyncio.sleep(5)
-        assert [(row[0], row[4], row[5]) for row in await client.rows("SHOW SHARDS") if row[0]] == before
-        assert await client.value("SELECT count(*) FROM t") == 100
-
-    run_scene(scene, nodes=18, processes=6, shards=3, led=1, settings=DEFAULTS)
+@given_by(run_scene, nodes=18, processes=6, shards=3, led=1, settings=DEFAULTS)
+async def test_no_shard_of_three_large_machines_moves_when_the_controller_changes(cluster: Cluster) -> None:
+    client = await cluster.session(7)
+    await client.run("CREATE TABLE t (id int PRIMARY KEY)", "INSERT INTO t SELECT generate_series(1, 100)")
+    await until(lambda: min(holders(cluster), default=0) > 3, 30)
+    await asyncio.sleep(4)
+    before = [(row[0], row[4], row[5]) for row in await client.rows("SHOW SHARDS") if row[0]]
+    await cluster.lead(0, 2)
+    await asyncio.sleep(5)
+    await cluster.restart(2)
+    await asyncio.sleep(5)
+    assert [(row[0], row[4], row[5]) for row in await client.rows("SHOW SHARDS") if row[0]] == before
+    assert await client.value("SELECT count(*) FROM t") == 100

@@ -11,6 +11,7 @@ from shardforge.node.integrity import ABANDONED_SECONDS, BEGIN_CHECK, POLL_CHECK
 from shardforge.sim.cluster import GC_RETENTION_SECONDS
 from shardforge.sql.ddl.integrity.sorting import items_of
 from shardforge.sql.session.background.integrity import IntegrityCheck
+from tests.asynchronous import given_by
 from tests.planting import findings_of, plant
 from tests.sim.mutation import mutated
 from tests.sim.scenes import run_scene, until
@@ -118,32 +119,28 @@ def test_a_broken_check_is_noticed(scene, mistake):
 
 
 @pytest.mark.slow
-def test_a_migration_never_deadlocks_with_it_and_what_stays_locked_is_unchecked():
-    async def scene(cluster):
-        client = await families(cluster, 0)
-        await client.run("BEGIN", "LOCK child")
-        check = begin(cluster)
-        await asyncio.sleep(1)
-        await client.run("LOCK parent NOWAIT")
-        [(state, problem, _)] = await check
-        assert (state, problem[-7:]) == ("unchecked", "(55P03)")
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_a_migration_never_deadlocks_with_it_and_what_stays_locked_is_unchecked(cluster):
+    client = await families(cluster, 0)
+    await client.run("BEGIN", "LOCK child")
+    check = begin(cluster)
+    await asyncio.sleep(1)
+    await client.run("LOCK parent NOWAIT")
+    [(state, problem, _)] = await check
+    assert (state, problem[-7:]) == ("unchecked", "(55P03)")
 
 
 @pytest.mark.slow
-def test_any_node_answers_a_poll_and_an_abandoned_check_gives_its_snapshot_up():
-    async def scene(cluster):
-        await families(cluster, 1000)
-        calls, snapshots = cluster[1].node.peering.calls, cluster[2].instance.store.coordinator.snapshots
-        check = await calls.to(2, BEGIN_CHECK, None)
-        await asyncio.sleep(5)
-        progress = await calls.to(3, POLL_CHECK, (*check, 0))
-        assert (progress.tables, progress.done) == (2, False)
-        await asyncio.sleep(ABANDONED_SECONDS - 3)
-        assert len(snapshots)
-        await until(lambda: not len(snapshots), 5)
-        with pytest.raises(DatabaseError, match="interrupted"):
-            await calls.to(2, POLL_CHECK, (*check, 0))
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_any_node_answers_a_poll_and_an_abandoned_check_gives_its_snapshot_up(cluster):
+    await families(cluster, 1000)
+    calls, snapshots = cluster[1].node.peering.calls, cluster[2].instance.store.coordinator.snapshots
+    check = await calls.to(2, BEGIN_CHECK, None)
+    await asyncio.sleep(5)
+    progress = await calls.to(3, POLL_CHECK, (*check, 0))
+    assert (progress.tables, progress.done) == (2, False)
+    await asyncio.sleep(ABANDONED_SECONDS - 3)
+    assert len(snapshots)
+    await until(lambda: not len(snapshots), 5)
+    with pytest.raises(DatabaseError, match="interrupted"):
+        await calls.to(2, POLL_CHECK, (*check, 0))

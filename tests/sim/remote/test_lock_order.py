@@ -16,6 +16,7 @@ from shardforge.shard.locks.locks import LockStrength
 from shardforge.sql.execute.dml import key_locks
 from shardforge.txn import entry_locks, statement_locks
 from shardforge.txn.rows import Isolation, WaitPolicy
+from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene
 
@@ -308,25 +309,21 @@ def test_waits_end_as_in_postgresql(node: int) -> None:
     run_scene(partial(play, list(SCRIPTS) * 2, node), shards=1)  # a fast path needs a plan from the cache
 
 
-def test_they_do_where_entries_and_rows_have_different_leaders() -> None:
-    async def scene(cluster: Cluster) -> None:
-        for shard in (1, 3):
-            await cluster.lead(shard, 2)
-        await play(list(SCRIPTS), 2, cluster)
-
-    run_scene(scene, shards=4)
+@given_by(run_scene, shards=4)
+async def test_they_do_where_entries_and_rows_have_different_leaders(cluster: Cluster) -> None:
+    for shard in (1, 3):
+        await cluster.lead(shard, 2)
+    await play(list(SCRIPTS), 2, cluster)
 
 
-def test_a_unique_key_cannot_be_written_without_its_lock() -> None:
-    async def scene(cluster: Cluster) -> None:
-        transaction = cluster[1].instance.store.coordinator.begin(Isolation.READ_COMMITTED)
-        await transaction.lock([b"r key"], LockStrength.NO_KEY_UPDATE, WaitPolicy.BLOCK)
-        with pytest.raises(AssertionError, match="R11"):
-            transaction.put_all([(b"r key", None)], [b"r key"])
-        assert not transaction.has_written
-        await transaction.rollback()
-
-    run_scene(scene, shards=1)
+@given_by(run_scene, shards=1)
+async def test_a_unique_key_cannot_be_written_without_its_lock(cluster: Cluster) -> None:
+    transaction = cluster[1].instance.store.coordinator.begin(Isolation.READ_COMMITTED)
+    await transaction.lock([b"r key"], LockStrength.NO_KEY_UPDATE, WaitPolicy.BLOCK)
+    with pytest.raises(AssertionError, match="R11"):
+        transaction.put_all([(b"r key", None)], [b"r key"])
+    assert not transaction.has_written
+    await transaction.rollback()
 
 
 MUTANTS = {

@@ -17,6 +17,7 @@ from shardforge.shard.calls.reads import ReadKeys
 from shardforge.shard.leader.local import LocalLeader
 from shardforge.sql.session.fastpath.parked_rows import ParkedChange
 from shardforge.sql.session.session import Session
+from tests.asynchronous import given_by
 from tests.sim.commit_scenes import Scene, Stage, add, moment, play, read
 from tests.sim.mutation import mutated
 from tests.sim.scenes import SceneClient
@@ -185,15 +186,13 @@ def test_a_build_without_the_rule_is_noticed(name: str) -> None:
 
 
 @pytest.mark.interpreted
-def test_no_coroutine_runs_for_short_statements_at_a_leader_or_elsewhere() -> None:
-    async def scene(s: Stage) -> None:
-        for client in (s.client, await s.cluster.session(2)):
-            for protocol in PROTOCOLS:
-                await speak(s, client, protocol)
-                await client.run(add(s.a))
-                with patch.object(Flow, "_step", autospec=True, side_effect=Flow._step) as step:
-                    await client.run(read(s.a), add(s.a), "BEGIN", read(s.b), add(s.a), add(s.b), "COMMIT")
-                assert not step.called
-        await s.expect(12, s.a)
-
-    play(scene)
+@given_by(play)
+async def test_no_coroutine_runs_for_short_statements_at_a_leader_or_elsewhere(s: Stage) -> None:
+    for client in (s.client, await s.cluster.session(2)):
+        for protocol in PROTOCOLS:
+            await speak(s, client, protocol)
+            await client.run(add(s.a))
+            with patch.object(Flow, "_step", autospec=True, side_effect=Flow._step) as step:
+                await client.run(read(s.a), add(s.a), "BEGIN", read(s.b), add(s.a), add(s.b), "COMMIT")
+            assert not step.called
+    await s.expect(12, s.a)

@@ -11,6 +11,7 @@ from shardforge.shard.calls.reads import ScanSpans
 from shardforge.shard.leader import locking, reads
 from shardforge.txn import statement_locks
 from shardforge.txn.row_locks import RowLocks
+from tests.asynchronous import given_by
 from tests.sim.remote.mutants import noticing
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene
 
@@ -182,33 +183,29 @@ def test_a_scene_holds(scene) -> None:
 test_a_broken_build_is_noticed = noticing(MUTANTS)
 
 
-def test_a_scan_asks_its_shards_at_once_and_waits_only_for_those_that_it_reaches() -> None:
-    async def scene(cluster: Cluster) -> None:
-        near, far = await cluster.session(1), await cluster.session(4)
-        await near.run("CREATE TABLE t (id int PRIMARY KEY)", "INSERT INTO t SELECT generate_series(1, 40)")
-        await cluster.lead(4, 3)
-        held = cluster.hold(ScanSpans, to=3, count=None)
-        assert len(await far.rows("SELECT id FROM t LIMIT 2")) == 2
-        whole = asyncio.create_task(far.rows("SELECT id FROM t"))
-        await held.caught(2)
-        held.drop()
-        assert sorted(await whole) == [(n,) for n in range(1, 41)]
-        assert await trips(cluster, far, "SELECT id FROM t") == 2
-
-    run_scene(scene, nodes=4, shards=4)
+@given_by(run_scene, nodes=4, shards=4)
+async def test_a_scan_asks_its_shards_at_once_and_waits_only_for_those_that_it_reaches(cluster: Cluster) -> None:
+    near, far = await cluster.session(1), await cluster.session(4)
+    await near.run("CREATE TABLE t (id int PRIMARY KEY)", "INSERT INTO t SELECT generate_series(1, 40)")
+    await cluster.lead(4, 3)
+    held = cluster.hold(ScanSpans, to=3, count=None)
+    assert len(await far.rows("SELECT id FROM t LIMIT 2")) == 2
+    whole = asyncio.create_task(far.rows("SELECT id FROM t"))
+    await held.caught(2)
+    held.drop()
+    assert sorted(await whole) == [(n,) for n in range(1, 41)]
+    assert await trips(cluster, far, "SELECT id FROM t") == 2
 
 
 @pytest.mark.parametrize("children", [2, 30])
-def test_a_subquery_with_joins_costs_no_round_trip_for_each_outer_row(children: int) -> None:
-    async def scene(cluster: Cluster) -> None:
-        near, far = await cluster.session(1), await cluster.session(4)
-        await near.run(*SCHEMA[:3], "CREATE INDEX ON child (a)", "UPDATE parent SET n = 601 - id")
-        await near.run(f"INSERT INTO child (a, b) SELECT (i - 1) / {children} + 1, i FROM generate_series(1, 600) i")
-        query = """
+@given_by(run_scene, nodes=4, shards=1)
+async def test_a_subquery_with_joins_costs_no_round_trip_for_each_outer_row(cluster: Cluster, *, children: int) -> None:
+    near, far = await cluster.session(1), await cluster.session(4)
+    await near.run(*SCHEMA[:3], "CREATE INDEX ON child (a)", "UPDATE parent SET n = 601 - id")
+    await near.run(f"INSERT INTO child (a, b) SELECT (i - 1) / {children} + 1, i FROM generate_series(1, 600) i")
+    query = """
             SELECT (SELECT sum(q.n) FROM child JOIN parent p ON p.id = b LEFT JOIN parent q ON q.id = p.n WHERE a = i)
             FROM generate_series(1, 20) i"""
-        sums = [(sum(range(first, first + children)),) for first in range(1, 20 * children, children)]
-        assert await far.rows(query) == sums
-        assert await trips(cluster, far, query) == 5, "the timestamp, the index, and the three tables"
-
-    run_scene(scene, nodes=4, shards=1)
+    sums = [(sum(range(first, first + children)),) for first in range(1, 20 * children, children)]
+    assert await far.rows(query) == sums
+    assert await trips(cluster, far, query) == 5, "the timestamp, the index, and the three tables"

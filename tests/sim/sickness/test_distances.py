@@ -12,6 +12,7 @@ from shardforge.shard.log import consensus
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.replica.sleep import Sleep
 from shardforge.sim.sickness import make_rows, writes_at
+from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, now, run_scene, until
 
@@ -27,31 +28,27 @@ async def move_apart(cluster: Cluster, seconds: float) -> None:
     await asyncio.sleep(4 * seconds)
 
 
-def test_far_nodes_keep_their_leases_awake_and_asleep_and_survive_the_controller() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await make_rows(cluster[1])
-        await move_apart(cluster, 0.2)
-        for _ in range(100):
-            assert all(map(has_lease, cluster[1].host.replicas))
-            await asyncio.sleep(0.013)
-        instances = [node.instance for node in cluster.nodes[1:]]
-        await cluster.crash(1)
-        assert await writes_at(cluster.nodes[1:], 20, most=2) == [2, 2]
-        assert [node.instance for node in cluster.nodes[1:]] == instances
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_far_nodes_keep_their_leases_awake_and_asleep_and_survive_the_controller(cluster: Cluster) -> None:
+    await make_rows(cluster[1])
+    await move_apart(cluster, 0.2)
+    for _ in range(100):
+        assert all(map(has_lease, cluster[1].host.replicas))
+        await asyncio.sleep(0.013)
+    instances = [node.instance for node in cluster.nodes[1:]]
+    await cluster.crash(1)
+    assert await writes_at(cluster.nodes[1:], 20, most=2) == [2, 2]
+    assert [node.instance for node in cluster.nodes[1:]] == instances
 
 
-def test_far_nodes_keep_their_sessions_through_a_long_election_unless_they_are_isolated() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await move_apart(cluster, 0.2)
-        instances = [node.instance for node in cluster.nodes[1:]]
-        cluster.cut(1)
-        cluster.hold("raft", count=None)
-        await asyncio.sleep(13)
-        assert [node.instance for node in cluster.nodes] == [None, *instances]
-
-    run_scene(scene, shards=1)
+@given_by(run_scene, shards=1)
+async def test_far_nodes_keep_their_sessions_through_a_long_election_unless_they_are_isolated(cluster: Cluster) -> None:
+    await move_apart(cluster, 0.2)
+    instances = [node.instance for node in cluster.nodes[1:]]
+    cluster.cut(1)
+    cluster.hold("raft", count=None)
+    await asyncio.sleep(13)
+    assert [node.instance for node in cluster.nodes] == [None, *instances]
 
 
 async def a_long_lease_runs_out(cluster: Cluster, *, shard: int, restart: bool) -> None:

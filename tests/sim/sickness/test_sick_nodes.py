@@ -150,22 +150,20 @@ def test_the_right_nodes_are_set_aside_for_the_right_time(scene: Callable) -> No
     run_scene(scene)
 
 
-def test_a_sick_node_stands_for_no_election_and_leads_again_when_it_is_well() -> None:
-    async def scene(cluster: Cluster) -> None:
-        async with suffering(cluster.world, [cluster[2]], "far", 0):
-            await until(lambda: unready(cluster) == {2})
-        await until(lambda: all(replica.group.lead in (1, 3) for replica in cluster[2].host.replicas))
-        roles = set()
-        cluster[2].host.listen(lambda replica: roles.add(replica.group.role.name))
-        held = cluster.hold("raft", count=None)  # no crash: beside a dead node the sick one would count as well
-        await asyncio.sleep(0.8)  # almost six election timeouts
-        assert "PRE_CANDIDATE" in {cluster[node].host.meta.group.role.name for node in (1, 3)}
-        assert roles <= {"FOLLOWER"}
-        held.drop()
-        await until(lambda: any(replica.led_term for replica in cluster[2].host.replicas), 90)
-        assert unready(cluster) == set()
-
-    run_scene(scene, shards=3, settings=SETTINGS)
+@given_by(run_scene, shards=3, settings=SETTINGS)
+async def test_a_sick_node_stands_for_no_election_and_leads_again_when_it_is_well(cluster: Cluster) -> None:
+    async with suffering(cluster.world, [cluster[2]], "far", 0):
+        await until(lambda: unready(cluster) == {2})
+    await until(lambda: all(replica.group.lead in (1, 3) for replica in cluster[2].host.replicas))
+    roles = set()
+    cluster[2].host.listen(lambda replica: roles.add(replica.group.role.name))
+    held = cluster.hold("raft", count=None)  # no crash: beside a dead node the sick one would count as well
+    await asyncio.sleep(0.8)  # almost six election timeouts
+    assert "PRE_CANDIDATE" in {cluster[node].host.meta.group.role.name for node in (1, 3)}
+    assert roles <= {"FOLLOWER"}
+    held.drop()
+    await until(lambda: any(replica.led_term for replica in cluster[2].host.replicas), 90)
+    assert unready(cluster) == set()
 
 
 @given_by(run_scene, shards=1)
@@ -182,21 +180,19 @@ async def test_a_sick_node_that_is_excluded_is_not_called_well(cluster: Cluster,
     await until(lambda: "node 2 is not sick any more" in str(cluster[1].controller.events))
 
 
-def test_a_sick_node_leads_where_only_it_has_the_whole_log() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client = await cluster.session(1)
-        await client.run("CREATE TABLE t (id int PRIMARY KEY)")
-        key = cluster.ids_in(1)[0]
-        held = cluster.hold("raft", to=3, count=None)
-        await client.run(f"INSERT INTO t VALUES ({key})")
-        await cluster.crash(1)
-        held.drop()
-        health = cluster[2].node.peering.link_watch.health
-        health.end_round = lambda *_: None  # so it is not let off for want of a majority
-        cluster[2].host.surroundings.sick = frozenset([2])
-        await until(lambda: cluster.leader_of(1) == 2, 8)
-
-    run_scene(scene)
+@given_by(run_scene)
+async def test_a_sick_node_leads_where_only_it_has_the_whole_log(cluster: Cluster) -> None:
+    client = await cluster.session(1)
+    await client.run("CREATE TABLE t (id int PRIMARY KEY)")
+    key = cluster.ids_in(1)[0]
+    held = cluster.hold("raft", to=3, count=None)
+    await client.run(f"INSERT INTO t VALUES ({key})")
+    await cluster.crash(1)
+    held.drop()
+    health = cluster[2].node.peering.link_watch.health
+    health.end_round = lambda *_: None  # so it is not let off for want of a majority
+    cluster[2].host.surroundings.sick = frozenset([2])
+    await until(lambda: cluster.leader_of(1) == 2, 8)
 
 
 async def a_disk_hangs_for_long(cluster: Cluster) -> None:
@@ -213,13 +209,11 @@ def test_the_replicas_on_a_hung_disk_are_replaced_as_those_of_a_dead_node() -> N
     run_scene(a_disk_hangs_for_long, nodes=4)
 
 
-def test_an_observer_may_be_far() -> None:
-    async def scene(cluster: Cluster) -> None:
-        async with suffering(cluster.world, [cluster[4]], "far", 0.5):
-            await asyncio.sleep(6)
-            assert unready(cluster) == set()
-
-    run_scene(scene, nodes=4, observers=1)
+@given_by(run_scene, nodes=4, observers=1)
+async def test_an_observer_may_be_far(cluster: Cluster) -> None:
+    async with suffering(cluster.world, [cluster[4]], "far", 0.5):
+        await asyncio.sleep(6)
+        assert unready(cluster) == set()
 
 
 @pytest.mark.slow

@@ -25,6 +25,7 @@ from shardforge.txn.commit import CommitProcess
 from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.lone_change import LoneChange
 from shardforge.txn.write_gate import WriteGate
+from tests.asynchronous import given_by
 from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, assert_fails, moment, play, read
 from tests.sim.commits.lone_scenes import ADD, warm_up
 from tests.sim.mutation import mutated
@@ -220,18 +221,16 @@ def role_unreadable() -> AbstractContextManager[object]:
 
 
 @pytest.mark.interpreted
-def test_a_process_that_cannot_read_a_new_role_takes_no_write() -> None:
-    async def scene(cluster: Cluster) -> None:
-        client = await cluster.session(1)
-        with role_unreadable():
-            await system_settings.read_settings(cluster[1].instance)
-            await client.run("CREATE TABLE t (n int)")  # it still knows its role
-            with pytest.raises(StorageError):
-                await become(cluster, ClusterRole.DEMOTED)
-            assert await client.outcome("INSERT INTO t VALUES (1)") == "25006"
-        await until(lambda: cluster[1].instance.live.role is ClusterRole.DEMOTED)
-
-    run_scene(scene, nodes=1, shards=1)
+@given_by(run_scene, nodes=1, shards=1)
+async def test_a_process_that_cannot_read_a_new_role_takes_no_write(cluster: Cluster) -> None:
+    client = await cluster.session(1)
+    with role_unreadable():
+        await system_settings.read_settings(cluster[1].instance)
+        await client.run("CREATE TABLE t (n int)")  # it still knows its role
+        with pytest.raises(StorageError):
+            await become(cluster, ClusterRole.DEMOTED)
+        assert await client.outcome("INSERT INTO t VALUES (1)") == "25006"
+    await until(lambda: cluster[1].instance.live.role is ClusterRole.DEMOTED)
 
 
 @pytest.mark.interpreted
@@ -262,23 +261,21 @@ def test_a_process_that_cannot_read_its_role_tries_again_and_takes_no_write_in_d
 
 
 @pytest.mark.slow
-def test_the_subscriptions_of_a_demoted_cluster_rest_and_go_on_afterwards() -> None:
-    async def scene(cluster: Cluster) -> None:
-        source = await cluster.session(1)
-        await source.run("CREATE DATABASE mirror", "CREATE TABLE t (n int)", "CREATE PUBLICATION p FOR TABLE t")
-        mirror = await cluster.session(1, database="mirror")
-        await mirror.run("CREATE TABLE t (n int)", "CREATE SUBSCRIPTION s CONNECTION 'shardforge' PUBLICATION p")
-        await has_copied(mirror, 1)
-        await mirror.run("ALTER SUBSCRIPTION s DISABLE")
-        await source.run("INSERT INTO t VALUES (1)")
-        await mirror.run("ALTER SUBSCRIPTION s ENABLE")
-        await become(cluster, ClusterRole.DEMOTED)
-        await cluster.restart(1)
-        await asyncio.sleep(3)
-        mirror = await cluster.session(1, database="mirror")
-        assert (await mirror.rows("TABLE t"), cluster[1].instance.attempts) == ([], {})
-        await become(cluster, ClusterRole.PRIMARY)
-        await asyncio.sleep(3)
-        assert await mirror.rows("TABLE t") == [(1,)]
-
-    run_scene(scene, nodes=1, shards=1)
+@given_by(run_scene, nodes=1, shards=1)
+async def test_the_subscriptions_of_a_demoted_cluster_rest_and_go_on_afterwards(cluster: Cluster) -> None:
+    source = await cluster.session(1)
+    await source.run("CREATE DATABASE mirror", "CREATE TABLE t (n int)", "CREATE PUBLICATION p FOR TABLE t")
+    mirror = await cluster.session(1, database="mirror")
+    await mirror.run("CREATE TABLE t (n int)", "CREATE SUBSCRIPTION s CONNECTION 'shardforge' PUBLICATION p")
+    await has_copied(mirror, 1)
+    await mirror.run("ALTER SUBSCRIPTION s DISABLE")
+    await source.run("INSERT INTO t VALUES (1)")
+    await mirror.run("ALTER SUBSCRIPTION s ENABLE")
+    await become(cluster, ClusterRole.DEMOTED)
+    await cluster.restart(1)
+    await asyncio.sleep(3)
+    mirror = await cluster.session(1, database="mirror")
+    assert (await mirror.rows("TABLE t"), cluster[1].instance.attempts) == ([], {})
+    await become(cluster, ClusterRole.PRIMARY)
+    await asyncio.sleep(3)
+    assert await mirror.rows("TABLE t") == [(1,)]

@@ -85,26 +85,26 @@ async def test_a_worker_reads_the_versions_that_the_node_would(monkeypatch: pyte
 
 
 @pytest.mark.parametrize("sqlstate", ["53100", "58030"])
-async def test_a_backup_is_made_on_a_disk_that_takes_no_files(monkeypatch: pytest.MonkeyPatch, sqlstate: str) -> None:
-    async with running_node() as node:
-        session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
-        await run(session, FILL.format(1, 60))
-        with patch.object(Workers, "take", side_effect=StorageError("no folder", sqlstate)) as take:
-            await creation.create(cluster, archive)
-        assert take.called
-        assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60
-
-
-async def test_a_node_that_takes_no_blocks_gets_rows(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with running_node() as node:
-        session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
-        await run(session, FILL.format(1, 60))
+async def test_a_backup_is_made_on_a_disk_that_takes_no_files(
+    node, monkeypatch: pytest.MonkeyPatch, sqlstate: str
+) -> None:
+    session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
+    await run(session, FILL.format(1, 60))
+    with patch.object(Workers, "take", side_effect=StorageError("no folder", sqlstate)) as take:
         await creation.create(cluster, archive)
-        monkeypatch.setattr("shardforge.backup.local.Landing", lambda *fields, takes_blocks: Landing(*fields))
-        monkeypatch.setattr(State, "blocks", None)
-        assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60
+    assert take.called
+    assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60
+
+
+async def test_a_node_that_takes_no_blocks_gets_rows(node, monkeypatch: pytest.MonkeyPatch) -> None:
+    session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
+    await run(session, FILL.format(1, 60))
+    await creation.create(cluster, archive)
+    monkeypatch.setattr("shardforge.backup.local.Landing", lambda *fields, takes_blocks: Landing(*fields))
+    monkeypatch.setattr(State, "blocks", None)
+    assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60
 
 
 @pytest.mark.slow
@@ -178,13 +178,12 @@ async def test_a_page_may_come_to_two_nodes_at_once(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.interpreted
-async def test_a_backup_takes_no_worker_for_which_there_is_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with running_node() as node:
-        session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
-        await run(session, FILL.format(1, 60))
-        with monkeypatch.context() as patch:
-            patch.setattr(Workers, "available", False)
-            patch.delattr(Workers, "take")
-            await creation.create(cluster, archive)
-        assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60
+async def test_a_backup_takes_no_worker_for_which_there_is_no_room(node, monkeypatch: pytest.MonkeyPatch) -> None:
+    session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
+    await run(session, FILL.format(1, 60))
+    with monkeypatch.context() as patch:
+        patch.setattr(Workers, "available", False)
+        patch.delattr(Workers, "take")
+        await creation.create(cluster, archive)
+    assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60

@@ -238,15 +238,14 @@ async def test_a_restore_says_which_passwords_it_replaces() -> None:
         ]
 
 
-async def test_a_copy_of_a_database_with_a_fixed_oid_leaves_that_database_alone() -> None:
-    async with running_node() as node:
-        site, postgres = Site(node, memory_archive()), session_of(node, database="postgres")
-        await run(postgres, "CREATE TABLE t AS SELECT 1 AS n")
-        await create(site.cluster, site.archive)
-        await run(postgres, "UPDATE t SET n = 2")
-        await site.restore(name="copy", database="postgres")
-        assert await run(session_of(node, database="copy"), "TABLE t") == [(1,)]
-        assert await run(session_of(node, database="postgres"), "TABLE t") == [(2,)]
+async def test_a_copy_of_a_database_with_a_fixed_oid_leaves_that_database_alone(node: Node) -> None:
+    site, postgres = Site(node, memory_archive()), session_of(node, database="postgres")
+    await run(postgres, "CREATE TABLE t AS SELECT 1 AS n")
+    await create(site.cluster, site.archive)
+    await run(postgres, "UPDATE t SET n = 2")
+    await site.restore(name="copy", database="postgres")
+    assert await run(session_of(node, database="copy"), "TABLE t") == [(1,)]
+    assert await run(session_of(node, database="postgres"), "TABLE t") == [(2,)]
 
 
 async def test_a_table_does_not_land_in_the_schema_that_was_once_called_public() -> None:

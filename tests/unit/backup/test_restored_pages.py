@@ -125,68 +125,68 @@ async def test_the_versions_of_a_busy_row_make_no_long_page(monkeypatch: pytest.
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("small_bytes", [0, 1 << 20], ids=["worker", "node"])
-async def test_a_page_of_nonsense_is_refused(monkeypatch: pytest.MonkeyPatch, small_bytes: int) -> None:
-    async with running_node() as node:
-        session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
-        for statement in ("CREATE TYPE two AS (a int, b int)", TABLE, FILL, "ALTER TABLE t ADD COLUMN c two"):
-            await run(session, statement)
-        await creation.create(cluster, archive)
-        monkeypatch.setattr(choice, "BACKUP_BYTES_IN_MEMORY", small_bytes)
-        state = await State.find(archive, None)
-        catalog = [row async for rows in state.rows(recovery.CATALOG_SPANS) for row in rows]
-        landing = await cluster.begin_restore("nonsense", encode(catalog), BACK)
-        pairs = [row async for rows in state.rows(landing.spans) for row in rows]
-        (row, stored), (entry, _) = pairs[0], pairs[-1]
-        frame = Codec().seal(encode([_version(1, 5, bytes(500))]), "")
-        blocks = [
-            b"\x01",
-            encode([(b"", b"")]),
-            frame[:4],
-            frame[:-3],
-            frame + frame,
-            frame[:9] + bytes(len(frame) - 9),
-        ]
-        nonsense = [b"", b"\x81\xa2at\x01", b"\x91" * 100_000, encode([1]), *(encode(Blocks(9, [[b]])) for b in blocks)]
-        nonsense += map(encode, ([(entry, b"")], [(entry, b"r12345678")], [(entry, b"g")], [(row, b"\xff")]))
-        nonsense.append(encode([(row, stored), (row + b"\x00", stored)]))
-        for data in nonsense:
-            with pytest.raises(DatabaseError, match="cannot be read") as raised:
-                await cluster.write("nonsense", data, b"")
-            assert raised.value.sqlstate == "08P01"
-        assert await cluster.write("nonsense", encode([(b"s" + row[1:], stored), (b"", b"")]), b"") == 0
-        assert await cluster.write("nonsense", encode([(row, stored), (row, stored)]), b"") == 1
+async def test_a_page_of_nonsense_is_refused(node, monkeypatch: pytest.MonkeyPatch, small_bytes: int) -> None:
+    session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
+    for statement in ("CREATE TYPE two AS (a int, b int)", TABLE, FILL, "ALTER TABLE t ADD COLUMN c two"):
+        await run(session, statement)
+    await creation.create(cluster, archive)
+    monkeypatch.setattr(choice, "BACKUP_BYTES_IN_MEMORY", small_bytes)
+    state = await State.find(archive, None)
+    catalog = [row async for rows in state.rows(recovery.CATALOG_SPANS) for row in rows]
+    landing = await cluster.begin_restore("nonsense", encode(catalog), BACK)
+    pairs = [row async for rows in state.rows(landing.spans) for row in rows]
+    (row, stored), (entry, _) = pairs[0], pairs[-1]
+    frame = Codec().seal(encode([_version(1, 5, bytes(500))]), "")
+    blocks = [
+        b"\x01",
+        encode([(b"", b"")]),
+        frame[:4],
+        frame[:-3],
+        frame + frame,
+        frame[:9] + bytes(len(frame) - 9),
+    ]
+    nonsense = [b"", b"\x81\xa2at\x01", b"\x91" * 100_000, encode([1]), *(encode(Blocks(9, [[b]])) for b in blocks)]
+    nonsense += map(encode, ([(entry, b"")], [(entry, b"r12345678")], [(entry, b"g")], [(row, b"\xff")]))
+    nonsense.append(encode([(row, stored), (row + b"\x00", stored)]))
+    for data in nonsense:
+        with pytest.raises(DatabaseError, match="cannot be read") as raised:
+            await cluster.write("nonsense", data, b"")
+        assert raised.value.sqlstate == "08P01"
+    assert await cluster.write("nonsense", encode([(b"s" + row[1:], stored), (b"", b"")]), b"") == 0
+    assert await cluster.write("nonsense", encode([(row, stored), (row, stored)]), b"") == 1
 
 
 @pytest.mark.interpreted
-async def test_a_restore_waits_for_a_worker_instead_of_taking_one_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with running_node() as node:
-        session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
-        await run(session, TABLE)
-        await run(session, FILL)
-        await creation.create(cluster, archive)
-        workers, held, refusals, write, take = node.instance.workers, [], [], cluster.write, Workers.take
-        while workers.available:
-            held.append(await workers.take())
+async def test_a_restore_waits_for_a_worker_instead_of_taking_one_too_many(
+    node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
+    await run(session, TABLE)
+    await run(session, FILL)
+    await creation.create(cluster, archive)
+    workers, held, refusals, write, take = node.instance.workers, [], [], cluster.write, Workers.take
+    while workers.available:
+        held.append(await workers.take())
 
-        async def within_limit(self: Workers) -> Any:
-            assert self.available
-            return await take(self)
+    async def within_limit(self: Workers) -> Any:
+        assert self.available
+        return await take(self)
 
-        async def noted(name: str, data: bytes, position: bytes) -> int:
-            try:
-                return await write(name, data, position)
-            except DatabaseError as error:
-                refusals.append(error.sqlstate)
-                while len(refusals) > 5 and held:
-                    await held.pop().close()
-                raise
+    async def noted(name: str, data: bytes, position: bytes) -> int:
+        try:
+            return await write(name, data, position)
+        except DatabaseError as error:
+            refusals.append(error.sqlstate)
+            while len(refusals) > 5 and held:
+                await held.pop().close()
+            raise
 
-        monkeypatch.setattr(Workers, "take", within_limit)
-        monkeypatch.setattr(cluster, "write", noted)
-        monkeypatch.setattr(recovery, "BACKOFF", Backoff(0.001, 0.001))
-        assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 120
-        assert set(refusals) == {"53400"}
-        assert await run(session, "TABLE back ORDER BY id") == await run(session, "TABLE t ORDER BY id")
+    monkeypatch.setattr(Workers, "take", within_limit)
+    monkeypatch.setattr(cluster, "write", noted)
+    monkeypatch.setattr(recovery, "BACKOFF", Backoff(0.001, 0.001))
+    assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 120
+    assert set(refusals) == {"53400"}
+    assert await run(session, "TABLE back ORDER BY id") == await run(session, "TABLE t ORDER BY id")
 
 
 @pytest.mark.interpreted

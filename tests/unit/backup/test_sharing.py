@@ -95,17 +95,18 @@ def machines(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("full", [False, True])
-async def test_a_backup_beside_run_has_the_moments_at_once_and_the_next_goes_on_from_it(tmp_path, full) -> None:
-    async with running_node() as node:
-        site = Site(node, tmp_path)
-        first = await site.back_up(**RUN)
-        beside = await site.back_up(full=full)
-        await site.check_moments(first.until)
-        [state] = backups_in(await site.protected(), site.instance.store.oracle.timeline)
-        assert (state.continuous, state.last_us, state.running) == (True, beside.time_us, 0)
-        last = await site.back_up(**RUN)
-        assert (last.base, last.since) == (beside.id, beside.until)
-        assert (await site.protected())[(await site.archive()).header.place].timestamp == last.until
+async def test_a_backup_beside_run_has_the_moments_at_once_and_the_next_goes_on_from_it(
+    node: Node, tmp_path, full
+) -> None:
+    site = Site(node, tmp_path)
+    first = await site.back_up(**RUN)
+    beside = await site.back_up(full=full)
+    await site.check_moments(first.until)
+    [state] = backups_in(await site.protected(), site.instance.store.oracle.timeline)
+    assert (state.continuous, state.last_us, state.running) == (True, beside.time_us, 0)
+    last = await site.back_up(**RUN)
+    assert (last.base, last.since) == (beside.id, beside.until)
+    assert (await site.protected())[(await site.archive()).header.place].timestamp == last.until
 
 
 async def test_backups_without_run_let_the_cluster_keep_no_versions(node: Node, tmp_path) -> None:
@@ -272,16 +273,17 @@ async def test_a_place_of_an_earlier_release_goes_to_its_next_writer(tmp_path, c
             await Site(other, tmp_path).back_up()
 
 
-async def test_a_cluster_from_a_copy_of_the_disks_is_refused_once_the_original_has_gone_on(tmp_path) -> None:
-    async with running_node() as node:
-        site = Site(node, tmp_path)
-        first, _ = await site.back_up(), await site.back_up()
-        name = newest_protection((await site.archive()).header.place)
-        await site.instance.store.protected_timestamps.keep(name, first.until, 600, versions=False)
-        with pytest.raises(ForeignPlaceError, match="a copy of its disks"):
-            await site.back_up()
-        await site.back_up(take_over=True)
+async def test_a_cluster_from_a_copy_of_the_disks_is_refused_once_the_original_has_gone_on(
+    node: Node, tmp_path
+) -> None:
+    site = Site(node, tmp_path)
+    first, _ = await site.back_up(), await site.back_up()
+    name = newest_protection((await site.archive()).header.place)
+    await site.instance.store.protected_timestamps.keep(name, first.until, 600, versions=False)
+    with pytest.raises(ForeignPlaceError, match="a copy of its disks"):
         await site.back_up()
+    await site.back_up(take_over=True)
+    await site.back_up()
 
 
 async def test_a_recovered_cluster_continues_no_backup_of_its_predecessor(node: Node, tmp_path) -> None:

@@ -153,19 +153,17 @@ def test_a_late_call_does_not_take_a_required_key_away() -> None:
     assert SECRET not in repr(OURS)
 
 
-async def test_bounds_of_shards_show_keys_of_rows_only_to_superusers() -> None:
+async def test_bounds_of_shards_show_keys_of_rows_only_to_superusers(node: Node, session) -> None:
     private = b"private".hex()
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE ROLE nobody")
-        await run(session, "CREATE TABLE person (email text PRIMARY KEY) WITH (sharding = 'range')")
-        await run(session, "INSERT INTO person SELECT 'private' || n FROM generate_series(1, 500) n")
-        await node.operations.split(1, b"")
-        status = await node.operations.status()
-        assert private in str(status)
-        assert private not in str(without_row_keys(status))
-        assert private in str(await run(session, "SHOW SHARDS"))
-        await run(session, "SET ROLE nobody")
-        shown = str(await run(session, "SHOW SHARDS"))
-        assert "person" in shown
-        assert private not in shown
+    await run(session, "CREATE ROLE nobody")
+    await run(session, "CREATE TABLE person (email text PRIMARY KEY) WITH (sharding = 'range')")
+    await run(session, "INSERT INTO person SELECT 'private' || n FROM generate_series(1, 500) n")
+    await node.operations.split(1, b"")
+    status = await node.operations.status()
+    assert private in str(status)
+    assert private not in str(without_row_keys(status))
+    assert private in str(await run(session, "SHOW SHARDS"))
+    await run(session, "SET ROLE nobody")
+    shown = str(await run(session, "SHOW SHARDS"))
+    assert "person" in shown
+    assert private not in shown

@@ -15,7 +15,6 @@ from shardforge.sql.catalog.sharing.declarations import declaration_of
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.versions import OLDEST
 from tests.golden.forms import RECORDED, fits, forms, methods, shape_of
-from tests.inprocess import running_node
 
 PREVIOUS = json.loads(RECORDED.read_text(encoding="utf-8"))
 
@@ -55,9 +54,8 @@ def test_a_field_of_a_descriptor_says_whether_the_previous_release_lacks_it() ->
         assert not set(misdeclared(inspect.type_info(kind), PREVIOUS[f"stored {kind.__name__}"])), "see `Declared`"
 
 
-async def test_the_calls_that_can_be_read_are_those_that_have_a_handler() -> None:
-    async with running_node() as node:
-        assert set(get_args(wire.AnyCall)) == set(node.services.leaders.handlers)
+async def test_the_calls_that_can_be_read_are_those_that_have_a_handler(node) -> None:
+    assert set(get_args(wire.AnyCall)) == set(node.services.leaders.handlers)
 
 
 def message(*fields: tuple[object, ...], tag: int = 1) -> object:

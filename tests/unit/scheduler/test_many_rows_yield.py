@@ -66,11 +66,10 @@ COSTLY = ("keys that change", "ON UPDATE CASCADE", "ON DELETE CASCADE")
 
 
 @pytest.mark.parametrize("name", [pytest.param(n, marks=pytest.mark.slow) if n in COSTLY else n for n in CASES])
-async def test_no_loop_goes_over_all_rows(name):
+async def test_no_loop_goes_over_all_rows(node, name):
     before, statement = CASES[name]
-    async with running_node() as node:
-        session = await filled(node, before)
-        assert await loops_without_yield(run(session, statement), ROWS) == []
+    session = await filled(node, before)
+    assert await loops_without_yield(run(session, statement), ROWS) == []
 
 
 @pytest.mark.slow
@@ -117,25 +116,20 @@ async def test_a_loop_without_a_yield_is_found():
 
 
 @pytest.mark.parametrize("changed", [1, ROWS])
-async def test_a_change_at_either_end_of_what_was_read_is_noticed(changed):
-    async with running_node() as node:
-        session = await filled(
-            node, "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT sum(k) FROM t; INSERT INTO t VALUES (0)"
-        )
-        await run(session_of(node), f"UPDATE t SET k = 1 WHERE id = {changed}")
-        assert (await failure(session, "COMMIT")).sqlstate == "40001"
+async def test_a_change_at_either_end_of_what_was_read_is_noticed(node, changed):
+    session = await filled(node, "BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT sum(k) FROM t; INSERT INTO t VALUES (0)")
+    await run(session_of(node), f"UPDATE t SET k = 1 WHERE id = {changed}")
+    assert (await failure(session, "COMMIT")).sqlstate == "40001"
 
 
 @pytest.mark.parametrize("order", ["ASC", "DESC"])
-async def test_a_scan_sees_each_of_many_own_writes_once(order):
-    async with running_node() as node:
-        session = await filled(node, "BEGIN; UPDATE t SET k = id; DELETE FROM t WHERE id % 1000 = 0")
-        expected = sorted(((n, n) for n in range(1, ROWS + 1) if n % 1000), reverse=order == "DESC")
-        assert await run(session, f"SELECT * FROM t ORDER BY id {order}") == expected
+async def test_a_scan_sees_each_of_many_own_writes_once(node, order):
+    session = await filled(node, "BEGIN; UPDATE t SET k = id; DELETE FROM t WHERE id % 1000 = 0")
+    expected = sorted(((n, n) for n in range(1, ROWS + 1) if n % 1000), reverse=order == "DESC")
+    assert await run(session, f"SELECT * FROM t ORDER BY id {order}") == expected
 
 
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
-async def test_many_locks_are_free_when_the_transaction_has_ended(end):
-    async with running_node() as node:
-        await filled(node, f"BEGIN; SELECT pg_advisory_xact_lock(id) FROM t FOR UPDATE; {end}")
-        assert (node.metrics()["locks_held"], len(node.instance.advisory)) == (0, 0)
+async def test_many_locks_are_free_when_the_transaction_has_ended(node, end):
+    await filled(node, f"BEGIN; SELECT pg_advisory_xact_lock(id) FROM t FOR UPDATE; {end}")
+    assert (node.metrics()["locks_held"], len(node.instance.advisory)) == (0, 0)

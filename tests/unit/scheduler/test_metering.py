@@ -18,7 +18,7 @@ from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.sql.execute.spilling.accounts import Account, Allowance
 from shardforge.storage.spill import SpillSpace
 from shardforge.txn.transaction import Transaction
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run
 
 MB = 1 << 20
 LIMIT_MB = 160
@@ -142,21 +142,21 @@ async def test_an_operator_spills_before_it_is_refused_in_a_nearly_full_process(
 
 
 @pytest.mark.interpreted
-async def test_a_rollback_to_a_savepoint_is_not_refused(process: Process, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_rollback_to_a_savepoint_is_not_refused(
+    session, process: Process, monkeypatch: pytest.MonkeyPatch
+) -> None:
     undo_writes, sizes = Transaction.undo_writes, [8]
 
     async def costly(transaction: Transaction, savepoint: int) -> None:
         await process.grow([], sizes.pop() if sizes else 0)
         await undo_writes(transaction, savepoint)
 
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (a text)")
-        monkeypatch.setattr(Transaction, "undo_writes", costly)
-        process.base = 148
-        block = """DO $$ BEGIN
+    await run(session, "CREATE TABLE t (a text)")
+    monkeypatch.setattr(Transaction, "undo_writes", costly)
+    process.base = 148
+    block = """DO $$ BEGIN
             INSERT INTO t VALUES ('outer block');
             BEGIN RAISE 'no'; EXCEPTION WHEN raise_exception THEN INSERT INTO t VALUES ('inner handler'); END;
         EXCEPTION WHEN out_of_memory THEN INSERT INTO t VALUES ('outer handler'); END $$"""
-        await metered(run(session, block))
-        assert await run(session, "SELECT a FROM t ORDER BY a") == [("inner handler",), ("outer block",)]
+    await metered(run(session, block))
+    assert await run(session, "SELECT a FROM t ORDER BY a") == [("inner handler",), ("outer block",)]

@@ -63,15 +63,14 @@ def longest_run(before, after):
 FILL = ("CREATE TABLE t (id int PRIMARY KEY, n int)", f"INSERT INTO t SELECT g, 0 FROM generate_series(1, {ROWS}) g")
 
 
-async def test_of_many_deleted_rows_a_few_stay_for_a_while_and_nobody_sees_them():
-    async with running_node() as node:
-        table = Table(node)
-        await table.change(*FILL, "UPDATE t SET n = 1", "DELETE FROM t")
-        before, after = table.versions(), await table.collected()
-        assert len(after) < len(before) / 10
-        assert longest_run(before, after) < len(before) / 4
-        assert await run(table.session, "SELECT * FROM t") == []
-        assert await table.much_later() == []
+async def test_of_many_deleted_rows_a_few_stay_for_a_while_and_nobody_sees_them(node):
+    table = Table(node)
+    await table.change(*FILL, "UPDATE t SET n = 1", "DELETE FROM t")
+    before, after = table.versions(), await table.collected()
+    assert len(after) < len(before) / 10
+    assert longest_run(before, after) < len(before) / 4
+    assert await run(table.session, "SELECT * FROM t") == []
+    assert await table.much_later() == []
 
 
 async def test_a_sweep_leaves_stones_too_and_later_ones_lift_them(monkeypatch):

@@ -23,7 +23,7 @@ from shardforge.v1 import database_pb2_grpc as pb_grpc
 from shardforge.v1.details import DETAILS, error_of
 from tests.asynchronous import given_by
 from tests.grpc_node import blocked, check, failure, gateway_of, row_locked, served, waiting
-from tests.inprocess import MEMORY, running_node
+from tests.inprocess import MEMORY
 from tests.peers import LOOPS, until
 
 # ---- statements --------------------------------------------------------------------------------------
@@ -389,21 +389,20 @@ async def test_a_session_can_be_cancelled_and_terminated_by_its_number(node: Nod
             assert error.sqlstate == sqlstate
 
 
-async def test_a_stop_lets_calls_end_or_ends_them() -> None:
-    async with running_node() as node:
-        client = connect_async(f"127.0.0.1:{node.address[1]}")
-        async with row_locked(node, client):
-            task = await blocked(client)
-            await until(lambda: waiting(node))
-            folder = gateway_of(node)._folder
-            assert folder is not None
-            assert stat.S_IMODE(folder.stat().st_mode) == 0o700
-            assert [path.name for path in folder.iterdir()] == ["s"], "nothing but the server's socket"
-            await gateway_of(node).stop(0.05)
-            with pytest.raises(DatabaseError):
-                await task
-            assert not folder.exists()
-        await client.close()
+async def test_a_stop_lets_calls_end_or_ends_them(node: Node) -> None:
+    client = connect_async(f"127.0.0.1:{node.address[1]}")
+    async with row_locked(node, client):
+        task = await blocked(client)
+        await until(lambda: waiting(node))
+        folder = gateway_of(node)._folder
+        assert folder is not None
+        assert stat.S_IMODE(folder.stat().st_mode) == 0o700
+        assert [path.name for path in folder.iterdir()] == ["s"], "nothing but the server's socket"
+        await gateway_of(node).stop(0.05)
+        with pytest.raises(DatabaseError):
+            await task
+        assert not folder.exists()
+    await client.close()
 
 
 def test_sessions_are_limited_as_all_are() -> None:

@@ -37,15 +37,14 @@ async def test_the_limit_of_a_database_holds_for_its_clients() -> None:
             assert (await client.rest())[-1] == ENDED
 
 
-async def test_a_session_without_a_transaction_or_without_the_limit_stays() -> None:
-    async with running_node() as node:
-        idle, freed, long = session_of(node), session_of(node), session_of(node)
-        for session in (freed, long):
-            await run(session, "BEGIN")
-        ended: list[list[TransactionError]] = [[], [], []]
-        for session, reasons in zip((idle, freed, long), ended, strict=True):
-            session.timer.terminate = reasons.append
-            session.settings.set("transaction_timeout", "1")
-        freed.settings.set("transaction_timeout", "0")
-        await run(session_of(node), "SELECT pg_sleep(0.01)")  # its alarm lies behind theirs
-        assert list(map(len, ended)) == [0, 0, 1]
+async def test_a_session_without_a_transaction_or_without_the_limit_stays(node) -> None:
+    idle, freed, long = session_of(node), session_of(node), session_of(node)
+    for session in (freed, long):
+        await run(session, "BEGIN")
+    ended: list[list[TransactionError]] = [[], [], []]
+    for session, reasons in zip((idle, freed, long), ended, strict=True):
+        session.timer.terminate = reasons.append
+        session.settings.set("transaction_timeout", "1")
+    freed.settings.set("transaction_timeout", "0")
+    await run(session_of(node), "SELECT pg_sleep(0.01)")  # its alarm lies behind theirs
+    assert list(map(len, ended)) == [0, 0, 1]

@@ -87,7 +87,7 @@ async def test_values_of_every_kind_are_stored_as_row_by_row(read: list[int], mo
     assert sum(read) == 2 * ROWS
 
 
-async def test_errors_name_the_row_that_has_them(read: list[int]) -> None:
+async def test_errors_name_the_row_that_has_them(session: Session, read: list[int]) -> None:
     columns = "id int PRIMARY KEY, name varchar(20), at timestamp, n serial"
 
     def with_row(row: Fields | None, place: int = 150) -> bytes:
@@ -111,14 +111,12 @@ async def test_errors_name_the_row_that_has_them(read: list[int]) -> None:
         ("22001", with_row([new, b"a" * 21, None])),
         ("22008", with_row([new, None, struct.pack("!q", 2**63 - 2)])),
     ]
-    async with running_node() as node:
-        session = session_of(node)
-        for expected, data in cases:
-            read.clear()
-            found = await both_ways(session, columns.replace("serial", "int DEFAULT 1"), "(id, name, at)", data)
-            assert [said[0] for said in found] == [expected] * 2
-            assert sum(read) >= 100
-        await both_ways(session, columns, "(id, name, at)", whole)
+    for expected, data in cases:
+        read.clear()
+        found = await both_ways(session, columns.replace("serial", "int DEFAULT 1"), "(id, name, at)", data)
+        assert [said[0] for said in found] == [expected] * 2
+        assert sum(read) >= 100
+    await both_ways(session, columns, "(id, name, at)", whole)
 
 
 def test_the_text_of_a_numeric_is_that_of_its_value() -> None:

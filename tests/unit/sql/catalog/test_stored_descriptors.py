@@ -39,13 +39,12 @@ async def test_every_row_has_the_mark_and_is_read_with_and_without_it() -> None:
         assert codec.decode_row(row[1:]) == codec.decode_row(b"4" + row[1:]) == codec.decode_row(row)
 
 
-async def test_the_former_version_of_an_extension_may_still_be_named() -> None:
-    async with running_node() as node:
-        session, version = session_of(node), "SELECT extversion FROM pg_extension WHERE extname = 'vector'"
-        await run(session, "CREATE EXTENSION vector VERSION '0.5.1'")
-        assert await run(session, version) == [("0.5.1",)]
-        await run(session, "ALTER EXTENSION vector UPDATE")
-        assert await run(session, version) == [("0.8.1",)]
+async def test_the_former_version_of_an_extension_may_still_be_named(node) -> None:
+    session, version = session_of(node), "SELECT extversion FROM pg_extension WHERE extname = 'vector'"
+    await run(session, "CREATE EXTENSION vector VERSION '0.5.1'")
+    assert await run(session, version) == [("0.5.1",)]
+    await run(session, "ALTER EXTENSION vector UPDATE")
+    assert await run(session, version) == [("0.8.1",)]
 
 
 async def test_a_new_field_waits_for_its_version_and_copies_keep_what_is_declared(monkeypatch, tmp_path) -> None:

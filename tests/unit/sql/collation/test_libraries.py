@@ -84,15 +84,15 @@ def test_a_version_without_a_digest_makes_no_key() -> None:
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("later", [(), (SAME_VERSION,), (NEWER, OLD)])
-async def test_a_new_index_does_not_notice_a_change_of_the_system(later: tuple[icu.Library, ...]) -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        with machine(OLD):
-            for sql in ACCOUNTS:
-                await run(session, sql)
-        with machine(*later):
-            await reload(session, digests=True)
-            await assert_index_works(session)
+async def test_a_new_index_does_not_notice_a_change_of_the_system(
+    session: Session, later: tuple[icu.Library, ...]
+) -> None:
+    with machine(OLD):
+        for sql in ACCOUNTS:
+            await run(session, sql)
+    with machine(*later):
+        await reload(session, digests=True)
+        await assert_index_works(session)
 
 
 @pytest.mark.interpreted
@@ -314,21 +314,19 @@ async def test_reindex_leaves_bounds_alone_by_which_a_row_would_be_in_the_wrong_
 
 
 @needs_the_wheel
-async def test_keys_that_0_4_0_took_from_the_pinned_library_need_no_check_and_no_rewrite() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, 'create table t (s text collate "de-x-icu" primary key)')
-        await reload(session, digests=False)
-        before = await described(session)
-        assert not is_unchecked(before)
-        assert "Sort" not in await plan(session, "select s from t order by s limit 1")
-        await run(session, "reindex table t")
-        assert (await described(session)).storage_id == before.storage_id
+async def test_keys_that_0_4_0_took_from_the_pinned_library_need_no_check_and_no_rewrite(session: Session) -> None:
+    await run(session, 'create table t (s text collate "de-x-icu" primary key)')
+    await reload(session, digests=False)
+    before = await described(session)
+    assert not is_unchecked(before)
+    assert "Sort" not in await plan(session, "select s from t order by s limit 1")
+    await run(session, "reindex table t")
+    assert (await described(session)).storage_id == before.storage_id
 
 
 @pytest.mark.interpreted
 async def test_statements_wait_for_the_check_of_their_table_and_it_is_repeated_after_a_failure(
-    monkeypatch: pytest.MonkeyPatch,
+    session: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun, go, fits = asyncio.Queue(), asyncio.Queue(), libraries._fits
 
@@ -338,22 +336,20 @@ async def test_statements_wait_for_the_check_of_their_table_and_it_is_repeated_a
             raise QueryError("the shard has no leader", "57P03")
         return await fits(*arguments)
 
-    async with running_node() as node:
-        session = session_of(node)
-        for sql in (*ACCOUNTS, "create table other (n int)", "alter system set default_transaction_read_only = on"):
-            await run(session, sql)
-        await run(session, "set default_transaction_read_only = off")
-        await run(session, "select pg_reload_conf()")
-        monkeypatch.setattr(libraries, "_fits", held)
-        await reload(session, digests=False)
-        await run(session, "set lock_timeout = 1")
-        for succeeds in (False, True):
-            await begun.get()
-            await run(session, "insert into other values (1)")
-            assert [(await failure(session, sql)).sqlstate for sql in (FOUND, TWICE)] == ["55P03"] * 2
-            go.put_nowait(succeeds)
-        await run(session, "reset lock_timeout")
-        await assert_index_works(session)
+    for sql in (*ACCOUNTS, "create table other (n int)", "alter system set default_transaction_read_only = on"):
+        await run(session, sql)
+    await run(session, "set default_transaction_read_only = off")
+    await run(session, "select pg_reload_conf()")
+    monkeypatch.setattr(libraries, "_fits", held)
+    await reload(session, digests=False)
+    await run(session, "set lock_timeout = 1")
+    for succeeds in (False, True):
+        await begun.get()
+        await run(session, "insert into other values (1)")
+        assert [(await failure(session, sql)).sqlstate for sql in (FOUND, TWICE)] == ["55P03"] * 2
+        go.put_nowait(succeeds)
+    await run(session, "reset lock_timeout")
+    await assert_index_works(session)
 
 
 @given_by(on_three)

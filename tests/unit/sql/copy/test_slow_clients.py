@@ -9,7 +9,7 @@ import pytest
 from shardforge.sql.bulk import choice, lines
 from shardforge.sql.copy import bulk
 from shardforge.sql.copy.from_stdin import CopyIn
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run
 from tests.unit.sql.bulk.test_copy import copying
 
 PLAIN = b"a" * 60 + b"\n"
@@ -42,25 +42,29 @@ def by_rows(monkeypatch: pytest.MonkeyPatch) -> tuple[asyncio.Event, asyncio.Eve
     ids=["table in use", "long line", "no worker"],
 )
 async def test_all_lines_are_stored_in_their_order(
-    by_rows: tuple[asyncio.Event, asyncio.Event], monkeypatch: pytest.MonkeyPatch, why: str, block: bytes, late: bytes
+    session,
+    other,
+    by_rows: tuple[asyncio.Event, asyncio.Event],
+    monkeypatch: pytest.MonkeyPatch,
+    why: str,
+    block: bytes,
+    late: bytes,
 ) -> None:
     reached, released = by_rows
-    async with running_node() as node:
-        session, other = session_of(node), session_of(node)
-        await run(session, "CREATE TABLE t (n serial, v text)")
-        if why == "table in use":
-            await run(other, "BEGIN")
-            await run(other, "LOCK t IN ACCESS SHARE MODE")
-        async with copying(session, "COPY t (v) FROM STDIN CSV") as copy:
-            await copy.feed(PLAIN)
-            if why == "no worker":
-                monkeypatch.setattr(type(session.instance.workers), "available", False)
-            await copy.feed(block)
-            await reached.wait()
-            released.set()
-            if late:
-                await copy.feed(late)
-            tag = await copy.finish()
-        await session.finish_implicit()
-        expected = [(line,) for line in (PLAIN + block + late).decode().replace('"', "").splitlines()]
-        assert (tag, await run(session, "SELECT v FROM t ORDER BY n")) == (f"COPY {len(expected)}", expected)
+    await run(session, "CREATE TABLE t (n serial, v text)")
+    if why == "table in use":
+        await run(other, "BEGIN")
+        await run(other, "LOCK t IN ACCESS SHARE MODE")
+    async with copying(session, "COPY t (v) FROM STDIN CSV") as copy:
+        await copy.feed(PLAIN)
+        if why == "no worker":
+            monkeypatch.setattr(type(session.instance.workers), "available", False)
+        await copy.feed(block)
+        await reached.wait()
+        released.set()
+        if late:
+            await copy.feed(late)
+        tag = await copy.finish()
+    await session.finish_implicit()
+    expected = [(line,) for line in (PLAIN + block + late).decode().replace('"', "").splitlines()]
+    assert (tag, await run(session, "SELECT v FROM t ORDER BY n")) == (f"COPY {len(expected)}", expected)

@@ -250,19 +250,18 @@ async def test_functions_run_as_the_owner_and_what_fails_is_unchecked():
         }
 
 
-async def test_a_closed_database_is_checked_with_its_own_search_path():
-    async with running_node() as node:
-        await run(session_of(node), "CREATE DATABASE shop")
-        session = session_of(node, database="shop")
-        await run_script(
-            session,
-            """CREATE SCHEMA s; CREATE FUNCTION s.g() RETURNS int RETURN 5; ALTER DATABASE shop SET search_path = s;
+async def test_a_closed_database_is_checked_with_its_own_search_path(node):
+    await run(session_of(node), "CREATE DATABASE shop")
+    session = session_of(node, database="shop")
+    await run_script(
+        session,
+        """CREATE SCHEMA s; CREATE FUNCTION s.g() RETURNS int RETURN 5; ALTER DATABASE shop SET search_path = s;
             CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN g(); END';
             CREATE TABLE t (id int PRIMARY KEY CHECK (id < f()))""",
-        )
-        await plant(session, "t", "9")
-        await run(session_of(node), "ALTER DATABASE shop ALLOW_CONNECTIONS false")
-        assert [(one.state, one.database) for one in await findings_of(node.instance)] == [("broken", "shop")]
+    )
+    await plant(session, "t", "9")
+    await run(session_of(node), "ALTER DATABASE shop ALLOW_CONNECTIONS false")
+    assert [(one.state, one.database) for one in await findings_of(node.instance)] == [("broken", "shop")]
 
 
 async def test_all_violations_are_counted_beyond_the_work_memory(monkeypatch):

@@ -9,7 +9,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from tests.inprocess import run, run_each, running_node, session_of
+from tests.inprocess import run, run_each, session_of
 
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 MADE = {
@@ -72,30 +72,31 @@ async def test_an_index_made_later_does_not_change_what_a_snapshot_sees(session:
 
 
 @pytest.mark.parametrize("ends_first", [True, False])
-async def test_a_partition_that_refers_to_rows_is_not_attached_while_they_are_deleted(ends_first: bool) -> None:
-    async with running_node() as node:
-        ddl, other = session_of(node), session_of(node)
-        for sql in (
-            "CREATE TABLE p (a int PRIMARY KEY) PARTITION BY LIST (a)",
-            "CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1)",
-            "INSERT INTO p VALUES (1)",
-            "CREATE TABLE c (a int REFERENCES p) PARTITION BY LIST (a)",
-            "CREATE TABLE c1 (a int)",
-            "INSERT INTO c1 VALUES (1)",
-        ):
-            await run(ddl, sql)
-        attach, delete = "ALTER TABLE c ATTACH PARTITION c1 FOR VALUES IN (1)", "DELETE FROM p1"
-        first, second = ((other, delete), (ddl, attach)) if ends_first else ((ddl, attach), (other, delete))
-        await run(first[0], "BEGIN")
-        await run(*first)
-        waiting = asyncio.create_task(run(*second))
-        for _ in range(20):
-            await asyncio.sleep(0)
-        assert not waiting.done()
-        await run(first[0], "COMMIT")
-        with pytest.raises(DatabaseError) as caught:
-            await waiting
-        assert caught.value.sqlstate == "23503"
+async def test_a_partition_that_refers_to_rows_is_not_attached_while_they_are_deleted(
+    node: Node, ends_first: bool
+) -> None:
+    ddl, other = session_of(node), session_of(node)
+    for sql in (
+        "CREATE TABLE p (a int PRIMARY KEY) PARTITION BY LIST (a)",
+        "CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1)",
+        "INSERT INTO p VALUES (1)",
+        "CREATE TABLE c (a int REFERENCES p) PARTITION BY LIST (a)",
+        "CREATE TABLE c1 (a int)",
+        "INSERT INTO c1 VALUES (1)",
+    ):
+        await run(ddl, sql)
+    attach, delete = "ALTER TABLE c ATTACH PARTITION c1 FOR VALUES IN (1)", "DELETE FROM p1"
+    first, second = ((other, delete), (ddl, attach)) if ends_first else ((ddl, attach), (other, delete))
+    await run(first[0], "BEGIN")
+    await run(*first)
+    waiting = asyncio.create_task(run(*second))
+    for _ in range(20):
+        await asyncio.sleep(0)
+    assert not waiting.done()
+    await run(first[0], "COMMIT")
+    with pytest.raises(DatabaseError) as caught:
+        await waiting
+    assert caught.value.sqlstate == "23503"
 
 
 NEW_KEYS = {

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run
 from tests.peers import until
 
 STATEMENTS = {
@@ -18,19 +18,17 @@ STATEMENTS = {
 
 @pytest.mark.parametrize("statement", STATEMENTS)
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
-async def test_the_outcome_of_who_takes_the_name_is_waited_for(statement: str, end: str) -> None:
-    async with running_node() as node:
-        one, other = session_of(node), session_of(node)
-        await run(one, "BEGIN")
-        await run(one, "CREATE TABLE n (a int)")
-        await run(one, "INSERT INTO n VALUES (7)")
-        creating = asyncio.ensure_future(run(other, statement))
-        await until(lambda: one.coordinator.waits)
-        await run(one, end)
-        await creating
-        found = await run(other, "SELECT count(*) FROM pg_class WHERE relname = 'n'")
-        assert found == [(1,)]
-        if end == "COMMIT":
-            assert await run(other, "SELECT a FROM n") == [(7,)]
-        else:
-            await run(other, STATEMENTS[statement])
+async def test_the_outcome_of_who_takes_the_name_is_waited_for(one, other, statement: str, end: str) -> None:
+    await run(one, "BEGIN")
+    await run(one, "CREATE TABLE n (a int)")
+    await run(one, "INSERT INTO n VALUES (7)")
+    creating = asyncio.ensure_future(run(other, statement))
+    await until(lambda: one.coordinator.waits)
+    await run(one, end)
+    await creating
+    found = await run(other, "SELECT count(*) FROM pg_class WHERE relname = 'n'")
+    assert found == [(1,)]
+    if end == "COMMIT":
+        assert await run(other, "SELECT a FROM n") == [(7,)]
+    else:
+        await run(other, STATEMENTS[statement])

@@ -52,38 +52,35 @@ CREATE COLLATION any_case (provider = icu, locale = 'und-u-ks-level2', determini
 """
 
 
-async def test_rows_are_found_under_every_kind_of_shard_key_that_is_accepted() -> None:
-    async with running_node() as node:
-        await run(session_of(node), "CREATE DATABASE original")
-        session = session_of(node, database="original")
-        await run_script(session, TYPES)
-        kinds = set()
+async def test_rows_are_found_under_every_kind_of_shard_key_that_is_accepted(node) -> None:
+    await run(session_of(node), "CREATE DATABASE original")
+    session = session_of(node, database="original")
+    await run_script(session, TYPES)
+    kinds = set()
+    for number, (name, values) in enumerate(ACCEPTED.items()):
+        await run(session, f"CREATE TABLE t{number} (k {name}, n int UNIQUE) WITH (shard_key = 'k')")
+        rows = ", ".join(f"('{value}', {n})" for n, value in enumerate(values))
+        await run(session, f"INSERT INTO t{number} VALUES {rows}, (NULL, -1)")
+        table = session.instance.catalog.current("original").table("public", f"t{number}", ())
+        kinds.add(kind_of(table.columns[0].type_oid))
+    assert kinds >= {kind for oid, kind in KIND_OF.items() if can_be_key(oid)} - {"numeric", "jsonb"}
+    await run(session, "CREATE DATABASE copied TEMPLATE original")
+    for reader in (session, session_of(node, database="copied")):
         for number, (name, values) in enumerate(ACCEPTED.items()):
-            await run(session, f"CREATE TABLE t{number} (k {name}, n int UNIQUE) WITH (shard_key = 'k')")
-            rows = ", ".join(f"('{value}', {n})" for n, value in enumerate(values))
-            await run(session, f"INSERT INTO t{number} VALUES {rows}, (NULL, -1)")
-            table = session.instance.catalog.current("original").table("public", f"t{number}", ())
-            kinds.add(kind_of(table.columns[0].type_oid))
-        assert kinds >= {kind for oid, kind in KIND_OF.items() if can_be_key(oid)} - {"numeric", "jsonb"}
-        await run(session, "CREATE DATABASE copied TEMPLATE original")
-        for reader in (session, session_of(node, database="copied")):
-            for number, (name, values) in enumerate(ACCEPTED.items()):
-                assert await run(reader, f"SELECT count(k) FROM t{number}") == [(len(values),)], name
-                assert await run(reader, f"SELECT n FROM t{number} WHERE k IS NULL") == [(-1,)], name
-                for n, value in enumerate(values):
-                    assert await run(reader, f"SELECT n FROM t{number} WHERE k = '{value}'") == [(n,)], name
+            assert await run(reader, f"SELECT count(k) FROM t{number}") == [(len(values),)], name
+            assert await run(reader, f"SELECT n FROM t{number} WHERE k IS NULL") == [(-1,)], name
+            for n, value in enumerate(values):
+                assert await run(reader, f"SELECT n FROM t{number} WHERE k = '{value}'") == [(n,)], name
 
 
-async def test_other_shard_keys_are_refused_by_create_and_alter() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(session, TYPES)
-        for number, (name, message) in enumerate(REFUSED.items()):
-            created = await failure(session, f"CREATE TABLE t{number} (k {name}) WITH (shard_key = 'k')")
-            await run(session, f"CREATE TABLE t{number} (k {name})")
-            altered = await failure(session, f"ALTER TABLE t{number} SET (shard_key = 'k')")
-            for error in (created, altered):
-                assert (error.sqlstate, error.message) == ("0A000", f"{message} is not supported"), name
+async def test_other_shard_keys_are_refused_by_create_and_alter(session) -> None:
+    await run_script(session, TYPES)
+    for number, (name, message) in enumerate(REFUSED.items()):
+        created = await failure(session, f"CREATE TABLE t{number} (k {name}) WITH (shard_key = 'k')")
+        await run(session, f"CREATE TABLE t{number} (k {name})")
+        altered = await failure(session, f"ALTER TABLE t{number} SET (shard_key = 'k')")
+        for error in (created, altered):
+            assert (error.sqlstate, error.message) == ("0A000", f"{message} is not supported"), name
 
 
 async def test_a_table_that_has_a_refused_shard_key_still_opens(

@@ -48,15 +48,14 @@ async def test_a_change_leaves_the_child_of_another_session_alone(change, left):
         assert await run(second, "SELECT * FROM child") == [(2, 2)]
 
 
-async def test_temporary_tables_of_an_ordinary_role_are_discarded_and_go_with_its_session():
-    async with running_node() as node:
-        admin = session_of(node)
-        await run(admin, "CREATE ROLE worker LOGIN")
-        worker = Session(node.instance, user="worker", database="shardforge")
-        for ending in ("DISCARD TEMP", "DISCARD ALL"):
-            await run(worker, "CREATE TEMP TABLE scratch (a int)")
-            await run(worker, ending)
+async def test_temporary_tables_of_an_ordinary_role_are_discarded_and_go_with_its_session(node):
+    admin = session_of(node)
+    await run(admin, "CREATE ROLE worker LOGIN")
+    worker = Session(node.instance, user="worker", database="shardforge")
+    for ending in ("DISCARD TEMP", "DISCARD ALL"):
         await run(worker, "CREATE TEMP TABLE scratch (a int)")
-        await worker.close()
-        await until(lambda: all(table.name != "scratch" for table in admin.catalog.tables()))
-        await run(admin, "DROP ROLE worker")
+        await run(worker, ending)
+    await run(worker, "CREATE TEMP TABLE scratch (a int)")
+    await worker.close()
+    await until(lambda: all(table.name != "scratch" for table in admin.catalog.tables()))
+    await run(admin, "DROP ROLE worker")

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from tests.inprocess import failure, run, run_script, running_node, session_of
+from tests.inprocess import failure, run, run_script
 
 
-async def test_the_users_of_a_column_follow_it_to_a_type_of_the_same_kind() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(
-            session,
-            """CREATE TABLE t (n int, name varchar(2), listed int);
+async def test_the_users_of_a_column_follow_it_to_a_type_of_the_same_kind(session) -> None:
+    await run_script(
+        session,
+        """CREATE TABLE t (n int, name varchar(2), listed int);
             CREATE TABLE log (note text);
             CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql
                 AS 'BEGIN INSERT INTO log VALUES (tg_name); RETURN new; END';
@@ -18,10 +16,10 @@ async def test_the_users_of_a_column_follow_it_to_a_type_of_the_same_kind() -> N
             CREATE TRIGGER listed AFTER UPDATE OF listed ON t FOR EACH ROW EXECUTE FUNCTION note();
             CREATE RULE named AS ON DELETE TO t DO ALSO INSERT INTO log VALUES (old.name);
             CREATE FUNCTION longest() RETURNS text RETURN (SELECT max(name) FROM t)""",
-        )
-        await run(session, "ALTER TABLE t ALTER n TYPE bigint, ALTER name TYPE text, ALTER listed TYPE text")
-        assert (await failure(session, "ALTER TABLE t ALTER n TYPE text")).sqlstate == "0A000"
-        await run_script(session, "INSERT INTO t VALUES (5000000000, 'long'); UPDATE t SET listed = 'x'")
-        assert await run(session, "SELECT longest()") == [("long",)]
-        await run(session, "DELETE FROM t")
-        assert await run(session, "SELECT note FROM log ORDER BY 1") == [("large",), ("listed",), ("long",)]
+    )
+    await run(session, "ALTER TABLE t ALTER n TYPE bigint, ALTER name TYPE text, ALTER listed TYPE text")
+    assert (await failure(session, "ALTER TABLE t ALTER n TYPE text")).sqlstate == "0A000"
+    await run_script(session, "INSERT INTO t VALUES (5000000000, 'long'); UPDATE t SET listed = 'x'")
+    assert await run(session, "SELECT longest()") == [("long",)]
+    await run(session, "DELETE FROM t")
+    assert await run(session, "SELECT note FROM log ORDER BY 1") == [("large",), ("listed",), ("long",)]

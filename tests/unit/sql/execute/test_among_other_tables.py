@@ -16,7 +16,7 @@ from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
 from shardforge.txn.chunks import chunks_of
 from shardforge.txn.remote_filter import filter_of_owner
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run, session_of
 from tests.unit.sql.test_linear_statements import calls
 
 COLUMNS = "(tenant int, id int, n int, PRIMARY KEY (tenant, id)) WITH (shard_key = 'tenant')"
@@ -34,39 +34,38 @@ async def migrate(session: Session, table: str) -> None:
     assert await run(session, f"SELECT count(*), sum(id + n) FROM {table}") == [(6, 42)]
 
 
-async def test_a_small_table_costs_the_same_beside_few_and_many_rows() -> None:
-    async with running_node() as node:
-        session, costs = session_of(node), []
-        for rows in 100, 2000:
-            await fill(session, f"before{rows}", rows)
-            await fill(session, f"small{rows}", 6)
-            await fill(session, f"after{rows}", rows)
-            costs.append(await calls(migrate(session, f"small{rows}"), "shardforge.storage.version_scan"))
-        assert costs[1] <= 1.5 * costs[0], costs
+async def test_a_small_table_costs_the_same_beside_few_and_many_rows(node) -> None:
+    session, costs = session_of(node), []
+    for rows in 100, 2000:
+        await fill(session, f"before{rows}", rows)
+        await fill(session, f"small{rows}", 6)
+        await fill(session, f"after{rows}", rows)
+        costs.append(await calls(migrate(session, f"small{rows}"), "shardforge.storage.version_scan"))
+    assert costs[1] <= 1.5 * costs[0], costs
 
-        table = session.catalog.table(None, "small2000", ["public"])
-        space, shard = IndexSpace(table, table.indexes[0]), session.coordinator.router.shard_of(b"g")
-        assert terms.decode(space.owner_filter()).owner == terms.Owner(*space.place())
-        _, low, high = session.coordinator.router.part(b"g", b"h")
-        now = Timestamp(await session.coordinator.oracle.next())
-        asked = shard.ask(ScanSpans([(low, high)], now, False, 1000, 1000, space.owner_filter()))
-        assert await calls(asked, "shardforge.storage.version_scan") < 1000  # as the leader of another node reads
-        backwards = shard.ask(ScanSpans([(low, high)], now, True, 1000, 1000, space.owner_filter()))
-        assert await calls(backwards, "shardforge.storage.version_scan") < 1000
+    table = session.catalog.table(None, "small2000", ["public"])
+    space, shard = IndexSpace(table, table.indexes[0]), session.coordinator.router.shard_of(b"g")
+    assert terms.decode(space.owner_filter()).owner == terms.Owner(*space.place())
+    _, low, high = session.coordinator.router.part(b"g", b"h")
+    now = Timestamp(await session.coordinator.oracle.next())
+    asked = shard.ask(ScanSpans([(low, high)], now, False, 1000, 1000, space.owner_filter()))
+    assert await calls(asked, "shardforge.storage.version_scan") < 1000  # as the leader of another node reads
+    backwards = shard.ask(ScanSpans([(low, high)], now, True, 1000, 1000, space.owner_filter()))
+    assert await calls(backwards, "shardforge.storage.version_scan") < 1000
 
-        transaction, found = session.coordinator.begin_past(now), []
-        for reverse in False, True:
-            scan = transaction.open_scan(space.whole(), reverse=reverse, remote_filter=filter_of_owner(space))
-            found.append([pair async for chunk in chunks_of(scan, 2) for pair in chunk])
-        await transaction.rollback()
-        assert len(found[0]) == 6
-        assert found[1] == found[0][::-1]
+    transaction, found = session.coordinator.begin_past(now), []
+    for reverse in False, True:
+        scan = transaction.open_scan(space.whole(), reverse=reverse, remote_filter=filter_of_owner(space))
+        found.append([pair async for chunk in chunks_of(scan, 2) for pair in chunk])
+    await transaction.rollback()
+    assert len(found[0]) == 6
+    assert found[1] == found[0][::-1]
 
-        engine, owns = shard.leader.engine, space.owner()
-        stored = [key for key, _ in engine.scan(b"vg", b"vh")]
-        kept = [key for span in stretches_of(engine, space, b"vg", b"vh") for key, _ in engine.scan(*span)]
-        assert [key for key in kept if owns(key[1:])] == [key for key in stored if owns(key[1:])] != []
-        assert len(kept) < len(stored) / 10
+    engine, owns = shard.leader.engine, space.owner()
+    stored = [key for key, _ in engine.scan(b"vg", b"vh")]
+    kept = [key for span in stretches_of(engine, space, b"vg", b"vh") for key, _ in engine.scan(*span)]
+    assert [key for key in kept if owns(key[1:])] == [key for key in stored if owns(key[1:])] != []
+    assert len(kept) < len(stored) / 10
 
 
 @pytest.mark.parametrize("own", [(oids.INT4,), (oids.TEXT,), (oids.UUID,), (oids.INT4, oids.TEXT)])

@@ -63,31 +63,29 @@ async def test_an_upsert_of_many_rows_ends_as_one_of_single_rows() -> None:
     assert states >= {"", "23505", "21000"}
 
 
-async def test_an_insert_that_waits_holds_none_of_its_later_keys() -> None:
-    async with running_node() as node:
-        first, second = session_of(node), session_of(node)
-        await run(first, "CREATE TABLE t (id int PRIMARY KEY)")
-        await run(first, "BEGIN")
-        await run(first, "INSERT INTO t VALUES (1)")
-        waiting = asyncio.create_task(run(second, "INSERT INTO t SELECT generate_series(1, 100)"))
-        while await run(first, "SELECT count(*) FROM pg_locks WHERE NOT granted") == [(0,)]:  # noqa: ASYNC110
-            await asyncio.sleep(0)
-        await run(first, "INSERT INTO t SELECT generate_series(2, 100)")
-        await run(first, "ROLLBACK")
-        await waiting
-        assert await run(first, "SELECT count(*) FROM t") == [(100,)]
+async def test_an_insert_that_waits_holds_none_of_its_later_keys(node) -> None:
+    first, second = session_of(node), session_of(node)
+    await run(first, "CREATE TABLE t (id int PRIMARY KEY)")
+    await run(first, "BEGIN")
+    await run(first, "INSERT INTO t VALUES (1)")
+    waiting = asyncio.create_task(run(second, "INSERT INTO t SELECT generate_series(1, 100)"))
+    while await run(first, "SELECT count(*) FROM pg_locks WHERE NOT granted") == [(0,)]:  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    await run(first, "INSERT INTO t SELECT generate_series(2, 100)")
+    await run(first, "ROLLBACK")
+    await waiting
+    assert await run(first, "SELECT count(*) FROM t") == [(100,)]
 
 
-async def test_new_keys_heed_deletions_after_the_snapshot_and_savepoints() -> None:
-    async with running_node() as node:
-        first, second = session_of(node), session_of(node)
-        await run(first, "CREATE TABLE t (id int PRIMARY KEY)")
-        await run(first, "INSERT INTO t VALUES (7)")
-        await run(first, "BEGIN ISOLATION LEVEL REPEATABLE READ")
-        await run(first, "SAVEPOINT s")
-        await run(first, "INSERT INTO t SELECT generate_series(10, 20)")
-        await run(first, "ROLLBACK TO s")
-        await run(second, "SET lock_timeout = '1s'")
-        await run(second, "INSERT INTO t VALUES (15)")
-        await run(second, "DELETE FROM t WHERE id = 7")
-        assert (await failure(first, "INSERT INTO t SELECT generate_series(1, 9)")).sqlstate == "40001"
+async def test_new_keys_heed_deletions_after_the_snapshot_and_savepoints(node) -> None:
+    first, second = session_of(node), session_of(node)
+    await run(first, "CREATE TABLE t (id int PRIMARY KEY)")
+    await run(first, "INSERT INTO t VALUES (7)")
+    await run(first, "BEGIN ISOLATION LEVEL REPEATABLE READ")
+    await run(first, "SAVEPOINT s")
+    await run(first, "INSERT INTO t SELECT generate_series(10, 20)")
+    await run(first, "ROLLBACK TO s")
+    await run(second, "SET lock_timeout = '1s'")
+    await run(second, "INSERT INTO t VALUES (15)")
+    await run(second, "DELETE FROM t WHERE id = 7")
+    assert (await failure(first, "INSERT INTO t SELECT generate_series(1, 9)")).sqlstate == "40001"

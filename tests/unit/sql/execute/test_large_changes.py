@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.inprocess import failure, run, run_script, running_node, session_of
+from tests.inprocess import failure, run, run_script, session_of
 
 ROWS = 1500
 MEMORY = 100_000
@@ -38,27 +38,25 @@ async def changed(session, statement):
 
 
 @on_both
-async def test_rows_wait_in_files_and_each_changes_once(table):
-    async with running_node() as node:
-        session = await filled(node, table)
-        session.context().work_memory = MEMORY
-        await run(session, "UPDATE t SET n = n + 1")
-        assert node.instance.spill.files > 0
-        assert await changed(session, f"UPDATE t SET n = n + 1 FROM {TWICE}") == ROWS
-        assert await run(session, "SELECT count(*) FROM t WHERE n = id + 2") == [(ROWS,)]
-        assert await run(session, "SELECT id FROM t WHERE n = 1200") == [(1198,)]
-        assert await changed(session, f"DELETE FROM t USING {TWICE} AND t.id > 1") == ROWS - 1
-        assert await run(session, "SELECT id FROM t WHERE n > 0") == [(1,)]
+async def test_rows_wait_in_files_and_each_changes_once(node, table):
+    session = await filled(node, table)
+    session.context().work_memory = MEMORY
+    await run(session, "UPDATE t SET n = n + 1")
+    assert node.instance.spill.files > 0
+    assert await changed(session, f"UPDATE t SET n = n + 1 FROM {TWICE}") == ROWS
+    assert await run(session, "SELECT count(*) FROM t WHERE n = id + 2") == [(ROWS,)]
+    assert await run(session, "SELECT id FROM t WHERE n = 1200") == [(1198,)]
+    assert await changed(session, f"DELETE FROM t USING {TWICE} AND t.id > 1") == ROWS - 1
+    assert await run(session, "SELECT id FROM t WHERE n > 0") == [(1,)]
 
 
 @on_both
-async def test_unique_keys_are_swapped_between_the_first_rows_and_the_last(table):
-    async with running_node() as node:
-        session = await filled(node, table)
-        session.context().work_memory = MEMORY
-        for column in ("name", "id"):
-            await run(session, f"UPDATE t SET {column} = {ROWS + 1} - id")
-        assert await run(session, "SELECT count(*) FROM t WHERE name::int = id AND n <> id") == [(ROWS,)]
+async def test_unique_keys_are_swapped_between_the_first_rows_and_the_last(node, table):
+    session = await filled(node, table)
+    session.context().work_memory = MEMORY
+    for column in ("name", "id"):
+        await run(session, f"UPDATE t SET {column} = {ROWS + 1} - id")
+    assert await run(session, "SELECT count(*) FROM t WHERE name::int = id AND n <> id") == [(ROWS,)]
 
 
 async def test_later_portions_do_not_see_the_earlier_ones(node):

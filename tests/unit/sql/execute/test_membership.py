@@ -10,7 +10,7 @@ from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.expressions.membership import FEW
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run
 
 INT4_EQUAL, INT4_ARRAY = 65, 1007
 
@@ -50,19 +50,17 @@ VALUES = [
 ]
 
 
-async def test_long_and_short_arrays_give_the_same_answers() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        for name, values, other in VALUES:
-            for asked in (*values, other, "NULL"):
-                for listed in (values[:1], [*values[1:], "NULL"], [*values, "NULL"]):
-                    short = ", ".join(listed)
-                    long = ", ".join([short] + [other] * FEW) if asked != other else ", ".join([short] * 3 * FEW)
-                    for operation in ("= ANY", "<> ALL"):
-                        # a subquery, so that the array is a value and not a list
-                        one, many = (
-                            f"({asked})::{name} {operation} ((SELECT ARRAY[{items}]::{name}[])::{name}[])"
-                            for items in (short, long)
-                        )
-                        ((first, second),) = await run(session, f"SELECT {one}, {many}")
-                        assert first is second, (one, first, second)
+async def test_long_and_short_arrays_give_the_same_answers(session) -> None:
+    for name, values, other in VALUES:
+        for asked in (*values, other, "NULL"):
+            for listed in (values[:1], [*values[1:], "NULL"], [*values, "NULL"]):
+                short = ", ".join(listed)
+                long = ", ".join([short] + [other] * FEW) if asked != other else ", ".join([short] * 3 * FEW)
+                for operation in ("= ANY", "<> ALL"):
+                    # a subquery, so that the array is a value and not a list
+                    one, many = (
+                        f"({asked})::{name} {operation} ((SELECT ARRAY[{items}]::{name}[])::{name}[])"
+                        for items in (short, long)
+                    )
+                    ((first, second),) = await run(session, f"SELECT {one}, {many}")
+                    assert first is second, (one, first, second)

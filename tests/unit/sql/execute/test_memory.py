@@ -130,13 +130,11 @@ async def test_a_node_short_of_memory_sorts_on_disk_and_gets_all_memory_back() -
         assert metrics["memory_bytes"].samples[("caches",)] == 40 * MIB
 
 
-async def test_rows_that_a_subquery_could_not_keep_do_not_add_up_over_its_executions() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t AS SELECT g AS n FROM generate_series(1, 300) g")
-        session.context().work_memory = 40_000
-        query = "SELECT sum((SELECT n FROM t WHERE n + g = 300)) FROM generate_series(1, 20) g"
-        assert await run(session, query) == [(5790,)]
+async def test_rows_that_a_subquery_could_not_keep_do_not_add_up_over_its_executions(session) -> None:
+    await run(session, "CREATE TABLE t AS SELECT g AS n FROM generate_series(1, 300) g")
+    session.context().work_memory = 40_000
+    query = "SELECT sum((SELECT n FROM t WHERE n + g = 300)) FROM generate_series(1, 20) g"
+    assert await run(session, query) == [(5790,)]
 
 
 @pytest.mark.interpreted

@@ -16,7 +16,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.json.codecs import parse_jsonb
 from shardforge.sql.types.values import Array, Jsonb, Record
 from tests.golden.calls import Settings, context
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run, session_of
 
 CTX = context(Settings())
 
@@ -69,10 +69,9 @@ def test_paths_read_keys_and_positions() -> None:
     assert binary.extract_path(value, Array(["a", None])) is None
 
 
-async def test_subscripts_read_keys_and_positions() -> None:
-    async with running_node() as node:
-        query = """SELECT j['a']['1'], j['a']['x'], (NULL::jsonb)['a'] FROM (SELECT '{"a": [1, 2]}'::jsonb) t (j)"""
-        assert await run(session_of(node), query) == [(Jsonb(Decimal(2)), None, None)]
+async def test_subscripts_read_keys_and_positions(node) -> None:
+    query = """SELECT j['a']['1'], j['a']['x'], (NULL::jsonb)['a'] FROM (SELECT '{"a": [1, 2]}'::jsonb) t (j)"""
+    assert await run(session_of(node), query) == [(Jsonb(Decimal(2)), None, None)]
 
 
 def aggregated(name: str, arg_types: tuple[int, ...], rows: list[tuple[Any, ...]]) -> Any:

@@ -18,18 +18,16 @@ from tests.inprocess import failure, run, running_node, session_of
 
 
 @pytest.mark.parametrize("letter", ["é", "Ж", "ñ", "ß", "日"])
-async def test_functions_agree_on_letters(letter: str) -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        [(ctype, upper, alike, word, alpha)] = await run(
-            session,
-            "SELECT current_setting('lc_ctype'), upper(lower($1)), upper($1) ILIKE lower($1), $1 ~ '^\\w$',"
-            " $1 ~ '^[[:alpha:]]$' AND $1 !~ '[^[:alnum:]]'",
-            (letter,),
-        )
-        assert ctype == "C.UTF-8"
-        assert upper == (letter.upper() if len(letter.upper()) == 1 else letter)
-        assert (alike, word, alpha) == (True, True, True)
+async def test_functions_agree_on_letters(session, letter: str) -> None:
+    [(ctype, upper, alike, word, alpha)] = await run(
+        session,
+        "SELECT current_setting('lc_ctype'), upper(lower($1)), upper($1) ILIKE lower($1), $1 ~ '^\\w$',"
+        " $1 ~ '^[[:alpha:]]$' AND $1 !~ '[^[:alnum:]]'",
+        (letter,),
+    )
+    assert ctype == "C.UTF-8"
+    assert upper == (letter.upper() if len(letter.upper()) == 1 else letter)
+    assert (alike, word, alpha) == (True, True, True)
 
 
 async def test_a_database_reports_the_ctype_that_it_was_made_with() -> None:

@@ -11,26 +11,24 @@ from tests.inprocess import run, run_script, running_node, session_of
 READ = "SELECT sum(seq_tup_read + idx_tup_fetch) FROM pg_stat_user_tables"
 
 
-async def test_a_page_within_a_large_tenant_reads_only_its_rows() -> None:
+async def test_a_page_within_a_large_tenant_reads_only_its_rows(session) -> None:
     pages = {
         "tenant = 0 AND id > 1500 ORDER BY id": range(1505, 1605, 5),
         "tenant = 0 AND id <= 1500 ORDER BY id DESC": range(1500, 1400, -5),
         "(tenant, id) > (0, 1500) ORDER BY tenant, id": range(1505, 1605, 5),
     }
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(
-            session,
-            """CREATE TABLE t (id int PRIMARY KEY, tenant int NOT NULL, note text);
+    await run_script(
+        session,
+        """CREATE TABLE t (id int PRIMARY KEY, tenant int NOT NULL, note text);
             INSERT INTO t SELECT n, CASE WHEN n % 5 = 0 THEN 0 ELSE n % 200 END FROM generate_series(1, 3000) n;
             CREATE INDEX ON t (tenant); ANALYZE""",
-        )
-        for page, ids in pages.items():
-            [[before]] = await run(session, READ)
-            rows = await run(session, f"SELECT * FROM t WHERE {page} LIMIT 20")
-            [[after]] = await run(session, READ)
-            assert [row[0] for row in rows] == list(ids)
-            assert after - before <= 3 * len(ids), page
+    )
+    for page, ids in pages.items():
+        [[before]] = await run(session, READ)
+        rows = await run(session, f"SELECT * FROM t WHERE {page} LIMIT 20")
+        [[after]] = await run(session, READ)
+        assert [row[0] for row in rows] == list(ids)
+        assert after - before <= 3 * len(ids), page
 
 
 @pytest.mark.parametrize(

@@ -94,18 +94,16 @@ async def test_an_alternative_is_compiled_once_by_the_first_run_that_needs_it(
             assert (len(set(rows)), len(rows), len(late)) == (count, count, 1)
 
 
-async def test_plans_share_the_codec_of_a_table_until_it_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_plans_share_the_codec_of_a_table_until_it_changes(session, monkeypatch: pytest.MonkeyPatch) -> None:
     made, codec = [], table_forms.RowCodec
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY, a int)")
-        await run(session, "INSERT INTO t VALUES (1, 2)")
-        await run(session, "SELECT id FROM t")
-        monkeypatch.setattr(table_forms, "RowCodec", lambda *args: made.append(None) or codec(*args))
-        assert await run(session, "SELECT * FROM t") == [(1, 2)]
-        assert not made
-        for default in (3, 4):
-            await run(session, "BEGIN")
-            await run(session, f"ALTER TABLE t ADD b int DEFAULT {default}")
-            assert await run(session, "SELECT * FROM t") == [(1, 2, default)]
-            await run(session, "ROLLBACK")
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, a int)")
+    await run(session, "INSERT INTO t VALUES (1, 2)")
+    await run(session, "SELECT id FROM t")
+    monkeypatch.setattr(table_forms, "RowCodec", lambda *args: made.append(None) or codec(*args))
+    assert await run(session, "SELECT * FROM t") == [(1, 2)]
+    assert not made
+    for default in (3, 4):
+        await run(session, "BEGIN")
+        await run(session, f"ALTER TABLE t ADD b int DEFAULT {default}")
+        assert await run(session, "SELECT * FROM t") == [(1, 2, default)]
+        await run(session, "ROLLBACK")

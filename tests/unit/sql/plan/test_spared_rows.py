@@ -6,7 +6,7 @@ import pytest
 
 from shardforge.sql.functions.textsearch import functions
 from shardforge.sql.session.session import Session
-from tests.inprocess import run, run_script, running_node, session_of
+from tests.inprocess import run, run_script
 
 READ = "SELECT sum(seq_tup_read + idx_tup_fetch) FROM pg_stat_user_tables"
 
@@ -72,24 +72,22 @@ SEARCHES = {
 
 
 async def test_a_text_search_parses_its_rows_again_only_where_the_index_cannot_tell(
-    monkeypatch: pytest.MonkeyPatch,
+    session: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     parsed: list[str] = []
     words = functions.words
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(
-            session,
-            """CREATE TABLE t (id int PRIMARY KEY, body text);
+    await run_script(
+        session,
+        """CREATE TABLE t (id int PRIMARY KEY, body text);
             CREATE INDEX ON t USING gin (to_tsvector('english', body));
             INSERT INTO t VALUES (1, 'cats'), (2, 'cat dog'), (3, 'dog'), (4, 'dog cat'), (5, 'cat'), (6, 'cat');
             BEGIN; UPDATE t SET body = 'bird' WHERE id = 5; DELETE FROM t WHERE id = 6""",
-        )
-        monkeypatch.setattr(functions, "words", lambda config, text: parsed.append(text) or words(config, text))
-        for query, (expected, is_checked) in SEARCHES.items():
-            parsed.clear()
-            rows = await run(session, f"SELECT id FROM t WHERE to_tsvector('english', body) @@ '{query}' ORDER BY 1")
-            assert ([row[0] for row in rows], bool(parsed)) == (expected, is_checked), query
+    )
+    monkeypatch.setattr(functions, "words", lambda config, text: parsed.append(text) or words(config, text))
+    for query, (expected, is_checked) in SEARCHES.items():
+        parsed.clear()
+        rows = await run(session, f"SELECT id FROM t WHERE to_tsvector('english', body) @@ '{query}' ORDER BY 1")
+        assert ([row[0] for row in rows], bool(parsed)) == (expected, is_checked), query
 
 
 async def test_a_join_does_not_hash_a_large_table_whose_size_is_not_known(session: Session) -> None:

@@ -11,7 +11,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from tests.inprocess import failure, run, run_each, run_text, running_node, session_of
+from tests.inprocess import failure, run, run_each, run_text, session_of
 from tests.locks import until_blocked
 from tests.paths import ROOT
 
@@ -46,10 +46,9 @@ async def answers(node: Node, recorded: list[dict[str, Any]]) -> list[tuple[dict
 
 @pytest.mark.parametrize("name", SCRIPTS)
 @pytest.mark.usefixtures("both_ways")
-async def test_routines_answer_as_postgresql_does(name: str) -> None:
+async def test_routines_answer_as_postgresql_does(node: Node, name: str) -> None:
     lines = SCRIPTS[name].read_text("utf-8").splitlines()
-    async with running_node() as node:
-        assert await answers(node, [json.loads(line) for line in lines]) == []
+    assert await answers(node, [json.loads(line) for line in lines]) == []
 
 
 # ---- beside other sessions -----------------------------------------------------------------------

@@ -31,13 +31,12 @@ async def cancelled_commit(node, heard):
     return commit
 
 
-async def test_it_is_answered_when_the_other_nodes_have_heard():
-    async with running_node() as node:
-        heard = asyncio.Event()
-        commit = await cancelled_commit(node, heard)
-        heard.set()
-        assert await commit
-        assert await run(session_of(node), "SELECT id FROM t") == [(1,)]
+async def test_it_is_answered_when_the_other_nodes_have_heard(node):
+    heard = asyncio.Event()
+    commit = await cancelled_commit(node, heard)
+    heard.set()
+    assert await commit
+    assert await run(session_of(node), "SELECT id FROM t") == [(1,)]
 
 
 @pytest.mark.interpreted

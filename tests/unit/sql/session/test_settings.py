@@ -13,7 +13,7 @@ from shardforge.sql.session.settings.parameters import CONSTANTS, PARAMETERS, us
 from shardforge.sql.session.settings.search_path import names_in
 from shardforge.sql.session.settings.values import Settings
 from shardforge.storage.wal.log import SEGMENT_SIZE
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run
 
 
 def test_local_ends_with_the_transaction_and_session_values_stay() -> None:
@@ -176,14 +176,12 @@ def test_a_time_of_many_digits_is_refused(digits: int) -> None:
     assert caught.value.sqlstate == "22023"
 
 
-async def test_a_table_is_found_at_the_end_of_a_long_search_path() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, "CREATE SCHEMA last")
-        await run(session, "CREATE TABLE last.t AS SELECT 7")
-        path = ", ".join(f"tenant_{number}" for number in range(30_000))
-        await run(session, f"SELECT set_config('search_path', '{path}, last', false)")
-        assert await run(session, "SELECT *, current_schema() FROM t") == [(7, "last")]
+async def test_a_table_is_found_at_the_end_of_a_long_search_path(session) -> None:
+    await run(session, "CREATE SCHEMA last")
+    await run(session, "CREATE TABLE last.t AS SELECT 7")
+    path = ", ".join(f"tenant_{number}" for number in range(30_000))
+    await run(session, f"SELECT set_config('search_path', '{path}, last', false)")
+    assert await run(session, "SELECT *, current_schema() FROM t") == [(7, "last")]
 
 
 def test_a_session_begins_with_the_stored_values_that_it_can_use() -> None:

@@ -57,9 +57,8 @@ async def test_rows_about_sessions_and_locks_are_made_while_these_come_and_go(mo
         assert reading.result() >= 5
 
 
-async def test_the_listed_time_zones_are_those_that_can_be_used():
-    async with running_node() as node:
-        wrong = "SELECT name FROM pg_timezone_names WHERE timezone(name, now()) - timezone('UTC', now()) <> utc_offset"
-        assert await run(session_of(node), wrong) == []
-        berlin = "SELECT abbrev, is_dst, utc_offset::text FROM pg_timezone_names WHERE name = 'Europe/Berlin'"
-        assert await run(session_of(node), berlin) in ([("CET", False, "01:00:00")], [("CEST", True, "02:00:00")])
+async def test_the_listed_time_zones_are_those_that_can_be_used(node):
+    wrong = "SELECT name FROM pg_timezone_names WHERE timezone(name, now()) - timezone('UTC', now()) <> utc_offset"
+    assert await run(session_of(node), wrong) == []
+    berlin = "SELECT abbrev, is_dst, utc_offset::text FROM pg_timezone_names WHERE name = 'Europe/Berlin'"
+    assert await run(session_of(node), berlin) in ([("CET", False, "01:00:00")], [("CEST", True, "02:00:00")])

@@ -49,14 +49,12 @@ SEARCHES = [
 ]
 
 
-async def test_a_search_finds_what_a_filter_passes() -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run_script(
-            session,
-            f"CREATE TABLE t ({COLUMNS}); CREATE EXTENSION citext;"
-            "CREATE COLLATION blind (provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
-        )
-        for table, condition in SEARCHES:
-            passed = await run(session, f"SELECT count(*) FILTER (WHERE {condition}) FROM {table}")
-            assert await run(session, f"SELECT count(*) FROM {table} WHERE {condition}") == passed != [(0,)], condition
+async def test_a_search_finds_what_a_filter_passes(session) -> None:
+    await run_script(
+        session,
+        f"CREATE TABLE t ({COLUMNS}); CREATE EXTENSION citext;"
+        "CREATE COLLATION blind (provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
+    )
+    for table, condition in SEARCHES:
+        passed = await run(session, f"SELECT count(*) FILTER (WHERE {condition}) FROM {table}")
+        assert await run(session, f"SELECT count(*) FROM {table} WHERE {condition}") == passed != [(0,)], condition

@@ -12,7 +12,7 @@ from shardforge.sql.catalog.relations import Wanted
 from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
 from shardforge.sql.virtual import virtual_tables
-from tests.inprocess import run, run_script, running_node, session_of
+from tests.inprocess import run, run_script, session_of
 
 SCHEMA = """
 CREATE ROLE r0; CREATE SCHEMA s0; SET search_path = public, s0, s1;
@@ -100,15 +100,14 @@ async def change(session: Session, text: str, number: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(2))
-async def test_kept_rows_equal_fresh_rows_after_random_ddl(seed: int) -> None:
+async def test_kept_rows_equal_fresh_rows_after_random_ddl(node, seed: int) -> None:
     random = Random(seed)
-    async with running_node() as node:
-        writer, other = session_of(node), session_of(node)
-        await run_script(writer, SCHEMA)
-        await run(writer, "BEGIN")
-        for number, text in enumerate(random.sample(CHANGES, len(CHANGES)), start=2):
-            await change(writer, text, number)
-            compare(writer, random)
-            await run(writer, random.choice(["COMMIT AND CHAIN", "ROLLBACK AND CHAIN", "ROLLBACK TO s", "SELECT"]))
-            await run(other, "SELECT")
-            compare(random.choice([writer, other]), random)
+    writer, other = session_of(node), session_of(node)
+    await run_script(writer, SCHEMA)
+    await run(writer, "BEGIN")
+    for number, text in enumerate(random.sample(CHANGES, len(CHANGES)), start=2):
+        await change(writer, text, number)
+        compare(writer, random)
+        await run(writer, random.choice(["COMMIT AND CHAIN", "ROLLBACK AND CHAIN", "ROLLBACK TO s", "SELECT"]))
+        await run(other, "SELECT")
+        compare(random.choice([writer, other]), random)

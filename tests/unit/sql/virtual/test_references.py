@@ -10,7 +10,7 @@ import pytest
 
 from shardforge.sql import pgdata
 from shardforge.sql.session.session import Session
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import run
 
 OBJECTS = Path(__file__).with_name("every_object.sql").read_text().removesuffix(";\n").split(";\n")
 BY_CATALOG = (
@@ -57,16 +57,14 @@ async def dangling(session: Session) -> dict[str, list[Any]]:
 
 
 @pytest.mark.parametrize("version", [15, pytest.param(18, marks=pytest.mark.slow)])
-async def test_each_reference_between_catalog_tables_finds_its_row(version: int) -> None:
-    async with running_node() as node:
-        session = session_of(node)
-        await run(session, f"ALTER DATABASE shardforge SET shardforge.postgresql_version = {version}")
-        for name in pgdata.extensions():
-            await run(session, f'CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE')
-        for statement in OBJECTS:
-            await run(session, statement)
-        assert len(await run(session, "SELECT FROM pg_get_catalog_foreign_keys()")) > 200
-        assert await dangling(session) == {}
-        for table in ("pg_class", "pg_type", "pg_proc", "pg_constraint", "pg_trigger", "pg_operator", "pg_opclass"):
-            assert await run(session, f"SELECT oid FROM {table} GROUP BY 1 HAVING count(*) > 1") == [], table
-        assert await run(session, "SELECT oid FROM pg_type WHERE format_type(oid, NULL) = '???'") == []
+async def test_each_reference_between_catalog_tables_finds_its_row(session: Session, version: int) -> None:
+    await run(session, f"ALTER DATABASE shardforge SET shardforge.postgresql_version = {version}")
+    for name in pgdata.extensions():
+        await run(session, f'CREATE EXTENSION IF NOT EXISTS "{name}" CASCADE')
+    for statement in OBJECTS:
+        await run(session, statement)
+    assert len(await run(session, "SELECT FROM pg_get_catalog_foreign_keys()")) > 200
+    assert await dangling(session) == {}
+    for table in ("pg_class", "pg_type", "pg_proc", "pg_constraint", "pg_trigger", "pg_operator", "pg_opclass"):
+        assert await run(session, f"SELECT oid FROM {table} GROUP BY 1 HAVING count(*) > 1") == [], table
+    assert await run(session, "SELECT oid FROM pg_type WHERE format_type(oid, NULL) = '???'") == []
