@@ -34,9 +34,6 @@ from shardforge.node.environment import Environment
 from shardforge.sql.session.session import Session
 
 T = TypeVar("T")
-Cost = tuple[float, float]
-"""Microseconds, and those of them that the kernel took."""
-
 ACCOUNTS = 20_000
 PATIENCE_MS = 60_000
 """No election in between, however slowly callgrind runs."""

@@ -250,12 +250,6 @@ def record(reader: Reader, anchor: bytes, txn_id: int) -> bytes | None:
     return reader.get(b"c" + anchor + _pack_u64(txn_id))
 
 
-def record_span(anchor: bytes, txn_id: int) -> tuple[bytes, bytes]:
-    """The engine's span that holds a transaction's record, and nothing else."""
-    key = b"c" + anchor + _pack_u64(txn_id)
-    return key, key + b"\x00"
-
-
 def as_record(engine_key: bytes, data: bytes) -> Record:
     """A record from its pair in the engine."""
     return Record(engine_key[1:-8], _unpack_u64(engine_key[-8:])[0], data)

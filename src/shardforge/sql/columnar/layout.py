@@ -7,6 +7,7 @@ from typing import Final
 from shardforge.encoding.storedtypes import kind_of
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.statistics import TableStatistics
+from shardforge.sql.columnar.values import PLAIN_TYPES
 from shardforge.sql.types import oids
 
 NUMERIC_DIGITS_MAX: Final = 38
@@ -14,13 +15,7 @@ WIDE_BYTES: Final = 128
 """Values that are wider on average are prose or documents, which few reports read and which fill most of a copy."""
 
 _TYPES: Final = {
-    oids.BOOL: "BOOLEAN",
-    oids.INT2: "SMALLINT",
-    oids.INT4: "INTEGER",
-    oids.INT8: "BIGINT",
-    oids.OID: "UINTEGER",
-    oids.FLOAT4: "FLOAT",
-    oids.FLOAT8: "DOUBLE",
+    **PLAIN_TYPES,
     oids.DATE: "DATE",
     oids.TIMESTAMP: "TIMESTAMP",
     oids.TIMESTAMPTZ: "TIMESTAMP",

@@ -10,7 +10,7 @@ from shardforge.sql.types import oids
 
 _DAY_0: Final = datetime.date(2000, 1, 1)
 _MOMENT_0: Final = datetime.datetime(2000, 1, 1)  # noqa: DTZ001  # the copy's timestamps are all in UTC
-_PLAIN: Final = {
+PLAIN_TYPES: Final = {
     oids.BOOL: "BOOLEAN",
     oids.INT2: "SMALLINT",
     oids.INT4: "INTEGER",
@@ -70,8 +70,8 @@ def literal(value: Any, type_oid: int) -> Value:
         return Value("NULL", 0 if type_oid == oids.NUMERIC else None)
     if type_oid == oids.NUMERIC:
         return _numeric(value)
-    if type_oid in _PLAIN:
-        return Value(f"{quoted(str(value))}::{_PLAIN[type_oid]}")
+    if type_oid in PLAIN_TYPES:
+        return Value(f"{quoted(str(value))}::{PLAIN_TYPES[type_oid]}")
     if type_oid in TEXTS:
         return Value(quoted(value))
     if type_oid == oids.BPCHAR:

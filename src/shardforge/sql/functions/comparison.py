@@ -18,7 +18,7 @@ from shardforge.sql.types.record import field_types, record_sort_key
 from shardforge.sql.types.registry import sort_key
 from shardforge.sql.types.strings import bpchar_sort_key
 
-_NATIVE = {
+COMPARISONS: dict[str, Callable[[Any, Any], Any]] = {
     "eq": operator.eq,
     "ne": operator.ne,
     "lt": operator.lt,
@@ -81,16 +81,16 @@ _NATIVE_COMPARE = (
 )
 
 for _prefix in _NATIVE_PREFIXES:
-    for _suffix, _operator in _NATIVE.items():
+    for _suffix, _operator in COMPARISONS.items():
         if _prefix == "text_" and _suffix in ("eq", "ne"):
             continue
         implements(_prefix + _suffix)(_operator)
-for _suffix, _operator in _NATIVE.items():
+for _suffix, _operator in COMPARISONS.items():
     implements(f"name{_suffix}text", f"text{_suffix}name")(_operator)
 implements("texteq", "xideq", "cideq", "oidvectoreq")(operator.eq)
 implements("textne", "xidneq", "oidvectorne")(operator.ne)
 for _suffix in ("lt", "le", "gt", "ge"):
-    implements(f"text_pattern_{_suffix}")(_NATIVE[_suffix])
+    implements(f"text_pattern_{_suffix}")(COMPARISONS[_suffix])
 
 
 @implements(*_NATIVE_COMPARE)
@@ -136,7 +136,7 @@ def smaller(a: Any, b: Any) -> Any:
 
 def ordered() -> list[tuple[str, Callable[[Any, Any], Any]]]:
     """The operators and the three-way comparison, by how the names of internal functions end."""
-    return [*_NATIVE.items(), ("cmp", three_way)]
+    return [*COMPARISONS.items(), ("cmp", three_way)]
 
 
 def by_sort_key(compare: Callable[[Any, Any], Any]) -> Callable[..., Callable[[Any, Any], Any]]:
@@ -222,7 +222,7 @@ def _blank_insensitive(compare: Callable[[Any, Any], Any]) -> Callable[[str, str
     return compare_bpchar
 
 
-for _suffix, _operator in _NATIVE.items():
+for _suffix, _operator in COMPARISONS.items():
     implements(f"bpchar{_suffix}")(_blank_insensitive(_operator))
     if _suffix not in ("eq", "ne"):
         implements(f"bpchar_pattern_{_suffix}")(_blank_insensitive(_operator))
@@ -253,7 +253,7 @@ def _vector_operator(compare: Callable[[Any, Any], Any]) -> Callable[[Any, Any],
 
 
 for _suffix in ("lt", "le", "gt", "ge"):
-    implements(f"oidvector{_suffix}")(_vector_operator(_NATIVE[_suffix]))
+    implements(f"oidvector{_suffix}")(_vector_operator(COMPARISONS[_suffix]))
 implements("btoidvectorcmp")(_vector_operator(three_way))
 
 # ---------------------------------------------------------------- records
@@ -288,7 +288,7 @@ def _record_operator(compare: Callable[[Any, Any], Any]) -> Callable[[Any, Any],
     return compare_records
 
 
-for _suffix, _operator in _NATIVE.items():
+for _suffix, _operator in COMPARISONS.items():
     implements(f"record_{_suffix}")(_record_operator(_operator))
 implements("btrecordcmp")(_record_operator(three_way))
 

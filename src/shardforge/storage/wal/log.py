@@ -116,7 +116,6 @@ class RaftLog:
         """Bytes of torn tail that opening cut."""
         self.repaired = ""
         """Damage that opening found, and that cost nothing."""
-        self.synced_bytes = 0
         self.sync_count = 0
 
     @property
@@ -539,7 +538,6 @@ class RaftLog:
         sequence, offset = self._sequence, self._segments[self._sequence]
         size = sum(change.size for change in changes)
         self._files.write(self._mark_descriptor, pack_mark((sequence, offset + size)), 0)
-        self.synced_bytes += size
         self.sync_count += 1
         with self._state:
             self._segments[sequence] = offset + size

@@ -6,11 +6,10 @@ range of timestamps is later than every finite one. Source: PostgreSQL 15, date_
 
 from __future__ import annotations
 
-import operator
 from collections.abc import Callable
 from typing import Any
 
-from shardforge.sql.functions.comparison import three_way
+from shardforge.sql.functions.comparison import COMPARISONS, three_way
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.datetime.arithmetic import zone_of
 from shardforge.sql.functions.registry import implements
@@ -27,15 +26,7 @@ from shardforge.sql.types.datetime.calendar import (
 from shardforge.sql.types.datetime.text import timetz_sort_key
 from shardforge.sql.types.values import TimeTz
 
-_OPERATORS: dict[str, Callable[[Any, Any], Any]] = {
-    "eq": operator.eq,
-    "ne": operator.ne,
-    "lt": operator.lt,
-    "le": operator.le,
-    "gt": operator.gt,
-    "ge": operator.ge,
-    "cmp": three_way,
-}
+_OPERATORS: dict[str, Callable[[Any, Any], Any]] = {**COMPARISONS, "cmp": three_way}
 
 for _name, _operator in _OPERATORS.items():
     for _type in ("date", "time", "timestamp"):

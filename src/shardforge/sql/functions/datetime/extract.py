@@ -33,6 +33,7 @@ from shardforge.sql.types.datetime.calendar import (
     julian_of,
     split,
 )
+from shardforge.sql.types.datetime.interval_styles import interval_fields
 from shardforge.sql.types.datetime.interval_text import truncated
 from shardforge.sql.types.values import Interval, TimeTz
 
@@ -216,12 +217,7 @@ def _timetz(name: str, value: TimeTz, numeric: bool) -> Number:
 
 
 def _interval_field(field: str, value: Interval) -> _Scaled | None:
-    years = truncated(value.months, MONTHS_PER_YEAR)
-    months = value.months - years * MONTHS_PER_YEAR
-    hours = truncated(value.micros, USECS_PER_HOUR)
-    rest = value.micros - hours * USECS_PER_HOUR
-    minutes = truncated(rest, USECS_PER_MINUTE)
-    rest -= minutes * USECS_PER_MINUTE
+    years, months, _, hours, minutes, rest = interval_fields(value)
     whole = {
         "minute": minutes,
         "hour": hours,

@@ -19,8 +19,6 @@ from shardforge.sql.functions.datetime.template import DAYS, MONTHS, ROMAN, Node
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.datetime.calendar import (
     MONTHS_PER_YEAR,
-    USECS_PER_HOUR,
-    USECS_PER_MINUTE,
     USECS_PER_SECOND,
     is_timestamp_infinite,
     iso_week,
@@ -28,6 +26,7 @@ from shardforge.sql.types.datetime.calendar import (
     julian_of,
     split,
 )
+from shardforge.sql.types.datetime.interval_styles import interval_fields
 from shardforge.sql.types.datetime.interval_text import truncated
 from shardforge.sql.types.values import Interval
 
@@ -331,12 +330,7 @@ def interval_to_char(value: Interval, template: str) -> str | None:
     """to_char of an interval, field by field."""
     if not template or value.infinity:
         return None
-    years = truncated(value.months, MONTHS_PER_YEAR)
-    months = value.months - years * MONTHS_PER_YEAR
-    hours = truncated(value.micros, USECS_PER_HOUR)
-    rest = value.micros - hours * USECS_PER_HOUR
-    minutes = truncated(rest, USECS_PER_MINUTE)
-    rest -= minutes * USECS_PER_MINUTE
+    years, months, _, hours, minutes, rest = interval_fields(value)
     seconds = truncated(rest, USECS_PER_SECOND)
     moment = _Moment(
         years,

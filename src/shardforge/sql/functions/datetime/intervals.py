@@ -7,9 +7,9 @@ double precision. Source: PostgreSQL 15, section 9.9, and interval_mul, interval
 from __future__ import annotations
 
 import math
-import operator
 
 from shardforge.errors import QueryError
+from shardforge.sql.functions.comparison import COMPARISONS
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.datetime.calendar import (
     DAYS_PER_MONTH,
@@ -30,14 +30,7 @@ from shardforge.sql.types.datetime.interval_text import (
 )
 from shardforge.sql.types.values import INFINITE_MONTHS, Interval
 
-for _name, _compare in (
-    ("eq", operator.eq),
-    ("ne", operator.ne),
-    ("lt", operator.lt),
-    ("le", operator.le),
-    ("gt", operator.gt),
-    ("ge", operator.ge),
-):
+for _name, _compare in COMPARISONS.items():
     implements(f"interval_{_name}")(lambda a, b, compare=_compare: compare(interval_total(a), interval_total(b)))
 
 

@@ -6,7 +6,6 @@ src/backend/utils/adt/jsonb_op.c, jsonb_util.c (JsonbDeepContains).
 
 from __future__ import annotations
 
-import operator
 import re
 from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
@@ -14,6 +13,7 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import parts, yield_point
+from shardforge.sql.functions.comparison import COMPARISONS
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.base import STORED_TEXT
@@ -134,14 +134,7 @@ def extract_path_text(value: Jsonb, path: Array) -> str | None:
 # Comparison, containment, existence -------------------------------------------------------------------
 
 
-for _name, _operator in (
-    ("eq", operator.eq),
-    ("ne", operator.ne),
-    ("lt", operator.lt),
-    ("le", operator.le),
-    ("gt", operator.gt),
-    ("ge", operator.ge),
-):
+for _name, _operator in COMPARISONS.items():
     implements(f"jsonb_{_name}")(lambda a, b, compare=_operator: compare(a.sort_key(), b.sort_key()))
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from decimal import Decimal
 
 from shardforge.errors import QueryError
+from shardforge.sql.functions.numbers.integers import division_by_zero
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.money import CENTS
 from shardforge.sql.types.numeric import rescaled
@@ -14,10 +15,6 @@ def _checked(cents: int) -> int:
     if cents not in CENTS:
         raise QueryError("money out of range", "22003")
     return cents
-
-
-def _division_by_zero() -> QueryError:
-    return QueryError("division by zero", "22012")
 
 
 @implements("cash_pl")
@@ -47,7 +44,7 @@ implements("flt4_mul_cash", "flt8_mul_cash")(lambda by, cents: times(cents, by))
 def divided(cents: int, by: float) -> int:
     """Rounded to the nearest cent."""
     if by == 0:
-        raise _division_by_zero()
+        raise division_by_zero()
     return times(1, cents / by)
 
 
@@ -55,7 +52,7 @@ def divided(cents: int, by: float) -> int:
 def divided_by_integer(cents: int, by: int) -> int:
     """Divide an amount, truncating to whole cents."""
     if by == 0:
-        raise _division_by_zero()
+        raise division_by_zero()
     quotient = abs(cents) // abs(by)
     return _checked(quotient if (cents < 0) == (by < 0) else -quotient)
 
@@ -64,7 +61,7 @@ def divided_by_integer(cents: int, by: int) -> int:
 def ratio(a: int, b: int) -> float:
     """The ratio of two amounts."""
     if b == 0:
-        raise _division_by_zero()
+        raise division_by_zero()
     return a / b
 
 

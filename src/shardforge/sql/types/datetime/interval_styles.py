@@ -12,7 +12,7 @@ from shardforge.sql.types.datetime.calendar import USECS_PER_SECOND
 from shardforge.sql.types.values import Interval
 
 
-class _Fields(NamedTuple):
+class IntervalFields(NamedTuple):
     """An interval's fields; those of one part of it (months, days, time) have the same sign."""
 
     year: int
@@ -23,7 +23,8 @@ class _Fields(NamedTuple):
     micros: int
 
 
-def _fields(value: Interval) -> _Fields:
+def interval_fields(value: Interval) -> IntervalFields:
+    """The fields of a finite interval."""
     months, days, micros = value
     year, month = divmod(abs(months), 12)
     minutes, rest = divmod(abs(micros), 60 * USECS_PER_SECOND)
@@ -32,7 +33,7 @@ def _fields(value: Interval) -> _Fields:
         year, month = -year, -month
     if micros < 0:
         hour, minute, rest = -hour, -minute, -rest
-    return _Fields(year, month, days, hour, minute, rest)
+    return IntervalFields(year, month, days, hour, minute, rest)
 
 
 def _seconds(micros: int, width: int = 0) -> str:
@@ -44,7 +45,7 @@ def _seconds(micros: int, width: int = 0) -> str:
 
 def sql_standard(value: Interval) -> str:
     """1-2, or 3 4:05:06; with signs on everything where the standard has no form for the value."""
-    fields = _fields(value)
+    fields = interval_fields(value)
     negative, positive = any(f < 0 for f in fields), any(f > 0 for f in fields)
     if not negative and not positive:
         return "0"
@@ -62,7 +63,7 @@ def sql_standard(value: Interval) -> str:
 
 def iso_8601(value: Interval) -> str:
     """P1Y2M3DT4H5M6S."""
-    year, month, day, hour, minute, micros = _fields(value)
+    year, month, day, hour, minute, micros = interval_fields(value)
     date = "".join(f"{amount}{unit}" for amount, unit in ((year, "Y"), (month, "M"), (day, "D")) if amount)
     time = "".join(f"{amount}{unit}" for amount, unit in ((hour, "H"), (minute, "M")) if amount)
     if micros:
@@ -72,7 +73,7 @@ def iso_8601(value: Interval) -> str:
 
 def postgres_verbose(value: Interval) -> str:
     """@ 1 year 2 mons 3 days 4 hours 5 mins 6 secs; the first field's sign is told by `ago`."""
-    fields = _fields(value)
+    fields = interval_fields(value)
     ago = next((field < 0 for field in fields if field), False)
     text = "@"
     for amount, unit in zip(fields[:5], ("year", "mon", "day", "hour", "min"), strict=True):
