@@ -55,6 +55,8 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker("simulation")
     if "pacer" in item.fixturenames:  # no class of a test can derive from a compiled one
         item.add_marker("interpreted")
+    if item.get_closest_marker("mutant"):
+        item.add_marker("interpreted")
     if COMPILED and item.get_closest_marker("interpreted"):
         item.add_marker(pytest.mark.skip(reason="calls are bound in the compiled build"))
 

@@ -6,12 +6,19 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
 
+from shardforge.config import Config
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from tests.asynchronous import async_fixture
 from tests.inprocess import run_each, running_node, session_of
 from tests.pairs import pair
 from tests.stores import LoneStore, running_store
+from tests.three_nodes import running_three
+
+
+def node_with(config: Config) -> Any:
+    """A fixture that gives a node of this configuration."""
+    return async_fixture(lambda: running_node(config))
 
 
 def session_after(*statements: str) -> Any:
@@ -29,6 +36,7 @@ def session_after(*statements: str) -> Any:
 node = async_fixture(running_node)
 session, other, one, two = (session_after() for _ in range(4))
 both = async_fixture(pair)
+three = async_fixture(running_three)
 
 
 @async_fixture

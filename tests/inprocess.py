@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -26,6 +27,17 @@ MEMORY = replace(
     storage=replace(Config().storage, engine="memory"),
     sql=replace(Config().sql, auto_analyze=False),  # plans would depend on when it comes
 )
+
+
+def hashed(shards: int) -> Config:
+    """The configuration of a node whose tables lie in all its shards."""
+    return replace(MEMORY, sharding=replace(MEMORY.sharding, strategy="hash", initial_shard_count=shards))
+
+
+def on_disk(directory: Path, config: Config = MEMORY) -> Config:
+    """A configuration with RocksDB in a directory."""
+    cluster = replace(config.cluster, data_directory=str(directory))
+    return replace(config, cluster=cluster, storage=replace(config.storage, engine="rocksdb"))
 
 
 @asynccontextmanager
@@ -86,6 +98,14 @@ async def failure(session: Session, sql: str) -> DatabaseError:
     with pytest.raises(DatabaseError) as caught:
         await run(session, sql)
     return caught.value
+
+
+async def answer(session: Session, sql: str) -> object:
+    """The rows of a statement, or its SQLSTATE."""
+    try:
+        return await run(session, sql)
+    except DatabaseError as error:
+        return error.sqlstate
 
 
 async def run_text(session: Session, sql: str) -> tuple[list[list[str | None]], list[str]]:

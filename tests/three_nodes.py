@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from unittest.mock import patch
 
@@ -59,19 +59,21 @@ class Three:
         await asyncio.gather(*(node.stop() for node in self.nodes.values()))
 
 
-def on_three(test: Callable[[Three], Awaitable[None]]) -> None:
+@asynccontextmanager
+async def running(nodes: Three) -> AsyncIterator[Three]:
+    await nodes.start()
+    try:
+        yield nodes
+    finally:
+        await nodes.stop()
+
+
+@asynccontextmanager
+async def running_three() -> AsyncIterator[Three]:
     """The controller hands no shard over: a leader changes only when the test wants that."""
-
-    async def body() -> None:
-        three = Three()
-        await three.start()
-        try:
-            await test(three)
-        finally:
-            await three.stop()
-
     with patch("shardforge.cluster.plan.transfers_of", lambda *_, **__: []):
-        asyncio.run(body())
+        async with running(Three()) as three:
+            yield three
 
 
 @contextmanager

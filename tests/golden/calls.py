@@ -122,3 +122,24 @@ def check(case: dict[str, Any], compute: Callable[[], Any]) -> str | None:
     if (out, err) == (case.get("out"), case.get("err")):
         return None
     return f"{case}\n  ours: {out!r} {err}"
+
+
+def settings_of(case: dict[str, Any]) -> Settings:
+    return Settings(case.get("tz", "UTC"), case.get("ds", "ISO, MDY"))
+
+
+def through_text(case: dict[str, Any]) -> str:
+    settings, oid = settings_of(case), type_oid(case["type"])
+    value = types.input_function(oid, settings)(case["text"])
+    return types.output_function(oid, settings)(value)
+
+
+def function(case: dict[str, Any]) -> Any:
+    args = [tuple(arg) for arg in case["args"]]
+    return call(case["fn"], args, settings_of(case), case.get("ret"), case.get("decl"))
+
+
+def assert_recorded(file: str, compute: Callable[[dict[str, Any]], Any]) -> None:
+    """All cases of a file get PostgreSQL's answers."""
+    wrong = [d for case in cases(file) if (d := check(case, lambda case=case: compute(case)))]
+    assert not wrong, f"{len(wrong)} differ, first:\n" + "\n".join(wrong[:5])

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from shardforge.errors import QueryError, StorageError
 from shardforge.sql.types.values import Array, Interval, Jsonb, TimeTz
 from shardforge.storage.rows.rowcodec import RowCodec
+from tests.refusals import fails_with
 
 INT32 = st.integers(-(2**31), 2**31 - 1)
 INT64 = st.integers(-(2**63), 2**63 - 1)
@@ -183,15 +184,13 @@ def test_wide_rows() -> None:
 
 def test_a_row_of_an_unknown_layout_is_refused() -> None:
     newer = RowCodec([[(1, 23)], [(1, 23), (2, 23)]]).encode((1, 2))
-    with pytest.raises(StorageError, match="row has layout 1") as raised:
+    with fails_with("XX001", StorageError, match="row has layout 1"):
         RowCodec([[(1, 23)]]).decode(newer)
-    assert raised.value.sqlstate == "XX001"
 
 
 def test_a_type_that_cannot_be_stored_is_refused() -> None:
-    with pytest.raises(QueryError) as raised:
+    with fails_with("0A000", QueryError):
         RowCodec([[(1, 2249)]])
-    assert raised.value.sqlstate == "0A000"
 
 
 @settings(max_examples=150)

@@ -2,7 +2,6 @@
 
 import errno
 import random
-from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
@@ -55,7 +54,6 @@ def sync(log: RaftLog, files: SimFiles, aside: bool) -> None:
         log.synced(None)
 
 
-Change = Callable[[State], State]
 STEPS = st.lists(
     st.tuples(
         st.sampled_from(

@@ -318,7 +318,6 @@ MUTANTS = {
 
 @pytest.mark.mutant
 @pytest.mark.slow
-@pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 async def test_a_broken_rule_is_noticed(name):
     function, old, new, statement, difference = MUTANTS[name]

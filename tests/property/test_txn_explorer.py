@@ -362,10 +362,12 @@ class Exploration:
             visit(name, [])
 
 
-def explore(seed: int, level: Isolation, *, crashes: bool = True, loads: bool = False) -> Exploration:
+def explore(
+    seed: int, level: Isolation, kind: type[Exploration] = Exploration, *, crashes: bool = True, loads: bool = False
+) -> Exploration:
     loop = VirtualLoop()
     try:
-        exploration = Exploration(seed, level, crashes=crashes, loads=loads)
+        exploration = kind(seed, level, crashes=crashes, loads=loads)
         loop.run_until_complete(exploration.run())
         exploration.check()
     finally:

@@ -32,7 +32,7 @@ from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from tests.property import test_txn_explorer as explorer
-from tests.property.test_txn_explorer import Exploration, Gates, Story, VirtualLoop
+from tests.property.test_txn_explorer import Exploration, Gates, Story
 
 SEEDS = 400
 STEPS = 300
@@ -70,8 +70,8 @@ class Deposing(Exploration):
     at_rest, with_commands_queued, hurried = 0.05, 0.1, 0.8
     """How likely it is at a step, and that nobody gets to do anything before there is the new leader."""
 
-    def __init__(self, seed: int, level: Isolation, *, crashes: bool) -> None:
-        super().__init__(seed, level, crashes=crashes)
+    def __init__(self, seed: int, level: Isolation, **options: bool) -> None:
+        super().__init__(seed, level, **options)
         self.gates: HurryingGates = HurryingGates()
 
     async def one_step(self, *, time_share: float = 0.05) -> None:
@@ -166,26 +166,11 @@ def stories() -> Iterator[None]:
         yield
 
 
-def explore(kind: type[Exploration], seed: int, level: Isolation) -> None:
-    loop = VirtualLoop()
-    try:
-        exploration = kind(seed, level, crashes=True)
-        loop.run_until_complete(exploration.run())
-        exploration.check()
-    finally:
-        left = asyncio.all_tasks(loop)
-        for task in left:
-            task.cancel()
-        if left:
-            loop.run_until_complete(asyncio.wait(left))
-        loop.close()
-
-
 @pytest.mark.parametrize("kind", [Deposing, Queueing, Sharing, PointsOnly])
 @pytest.mark.parametrize("level", list(Isolation))
 def test_new_leaders_under_transactions_break_no_promise(kind, level):
     for seed in range(8):
-        explore(kind, seed, level)
+        explorer.explore(seed, level, kind)
 
 
 # ---- mutants -----------------------------------------------------------------------------------------
@@ -232,7 +217,7 @@ def test_the_explorer_catches(mutant, kind, level, monkeypatch):
     mutant(monkeypatch)
     for seed in range(SEEDS):
         try:
-            explore(kind, seed, level)
+            explorer.explore(seed, level, kind)
         except AssertionError:
             return
     pytest.fail(f"{SEEDS} seeds found nothing wrong")

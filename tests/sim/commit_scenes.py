@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -18,6 +19,7 @@ from shardforge.shard.calls.controller import Allocate
 from shardforge.shard.calls.locks import Unlock
 from shardforge.shard.calls.messages import TxnCall
 from shardforge.shard.leader.reclaim import LIVING, LOCK_RECLAIM
+from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, Held, SceneClient, boundary_of, run_scene, until
 
 CLIENT = 4
@@ -124,6 +126,17 @@ def assert_fails(scene: Scene, *changes: AbstractContextManager[object]) -> None
         with pytest.raises(AssertionError) as noticed:
             play(scene)
     assert noticed.traceback[-1].path.is_relative_to(Path(__file__).parent)
+
+
+def noticing(mutants: list[Any]) -> Callable[..., None]:
+    """The test that each scene fails when a piece of a function is replaced."""
+
+    @pytest.mark.mutant
+    @pytest.mark.parametrize(("scene", "function", "old", "new"), mutants, ids=[one[0].__name__ for one in mutants])
+    def test(scene: Scene, function: Callable[..., Any], old: str, new: str) -> None:
+        assert_fails(scene, mutated(function, old, new))
+
+    return test
 
 
 # ---- reads and timestamps (R1, R2) -------------------------------------------------------------------

@@ -184,7 +184,6 @@ MUTANTS = {
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_broken_build_is_noticed(name: str) -> None:
     scene, mutation = MUTANTS[name]
@@ -193,7 +192,6 @@ def test_a_broken_build_is_noticed(name: str) -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_the_workload_notices_advisory_locks_before_all_have_answered() -> None:
     with mutated(*TOO_EARLY):
         assert_noticed(0, workload="holders", faults=("exile",), by="has lock")

@@ -43,7 +43,6 @@ def test_files_are_linked_whole_or_not_at_all_under_any_fault(written: list[int]
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_that_links_half_a_file_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     seen_at = stored.seen_at
 

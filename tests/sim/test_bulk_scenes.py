@@ -241,7 +241,6 @@ async def test_a_foreign_key_is_validated_from_files_at_one_moment(
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @given_by(on_four_nodes)
 async def test_a_worker_that_finds_deleted_parents_is_noticed(
     cluster: Cluster, *, monkeypatch: pytest.MonkeyPatch

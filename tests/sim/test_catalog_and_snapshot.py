@@ -373,7 +373,6 @@ def test_the_scene_passes(scene):
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_the_scene_notices_the_mutant(name):
     scene, mutation = MUTANTS[name]
@@ -386,7 +385,6 @@ def test_definitions_and_rows_agree_under_faults():
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("mutation", "words"), [(UNMARKED, "an old catalog"), (FORGOTTEN, "a new index"), (OPEN_DOOR, "outlived")]
 )

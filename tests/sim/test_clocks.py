@@ -309,7 +309,6 @@ SKIP_UNRECORDED = (TimestampOracle.reach, "wanted > self.position(time_us)", "Fa
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("mutant", "scene", "nodes", "words"),
     [
@@ -327,7 +326,6 @@ def test_a_scene_notices_a_broken_build(mutant: Any, scene: Scene, nodes: int, w
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("mutants", "workload", "faults", "words"),
     [

@@ -246,7 +246,6 @@ def test_clients_see_nothing_wrong(scene: scenes.Scene) -> None:
 
 @pytest.mark.mutant
 @pytest.mark.parametrize("name", MUTANTS)
-@pytest.mark.interpreted
 def test_a_build_without_the_rule_is_noticed(name: str) -> None:
     scenes.assert_fails(*MUTANTS[name])
 

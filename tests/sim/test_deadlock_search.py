@@ -102,7 +102,6 @@ async def test_waits_that_did_not_exist_at_one_time_are_no_deadlock(cluster: Clu
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_search_without_the_second_look_is_noticed() -> None:
     with mutated(DeadlockSearch._confirmed, "if all(", "if list("), pytest.raises(AssertionError, match="40P01"):
         test_waits_that_did_not_exist_at_one_time_are_no_deadlock()

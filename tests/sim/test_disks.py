@@ -86,7 +86,6 @@ def _open_and_forget(host: Host, shards: Iterable[ShardDescriptor]) -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_that_makes_a_member_anew_before_its_group_removed_it_is_noticed() -> None:
     with patch.multiple(faults, IN_THE_LOG=1.0, FOUND_BY_A_START=1.0), patch.object(Host, "open", _open_and_forget):
         assert_noticed(minutes=0.03, workload="counter", faults=("damage",), by="replicas stay at")
@@ -112,7 +111,6 @@ def test_what_a_failed_sync_left_is_not_taken_for_durable() -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_that_takes_what_a_failed_sync_left_for_durable_is_noticed() -> None:
     trusting = mutated(RaftLog._recover, " or not settled", "")
     with trusting, pytest.raises(AssertionError, match="log is lost"):
@@ -132,7 +130,6 @@ def test_an_engine_is_renewed_after_a_compaction_has_met_damage() -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_that_replays_no_log_into_a_renewed_engine_is_noticed() -> None:
     with patch.multiple(faults, **FOUND_BY_COMPACTIONS), patch.object(Repair, "_replay", _apply_nothing_again):
         assert_noticed(minutes=0.1, workload="bank", faults=("damage",), by="in all accounts")
@@ -161,7 +158,6 @@ async def _take_it_for_done(_room: Room, work: Callable[[], Awaitable[Any]]) -> 
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_that_takes_what_a_full_disk_refused_for_written_is_noticed() -> None:
     with patch.object(Room, "found_for", _take_it_for_done), pytest.raises(AssertionError, match="on one disk"):
         run_scene(the_disks_of_both_followers_are_full)

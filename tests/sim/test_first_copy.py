@@ -49,7 +49,6 @@ def test_the_copy_has_the_table_that_bears_the_name_now():
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_the_scene_notices_a_copy_that_compares_no_definitions():
     with mutated(FirstCopy._read, "await self._snapshot.is_outdated(name)", "False"), pytest.raises(AssertionError):
         run_scene(tables_are_swapped_while_the_copy_waits)

@@ -104,7 +104,6 @@ def test_an_election_disturbs_no_other_shard() -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_that_waits_for_a_replaced_leader_is_noticed() -> None:
     with mutated(Shard.retire, "remote.moved()", "remote.framed or remote.moved()"), pytest.raises(AssertionError):
         test_a_silent_node_stops_writes_for_two_seconds_at_most(0, LEADER)

@@ -41,7 +41,6 @@ def test_commits_are_whole_and_in_order_under_faults(seed: int, how: dict[str, A
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_lost_fragment_that_counts_as_the_whole_commit_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     ordered = Fragments._ordered
 

@@ -42,7 +42,6 @@ def test_shards_move_and_split_meanwhile(written: list[int]) -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_scans_that_do_not_heed_files_under_way_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     touches = PendingCommit.touches
 
@@ -54,7 +53,6 @@ def test_scans_that_do_not_heed_files_under_way_are_noticed(monkeypatch: pytest.
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_rows_that_are_not_locked_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     async def unlocked(_: Transaction, __: Sequence[bytes]) -> None:
         return None

@@ -93,7 +93,6 @@ MUTANTS: dict[str, tuple[str, int, str, list[AbstractContextManager[Any]]]] = {
 
 @pytest.mark.mutant
 @pytest.mark.parametrize("name", MUTANTS)
-@pytest.mark.interpreted
 def test_a_build_that_merges_wrongly_is_noticed(name: str) -> None:
     workload, first, words, patches = MUTANTS[name]
     with ExitStack() as stack:

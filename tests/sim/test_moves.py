@@ -86,7 +86,6 @@ def _newest_layout_only(data: bytes) -> Passes:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_remote_filter_that_leaves_out_rows_of_older_layouts_is_noticed() -> None:
     with patch.object(parts, "read_remote_filter", _newest_layout_only):
         assert_noticed(minutes=0.05, workload="ddl", nodes=5, faults=("move", "split"), by="rows by the index")

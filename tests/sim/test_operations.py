@@ -64,7 +64,6 @@ def test_one_list_founds_exactly_one_cluster() -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_in_which_a_majority_founds_is_noticed() -> None:
     old = "    if silent := [address for address in own.seeds if address not in answers]:"
     new = (
@@ -137,7 +136,6 @@ def test_a_setting_reaches_all_nodes_though_its_own_dies_before_it_has_told_them
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_that_reads_settings_only_when_told_is_noticed() -> None:
     with (
         mutated(system_settings.keep_settings_current, "if before - known and", "if False and"),

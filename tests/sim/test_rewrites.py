@@ -63,7 +63,6 @@ async def test_any_node_writes_a_table_anew_while_its_leaders_change(cluster: Cl
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_changes_that_are_not_applied_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     async def nothing(*of: Any) -> None:
         """What a build would do that copies and does not catch up."""

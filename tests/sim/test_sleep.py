@@ -228,7 +228,6 @@ def test_sleeping_groups_keep_the_rules_of_raft(scene) -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize("scene", MISTAKES)
 def test_a_mistake_is_noticed(scene) -> None:
     with mutated(*MISTAKES[scene]), pytest.raises((AssertionError, TimeoutError)):

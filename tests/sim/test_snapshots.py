@@ -71,7 +71,6 @@ def test_a_replica_catches_up_although_its_copy_outlasts_the_log() -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_that_cuts_the_log_behind_a_snapshot_is_noticed() -> None:
     forgetful = patch.object(GroupMember, "spare_for_snapshots", lambda _group, cut_to: cut_to)
     with forgetful, pytest.raises(AssertionError, match="has not caught up"):
@@ -95,7 +94,6 @@ def test_files_that_are_later_than_their_announcement_are_installed_as_what_they
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_that_takes_files_for_the_announced_state_is_noticed() -> None:
     credulous = patch.object(staging, "as_fetched", lambda announced, _term, _staged: announced)
     with credulous, pytest.raises(AssertionError):
@@ -113,7 +111,6 @@ async def _pull_what_comes(fetching: Fetch, node: NodeId, shard: ShardId, pin: i
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_that_installs_half_a_snapshot_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "PIECE_BYTES", 48)  # so that little is there when the first call fails
     monkeypatch.setattr(fetch, "ATTEMPTS", 1)

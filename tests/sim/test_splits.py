@@ -69,7 +69,6 @@ def _fork_what_was_flushed(files: DiskFiles, division: Division, engine: Engine)
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_child_from_before_its_checkpoint_is_noticed() -> None:
     with patch.object(DiskFiles, "fork", _fork_what_was_flushed):
         assert_noticed(0, workload="append", faults=("split", "weather"), by="replicas differ")
@@ -96,7 +95,6 @@ def test_a_commit_behind_a_split_goes_to_the_child() -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_that_leaves_such_a_commit_with_the_parent_is_noticed() -> None:
     with (
         mutated(Leaders.reshape, "if replica.id in self.led:", "if False:"),

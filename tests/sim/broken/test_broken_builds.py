@@ -177,7 +177,6 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
 
 @pytest.mark.mutant
 @pytest.mark.parametrize("name", MUTANTS)
-@pytest.mark.interpreted
 def test_a_broken_build_is_noticed(name: str) -> None:
     how, broken = MUTANTS[name]
     with broken:

@@ -174,7 +174,6 @@ def test_the_scene_passes(scene):
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_the_scene_notices_the_mutant(name):
     scene, mutation = MUTANTS[name]

@@ -168,7 +168,6 @@ def test_callers_see_nothing_wrong(scene: Scene) -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_build_without_the_rule_is_noticed(name: str) -> None:
     scene, *change = MUTANTS[name]

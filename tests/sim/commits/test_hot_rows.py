@@ -18,9 +18,8 @@ from shardforge.shard.leader.lone_waits import LoneWait
 from shardforge.sql.session.fastpath.routing.changes import RoutedChange
 from shardforge.sql.session.instance import Instance
 from shardforge.txn.deadlock import DeadlockSearch
-from tests.sim.commit_scenes import CHILDREN, CLIENT, Scene, Stage, add, assert_fails, moment, play, read
+from tests.sim.commit_scenes import CHILDREN, CLIENT, Scene, Stage, add, moment, noticing, play, read
 from tests.sim.commits.test_routed_changes import teach
-from tests.sim.mutation import mutated
 from tests.sim.scenes import SceneClient, now, until
 
 LEADER = 2
@@ -454,8 +453,4 @@ def test_a_lone_change_waits_as_a_transaction_does(scene: Scene) -> None:
     play(scene)
 
 
-@pytest.mark.mutant
-@pytest.mark.interpreted
-@pytest.mark.parametrize(("scene", "function", "old", "new"), MUTANTS, ids=[one[0].__name__ for one in MUTANTS])
-def test_a_broken_rule_is_noticed(scene: Scene, function: Callable[..., Any], old: str, new: str) -> None:
-    assert_fails(scene, mutated(function, old, new))
+test_a_broken_rule_is_noticed = noticing(MUTANTS)

@@ -81,7 +81,6 @@ def test_the_scene_holds(scene) -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize("scene", MUTANTS)
 def test_a_broken_build_is_noticed(scene) -> None:
     with MUTANTS[scene], pytest.raises(AssertionError):

@@ -85,13 +85,11 @@ def test_clients_see_nothing_wrong(scene: Scene) -> None:
 
 @pytest.mark.mutant
 @pytest.mark.parametrize("name", MUTANTS)
-@pytest.mark.interpreted
 def test_a_build_without_the_rule_is_noticed(name: str) -> None:
     assert_fails(*MUTANTS[name])
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_the_counter_notices_increments_without_receipts() -> None:
     with mutated(*NO_RECEIPT):
         assert_noticed(minutes=0.1, workload="counter", faults=("split", "merge", "move"), by="which is not from")

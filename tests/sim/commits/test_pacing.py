@@ -135,7 +135,6 @@ def test_scene(scene) -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_scene_notices(name: str) -> None:
     scene, function, *pieces = MUTANTS[name]

@@ -19,10 +19,9 @@ from shardforge.sql.session.fastpath.routing.routed_plans import RoutedPlans
 from shardforge.sql.session.transaction.admission import is_still_admitted
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.transaction import Transaction
-from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, assert_fails, play, read
+from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, noticing, play, read
 from tests.sim.commits.test_routed_changes import calls_of, commit_before_the_call, teach
 from tests.sim.commits.test_routed_queries import SUM, open_shops
-from tests.sim.mutation import mutated
 from tests.sim.test_catalog_and_snapshot import ADOPT
 
 
@@ -151,8 +150,4 @@ def test_the_rule_holds(scene: Scene) -> None:
     play(scene)
 
 
-@pytest.mark.mutant
-@pytest.mark.interpreted
-@pytest.mark.parametrize(("scene", "function", "old", "new"), MUTANTS, ids=[one[0].__name__ for one in MUTANTS])
-def test_a_broken_rule_is_noticed(scene: Scene, function: Callable[..., Any], old: str, new: str) -> None:
-    assert_fails(scene, mutated(function, old, new))
+test_a_broken_rule_is_noticed = noticing(MUTANTS)

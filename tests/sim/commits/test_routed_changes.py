@@ -25,8 +25,7 @@ from shardforge.sql.session.fastpath.routing.changes import RoutedChange
 from shardforge.sql.session.fastpath.routing.routed_plans import RoutedPlans, _RoutedPlan
 from shardforge.sql.session.plan_cache.route import Backoff
 from shardforge.sql.session.transaction import admission
-from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, assert_fails, moment, play, read
-from tests.sim.mutation import mutated
+from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, moment, noticing, play, read
 from tests.sim.scenes import Held, SceneClient
 from tests.sim.test_catalog_and_snapshot import ADOPT
 
@@ -301,8 +300,4 @@ def test_a_routed_change_acts_as_an_ordinary_one(scene: Scene) -> None:
     play(scene)
 
 
-@pytest.mark.mutant
-@pytest.mark.interpreted
-@pytest.mark.parametrize(("scene", "function", "old", "new"), MUTANTS, ids=[one[0].__name__ for one in MUTANTS])
-def test_a_broken_rule_is_noticed(scene: Scene, function: Callable[..., Any], old: str, new: str) -> None:
-    assert_fails(scene, mutated(function, old, new))
+test_a_broken_rule_is_noticed = noticing(MUTANTS)

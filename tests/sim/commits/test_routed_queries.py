@@ -16,9 +16,8 @@ from shardforge.sql.session.fastpath.routing import queries
 from shardforge.sql.session.plan_cache import confinement
 from shardforge.sql.session.transaction.admission import is_still_admitted
 from shardforge.txn.spans import SpanScan
-from tests.sim.commit_scenes import SNAPSHOT, Scene, Stage, add, assert_fails, moment, play
+from tests.sim.commit_scenes import SNAPSHOT, Scene, Stage, add, moment, noticing, play
 from tests.sim.commits.test_routed_changes import calls_of, commit_before_the_call, teach
-from tests.sim.mutation import mutated
 
 SUM = "SELECT sum(n) FROM item WHERE shop = 1"
 RAISE = "UPDATE item SET n = 5 WHERE shop = {} AND id = 1"
@@ -124,8 +123,4 @@ def test_a_routed_query_sees_what_an_ordinary_one_does(scene: Scene) -> None:
     play(scene)
 
 
-@pytest.mark.mutant
-@pytest.mark.interpreted
-@pytest.mark.parametrize(("scene", "function", "old", "new"), MUTANTS, ids=[one[0].__name__ for one in MUTANTS])
-def test_a_broken_rule_is_noticed(scene: Scene, function: Callable[..., Any], old: str, new: str) -> None:
-    assert_fails(scene, mutated(function, old, new))
+test_a_broken_rule_is_noticed = noticing(MUTANTS)

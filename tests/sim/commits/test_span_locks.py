@@ -233,7 +233,6 @@ def test_the_scene_holds(scene) -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_broken_build_is_noticed(name: str) -> None:
     scene, mutant = MUTANTS[name]

@@ -66,7 +66,6 @@ async def test_a_block_sees_all_that_was_committed_before_it(s: Stage, *, node: 
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("scene", "mutation"),
     [

@@ -331,7 +331,6 @@ def test_no_read_is_stale(guard: str) -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize("guard", GUARDS)
 def test_a_build_without_the_guard_is_noticed(guard: str) -> None:
     with GUARDS[guard][1](), pytest.raises(AssertionError) as noticed:

@@ -176,14 +176,12 @@ def every_announcement_is_believed() -> Iterator[None]:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_that_believes_every_copy_is_noticed() -> None:
     with every_announcement_is_believed(), patch("shardforge.sim.clones.PROGRESS_SECONDS", 12.0):
         assert_noticed(by="both go on", minutes=0.05, faults=("clone",))
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_whose_copies_vote_without_floors_is_noticed() -> None:
     with (
         mutated(floors.admit, "    if raft.term < floor.term:", "    return True\n    if raft.term < floor.term:"),
@@ -193,7 +191,6 @@ def test_a_build_whose_copies_vote_without_floors_is_noticed() -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_whose_copies_need_only_a_majority_is_noticed() -> None:
     with (
         mutated(claims.awaited, "return beside & silent", "return set()"),

@@ -94,7 +94,6 @@ MUTANTS = {
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_broken_build_is_noticed(name: str) -> None:
     mutant, scene, words = MUTANTS[name]

@@ -35,7 +35,6 @@ def test_another_process_samples_and_the_next_one_takes_its_place() -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_controller_that_samples_by_itself_is_noticed() -> None:
     with mutated(Examiner.examine, "not helpers", "True"), pytest.raises(AssertionError, match="has sampled"):
         run_scene(a_process_ends_amid_its_sample, nodes=3, processes=3, shards=1, analyzing=True)

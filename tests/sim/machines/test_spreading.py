@@ -81,7 +81,6 @@ def test_writes_split_the_only_shard_between_tables_and_both_halves_leave_the_co
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize(
     ("function", "old", "new", "noticed"),

@@ -104,7 +104,6 @@ def test_ddl_does_not_wait_and_causes_no_findings(ddl, expected):
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize(
     ("scene", "mistake"),
     [

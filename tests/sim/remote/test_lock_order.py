@@ -345,7 +345,6 @@ MUTANTS = {
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_broken_build_is_noticed(name: str) -> None:
     with mutated(*MUTANTS[name]), pytest.raises(AssertionError, match=name):

@@ -177,7 +177,6 @@ MUTANTS = {
 
 @pytest.mark.mutant
 @pytest.mark.parametrize("name", MUTANTS)
-@pytest.mark.interpreted
 def test_a_build_without_the_rule_is_noticed(name: str) -> None:
     scene, change = MUTANTS[name]
     with change, pytest.raises(AssertionError) as noticed:

@@ -65,7 +65,6 @@ def test_the_snapshots_are_equal_while_nodes_crash(compared):
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_pause_that_leaves_earlier_transactions_open_is_noticed(compared):
     with mutated(Applier._pause_before, "if self._opened_ns:", "if False:"):
         assert_noticed(minutes=0.08, workload="subscriber", faults=(), by="the snapshots at")

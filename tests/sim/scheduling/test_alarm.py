@@ -31,7 +31,6 @@ def test_workloads_pass_under_faults_and_the_alarm(workload: str) -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_an_alarm_that_stops_a_leader_amid_its_steps_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shardforge.shard, "INTERRUPTIBLE", True, raising=False)
     monkeypatch.setattr(shardforge, "CALLS_MAY_YIELD", True, raising=False)

@@ -46,7 +46,6 @@ def test_a_leader_is_elected(scene) -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize(("scene", "function", "old", "new"), MUTANTS)
 def test_a_timeout_that_is_too_short_is_noticed(scene, function, old: str, new: str) -> None:
     with mutated(function, old, new), pytest.raises(AssertionError, match="no leader"):

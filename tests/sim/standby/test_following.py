@@ -301,7 +301,6 @@ def test_a_standby_follows_through_all_faults(seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.mutant
-@pytest.mark.interpreted
 def test_a_build_that_shows_half_a_backup_is_noticed() -> None:
     alone = "half = self._coordinator.begin(Isolation.READ_COMMITTED); half.put_all([*part.items()][::2], ())"
     alone += "; await half.commit()"

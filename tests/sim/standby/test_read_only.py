@@ -26,9 +26,8 @@ from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.lone_change import LoneChange
 from shardforge.txn.write_gate import WriteGate
 from tests.asynchronous import given_by
-from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, assert_fails, moment, play, read
+from tests.sim.commit_scenes import CLIENT, Scene, Stage, add, moment, noticing, play, read
 from tests.sim.commits.lone_scenes import ADD, warm_up
-from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, Held, SceneClient, run_scene, until
 from tests.sim.test_first_copy import has_copied
 from tests.unit.sql.bulk.test_copy import copied
@@ -177,11 +176,7 @@ def test_a_read_only_cluster_commits_nothing_for_clients(scene: Scene) -> None:
     play(scene)
 
 
-@pytest.mark.mutant
-@pytest.mark.interpreted
-@pytest.mark.parametrize(("scene", "function", "old", "new"), MUTANTS, ids=[one[0].__name__ for one in MUTANTS])
-def test_a_leaking_gate_is_noticed(scene: Scene, function: Callable[..., Any], old: str, new: str) -> None:
-    assert_fails(scene, mutated(function, old, new))
+test_a_leaking_gate_is_noticed = noticing(MUTANTS)
 
 
 @pytest.mark.interpreted

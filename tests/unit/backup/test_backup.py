@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -17,7 +14,9 @@ from shardforge.backup.plan import Selection
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from tests.inprocess import MEMORY, failure, run, running_node, session_of
+from tests.asynchronous import async_fixture
+from tests.fixtures import node_with
+from tests.inprocess import failure, hashed, run, running_node, session_of
 
 SCHEMA = """
 CREATE ROLE reader LOGIN PASSWORD 'secret';
@@ -60,8 +59,6 @@ INSERT INTO place SELECT 'town ' || i % 20, 'street ' || i FROM generate_series(
 INSERT INTO log SELECT now(), 'event ' || i FROM generate_series(1, 50) i;
 """
 
-Scenario = Callable[[Node, Archive], Awaitable[None]]
-
 
 async def script(session: Session, text: str) -> None:
     for statement in text.split(";\n"):
@@ -74,15 +71,13 @@ def cluster_of(node: Node) -> LocalCluster:
     return LocalCluster(node.instance)
 
 
-def play(folder: Path, scenario: Scenario, shards: int = 2) -> None:
-    config = replace(MEMORY, sharding=replace(MEMORY.sharding, strategy="hash", initial_shard_count=shards))
+node = node_with(hashed(2))
 
-    async def main() -> None:
-        async with running_node(config) as node:
-            await script(session_of(node), SCHEMA)
-            await scenario(node, await Archive.open(StoredPlace(str(folder), create=True), create=True))
 
-    asyncio.run(main())
+@async_fixture
+async def archive(node: Node, tmp_path: Path) -> Archive:
+    await script(session_of(node), SCHEMA)
+    return await Archive.open(StoredPlace(str(tmp_path), create=True), create=True)
 
 
 async def check(session: Session, people: int = 500) -> None:
@@ -117,181 +112,156 @@ async def check(session: Session, people: int = 500) -> None:
     assert await run(session, "SELECT obj_description('visit'::regclass)") == [("who came when",)]
 
 
-def test_everything_comes_back_in_another_cluster(tmp_path: Path) -> None:
-    async def scenario(node: Node, archive: Archive) -> None:
-        told: list[tuple[int, int]] = []
-        made = await creation.create(cluster_of(node), archive, progress=lambda *done: told.append(done))
-        assert made.full
-        assert 0 < told[-1][0] == told[-1][1]
-        assert made.size > 0
-        async with running_node(
-            replace(MEMORY, sharding=replace(MEMORY.sharding, strategy="hash", initial_shard_count=5))
-        ) as other:
-            await recovery.restore(cluster_of(other), archive)
-            session = session_of(other)
-            await check(session)
-            assert await run(session, "SELECT rolname, rolcanlogin FROM pg_roles WHERE rolname = 'reader'") == [
-                ("reader", True)
-            ]
-            again = await creation.create(cluster_of(other), archive, take_over=True)
-            assert again.full, "another cluster continues nothing"
-
-    play(tmp_path, scenario)
+async def test_everything_comes_back_in_another_cluster(node: Node, archive: Archive) -> None:
+    told: list[tuple[int, int]] = []
+    made = await creation.create(cluster_of(node), archive, progress=lambda *done: told.append(done))
+    assert made.full
+    assert 0 < told[-1][0] == told[-1][1]
+    assert made.size > 0
+    async with running_node(hashed(5)) as other:
+        await recovery.restore(cluster_of(other), archive)
+        session = session_of(other)
+        await check(session)
+        assert await run(session, "SELECT rolname, rolcanlogin FROM pg_roles WHERE rolname = 'reader'") == [
+            ("reader", True)
+        ]
+        again = await creation.create(cluster_of(other), archive, take_over=True)
+        assert again.full, "another cluster continues nothing"
 
 
-def test_the_next_one_carries_only_what_changed(tmp_path: Path) -> None:
-    async def scenario(node: Node, archive: Archive) -> None:
-        session = session_of(node)
-        first = await creation.create(cluster_of(node), archive)
-        await run(session, "UPDATE app.person SET name = 'q' || id WHERE id % 50 = 0")
-        await run(session, "DELETE FROM visit WHERE person > 495")
-        await run(session, "DELETE FROM app.person WHERE id > 495")
-        await run(session, "CREATE TABLE late AS SELECT i FROM generate_series(1, 10) i")
-        assert node.instance is not None
-        second = await creation.create(cluster_of(node), archive)
-        assert (second.base, second.after) == (first.id, first.until)
-        assert second.size < first.size / 3
-        async with running_node() as other:
-            await recovery.restore(cluster_of(other), archive)
-            session = session_of(other)
-            assert await run(session, "SELECT count(*) FROM app.person WHERE name LIKE 'q%'") == [(9,)]
-            assert await run(session, "SELECT sum(i) FROM late") == [(55,)]
-            await check(session, 495)
-        async with running_node() as other:
-            await recovery.restore(cluster_of(other), archive, first.until)
-            await check(session_of(other))
-
-    play(tmp_path, scenario)
+async def test_the_next_one_carries_only_what_changed(node: Node, archive: Archive) -> None:
+    session = session_of(node)
+    first = await creation.create(cluster_of(node), archive)
+    await run(session, "UPDATE app.person SET name = 'q' || id WHERE id % 50 = 0")
+    await run(session, "DELETE FROM visit WHERE person > 495")
+    await run(session, "DELETE FROM app.person WHERE id > 495")
+    await run(session, "CREATE TABLE late AS SELECT i FROM generate_series(1, 10) i")
+    assert node.instance is not None
+    second = await creation.create(cluster_of(node), archive)
+    assert (second.base, second.after) == (first.id, first.until)
+    assert second.size < first.size / 3
+    async with running_node() as other:
+        await recovery.restore(cluster_of(other), archive)
+        session = session_of(other)
+        assert await run(session, "SELECT count(*) FROM app.person WHERE name LIKE 'q%'") == [(9,)]
+        assert await run(session, "SELECT sum(i) FROM late") == [(55,)]
+        await check(session, 495)
+    async with running_node() as other:
+        await recovery.restore(cluster_of(other), archive, first.until)
+        await check(session_of(other))
 
 
-def test_any_moment_comes_back_where_every_change_was_kept(tmp_path: Path) -> None:
-    async def scenario(node: Node, archive: Archive) -> None:
-        assert node.instance is not None
-        session, oracle = session_of(node), node.instance.store.coordinator.oracle
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
-        await run(session, "INSERT INTO t SELECT i, 0 FROM generate_series(1, 20) i")
-        await creation.create(cluster_of(node), archive, keep_seconds=60)
-        moments = []
-        for number in range(1, 10):
-            await run(session, f"UPDATE t SET v = {number} WHERE id <= {number}")
-            await run(session, f"DELETE FROM t WHERE id = {20 - number}")
-            moments.append((await oracle.next(), await run(session, "SELECT id, v FROM t ORDER BY id")))
-            if number == 5:
-                await creation.create(cluster_of(node), archive, keep_seconds=60)
-        await run(session, "DROP TABLE t")
-        await creation.create(cluster_of(node), archive, keep_seconds=60)
-        for number, (moment, rows) in enumerate(moments):
-            found = await recovery.restore(
-                cluster_of(node), archive, moment, 0, Selection("shardforge", "", f"then{number}")
-            )
-            assert found.at == moment
-            then = session_of(node, database=f"then{number}")
-            assert await run(then, "SELECT id, v FROM t ORDER BY id") == rows
-
-    play(tmp_path, scenario)
+async def test_any_moment_comes_back_where_every_change_was_kept(node: Node, archive: Archive) -> None:
+    assert node.instance is not None
+    session, oracle = session_of(node), node.instance.store.coordinator.oracle
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
+    await run(session, "INSERT INTO t SELECT i, 0 FROM generate_series(1, 20) i")
+    await creation.create(cluster_of(node), archive, keep_seconds=60)
+    moments = []
+    for number in range(1, 10):
+        await run(session, f"UPDATE t SET v = {number} WHERE id <= {number}")
+        await run(session, f"DELETE FROM t WHERE id = {20 - number}")
+        moments.append((await oracle.next(), await run(session, "SELECT id, v FROM t ORDER BY id")))
+        if number == 5:
+            await creation.create(cluster_of(node), archive, keep_seconds=60)
+    await run(session, "DROP TABLE t")
+    await creation.create(cluster_of(node), archive, keep_seconds=60)
+    for number, (moment, rows) in enumerate(moments):
+        found = await recovery.restore(
+            cluster_of(node), archive, moment, 0, Selection("shardforge", "", f"then{number}")
+        )
+        assert found.at == moment
+        then = session_of(node, database=f"then{number}")
+        assert await run(then, "SELECT id, v FROM t ORDER BY id") == rows
 
 
-def test_full_backups_and_long_chains_leave_no_moment_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_full_backups_and_long_chains_leave_no_moment_out(
+    node: Node, archive: Archive, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(levels, "CHAIN_MAX", 3)
-
-    async def scenario(node: Node, archive: Archive) -> None:
-        assert node.instance is not None
-        session, oracle = session_of(node), node.instance.store.coordinator.oracle
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
-        states, made = [], []
-        for number in range(10):
-            await run(session, f"INSERT INTO t VALUES ({number}, 0) ON CONFLICT DO NOTHING")
-            await run(session, f"UPDATE t SET v = {number} WHERE id = {number // 2}")
-            states.append((await oracle.next(), await run(session, "SELECT id, v FROM t ORDER BY id")))
-            await run(session, f"DELETE FROM t WHERE id = {number - 1}")
-            made.append(await creation.create(cluster_of(node), archive, full=number == 6, keep_seconds=60))
-        assert [backup.full for backup in made] == [number in (0, 6) for number in range(10)]
-        assert max(len(chain(made, backup)) for backup in made) == 3
-        assert list(moments(made)) == [(made[0].until, made[-1].until)]
-        for number, (moment, rows) in list(enumerate(states))[1:]:
-            await recovery.restore(cluster_of(node), archive, moment, 0, Selection("shardforge", "t", f"then{number}"))
-            assert await run(session, f"SELECT id, v FROM then{number} ORDER BY id") == rows
-
-    play(tmp_path, scenario)
+    assert node.instance is not None
+    session, oracle = session_of(node), node.instance.store.coordinator.oracle
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
+    states, made = [], []
+    for number in range(10):
+        await run(session, f"INSERT INTO t VALUES ({number}, 0) ON CONFLICT DO NOTHING")
+        await run(session, f"UPDATE t SET v = {number} WHERE id = {number // 2}")
+        states.append((await oracle.next(), await run(session, "SELECT id, v FROM t ORDER BY id")))
+        await run(session, f"DELETE FROM t WHERE id = {number - 1}")
+        made.append(await creation.create(cluster_of(node), archive, full=number == 6, keep_seconds=60))
+    assert [backup.full for backup in made] == [number in (0, 6) for number in range(10)]
+    assert max(len(chain(made, backup)) for backup in made) == 3
+    assert list(moments(made)) == [(made[0].until, made[-1].until)]
+    for number, (moment, rows) in list(enumerate(states))[1:]:
+        await recovery.restore(cluster_of(node), archive, moment, 0, Selection("shardforge", "t", f"then{number}"))
+        assert await run(session, f"SELECT id, v FROM then{number} ORDER BY id") == rows
 
 
-def test_two_clusters_at_one_place_do_not_continue_each_other(tmp_path: Path) -> None:
-    async def scenario(node: Node, archive: Archive) -> None:
-        await creation.create(cluster_of(node), archive)
-        async with running_node() as other:
-            assert (await creation.create(cluster_of(other), archive, take_over=True)).full
-        await run(session_of(node), "DELETE FROM log")
-        assert (await creation.create(cluster_of(node), archive, take_over=True)).full
-        async with running_node() as other:
-            await recovery.restore(cluster_of(other), archive)
-            assert await run(session_of(other), "SELECT (SELECT count(*) FROM log), (SELECT count(*) FROM place)") == [
-                (0, 300)
-            ]
-
-    play(tmp_path, scenario)
+async def test_two_clusters_at_one_place_do_not_continue_each_other(node: Node, archive: Archive) -> None:
+    await creation.create(cluster_of(node), archive)
+    async with running_node() as other:
+        assert (await creation.create(cluster_of(other), archive, take_over=True)).full
+    await run(session_of(node), "DELETE FROM log")
+    assert (await creation.create(cluster_of(node), archive, take_over=True)).full
+    async with running_node() as other:
+        await recovery.restore(cluster_of(other), archive)
+        assert await run(session_of(other), "SELECT (SELECT count(*) FROM log), (SELECT count(*) FROM place)") == [
+            (0, 300)
+        ]
 
 
-def test_a_database_comes_back_beside_the_living_one(tmp_path: Path) -> None:
-    async def scenario(node: Node, archive: Archive) -> None:
-        await creation.create(cluster_of(node), archive)
-        session = session_of(node)
-        await run(session, "DELETE FROM visit")
-        with pytest.raises(DatabaseError, match="not empty"):
-            await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge"))
-        await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "", "before"))
-        await check(session_of(node, database="before"))
-        assert await run(session, "SELECT count(*) FROM visit") == [(0,)]
-
-    play(tmp_path, scenario)
+async def test_a_database_comes_back_beside_the_living_one(node: Node, archive: Archive) -> None:
+    await creation.create(cluster_of(node), archive)
+    session = session_of(node)
+    await run(session, "DELETE FROM visit")
+    with pytest.raises(DatabaseError, match="not empty"):
+        await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge"))
+    await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "", "before"))
+    await check(session_of(node, database="before"))
+    assert await run(session, "SELECT count(*) FROM visit") == [(0,)]
 
 
-def test_what_is_temporary_does_not_come_back(tmp_path: Path) -> None:
-    async def scenario(node: Node, archive: Archive) -> None:
-        session = session_of(node)
-        await run(session, "CREATE TYPE pg_temp.brief AS ENUM ('a')")
-        await run(session, "CREATE FUNCTION pg_temp.brief() RETURNS int RETURN 1")
-        await creation.create(cluster_of(node), archive)
-        await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "", "restored"))
-        await run(session, "CREATE DATABASE copied TEMPLATE shardforge")
-        names = "SELECT * FROM (SELECT typname FROM pg_type UNION SELECT proname FROM pg_proc) _(n) WHERE n = 'brief'"
-        assert await run(session, names) == [("brief",)]
-        for database in ("restored", "copied"):
-            assert await run(session_of(node, database=database), names) == []
-
-    play(tmp_path, scenario)
+async def test_what_is_temporary_does_not_come_back(node: Node, archive: Archive) -> None:
+    session = session_of(node)
+    await run(session, "CREATE TYPE pg_temp.brief AS ENUM ('a')")
+    await run(session, "CREATE FUNCTION pg_temp.brief() RETURNS int RETURN 1")
+    await creation.create(cluster_of(node), archive)
+    await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "", "restored"))
+    await run(session, "CREATE DATABASE copied TEMPLATE shardforge")
+    names = "SELECT * FROM (SELECT typname FROM pg_type UNION SELECT proname FROM pg_proc) _(n) WHERE n = 'brief'"
+    assert await run(session, names) == [("brief",)]
+    for database in ("restored", "copied"):
+        assert await run(session_of(node, database=database), names) == []
 
 
-def test_a_table_comes_back_beside_the_living_one(tmp_path: Path) -> None:
-    async def scenario(node: Node, archive: Archive) -> None:
-        await creation.create(cluster_of(node), archive)
-        session = session_of(node)
-        await run(session, "DELETE FROM visit")
-        await run(session, "UPDATE app.person SET name = 'x' || id")
-        with pytest.raises(DatabaseError, match="there already"):
-            await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "app.person"))
-        wanted = Selection("shardforge", "app.person", "people")
-        await recovery.restore(cluster_of(node), archive, wanted=wanted)
-        joined = "SELECT count(*) FROM app.people b JOIN app.person a USING (id) WHERE b.name = 'p' || id AND a.m = b.m"
-        assert await run(session, joined) == [(500,)]
-        [(number,)] = await run(session, "INSERT INTO app.people (name) VALUES ('new') RETURNING id")
-        assert number > 500
-        assert (await failure(session, "INSERT INTO app.people (name) VALUES ('p7')")).sqlstate == "23505"
-        await run(session, "DROP TABLE app.people")
-        await run(session, "INSERT INTO app.person (name) VALUES ('still')")
-        await run(session, "DROP TABLE place")
-        await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "place"))
-        assert await run(session, "SELECT town FROM place WHERE street = 'street 41'") == [("town 1",)]
-        found = await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "visit", "visits"))
-        assert "visit_person_fkey" in found.notices[0]
-        found = await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "booking", "booked"))
-        assert not found.notices, "its types are still the same"
-        found = await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "article", "same"))
-        assert not found.notices, "its configuration is still the same"
-        await run(session, "ALTER TEXT SEARCH CONFIGURATION app.fr DROP MAPPING FOR word")
-        found = await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "article", "other"))
-        assert found.notices == ['text search configuration "fr" has changed: the table\'s is restored as "fr1"']
-        for table, words in (("same", ""), ("other", "'hotel':1")):
-            made = await run(session, f"INSERT INTO {table} VALUES ('Hôtel') RETURNING words::text")
-            assert made == [(words,)]
-
-    play(tmp_path, scenario)
+async def test_a_table_comes_back_beside_the_living_one(node: Node, archive: Archive) -> None:
+    await creation.create(cluster_of(node), archive)
+    session = session_of(node)
+    await run(session, "DELETE FROM visit")
+    await run(session, "UPDATE app.person SET name = 'x' || id")
+    with pytest.raises(DatabaseError, match="there already"):
+        await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "app.person"))
+    wanted = Selection("shardforge", "app.person", "people")
+    await recovery.restore(cluster_of(node), archive, wanted=wanted)
+    joined = "SELECT count(*) FROM app.people b JOIN app.person a USING (id) WHERE b.name = 'p' || id AND a.m = b.m"
+    assert await run(session, joined) == [(500,)]
+    [(number,)] = await run(session, "INSERT INTO app.people (name) VALUES ('new') RETURNING id")
+    assert number > 500
+    assert (await failure(session, "INSERT INTO app.people (name) VALUES ('p7')")).sqlstate == "23505"
+    await run(session, "DROP TABLE app.people")
+    await run(session, "INSERT INTO app.person (name) VALUES ('still')")
+    await run(session, "DROP TABLE place")
+    await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "place"))
+    assert await run(session, "SELECT town FROM place WHERE street = 'street 41'") == [("town 1",)]
+    found = await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "visit", "visits"))
+    assert "visit_person_fkey" in found.notices[0]
+    found = await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "booking", "booked"))
+    assert not found.notices, "its types are still the same"
+    found = await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "article", "same"))
+    assert not found.notices, "its configuration is still the same"
+    await run(session, "ALTER TEXT SEARCH CONFIGURATION app.fr DROP MAPPING FOR word")
+    found = await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "article", "other"))
+    assert found.notices == ['text search configuration "fr" has changed: the table\'s is restored as "fr1"']
+    for table, words in (("same", ""), ("other", "'hotel':1")):
+        made = await run(session, f"INSERT INTO {table} VALUES ('Hôtel') RETURNING words::text")
+        assert made == [(words,)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
 
@@ -26,7 +25,7 @@ from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.bulk import ingest, pieces
 from shardforge.txn.feeds.history import Wanted
-from tests.inprocess import MEMORY, run, running_node, session_of
+from tests.inprocess import on_disk, run, running_node, session_of
 
 BACK = Selection("shardforge", "t", "back")
 FILL = "INSERT INTO t SELECT g, md5(g::text) FROM generate_series({}, {}) g"
@@ -117,11 +116,7 @@ def test_the_node_takes_no_row_of_a_table(tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setattr(
         mvcc, "newest_pairs", lambda pairs, *more: looked_at.extend(pairs) or newest_pairs(pairs, *more)
     )
-    config = replace(
-        MEMORY,
-        storage=replace(MEMORY.storage, engine="rocksdb"),
-        cluster=replace(MEMORY.cluster, data_directory=str(tmp_path / "data")),
-    )
+    config = on_disk(tmp_path / "data")
 
     async def main() -> None:
         async with running_node(config) as node:

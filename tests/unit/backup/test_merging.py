@@ -213,7 +213,6 @@ BROKEN = {
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.usefixtures("small")
 @pytest.mark.parametrize("name", BROKEN)
 async def test_a_merge_that_loses_a_moment_is_noticed(name: str) -> None:

@@ -118,7 +118,6 @@ async def test_full_backups_leave_no_hole_in_the_changes(seed: int, monkeypatch:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 async def test_a_merge_across_a_full_backup_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     with mutated(levels._runs, "for cut in cuts", "for cut in ()"), pytest.raises(AssertionError):
         await follow_a_series(0, monkeypatch)

@@ -10,9 +10,8 @@ from shardforge.ids import NodeId
 from shardforge.node.membership.join import JoinRequest
 from shardforge.node.reports import NodeReport
 from shardforge.rpc.calls import pack, unpack
-from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, running_node
-from tests.three_nodes import Three, on_three, until
+from tests.three_nodes import Three, until
 
 
 def test_who_joins_says_where_it_stands_and_may_say_otherwise_when_it_asks_again():
@@ -39,7 +38,6 @@ async def test_the_founder_of_a_cluster_notes_where_it_stands():
         assert [m.locality for m in node.controller.members] == ["zone=a,host=h1"]
 
 
-@given_by(on_three)
 async def test_a_node_that_stands_on_another_node_now_gets_its_record_changed(three: Three):
     controller_node = await three.controller()
     await until(lambda: controller_node.controller is not None)

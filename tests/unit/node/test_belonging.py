@@ -14,8 +14,7 @@ from shardforge.node.controller.loop import ClusterController
 from shardforge.node.membership.address import ANNOUNCE, Announcement
 from shardforge.node.reports import AddressBook, Poll
 from shardforge.rpc.calls import pack, unpack
-from tests.asynchronous import given_by
-from tests.three_nodes import Three, on_three, until
+from tests.three_nodes import Three, until
 
 
 async def told(three: Three, asked: int, about: int) -> str:
@@ -24,7 +23,6 @@ async def told(three: Three, asked: int, about: int) -> str:
     return unpack(await network.call(NodeId(asked), ANNOUNCE, body, 5), str)
 
 
-@given_by(on_three)
 async def test_the_rows_say_who_belongs(three: Three):
     controller = await three.controller()
     await until(lambda: controller.controller is not None)
@@ -34,8 +32,7 @@ async def test_the_rows_say_who_belongs(three: Three):
         assert said == ["active", "active", "active", ""]
 
 
-@given_by(on_three)
-async def test_a_node_given_up_ends_and_the_others_do_not(three: Three, *, monkeypatch):
+async def test_a_node_given_up_ends_and_the_others_do_not(three: Three, monkeypatch):
     monkeypatch.setattr("shardforge.node.membership.address.UNASKED_SECONDS", 0.2)
     monkeypatch.setattr("shardforge.node.membership.address.TICK_SECONDS", 0.05)
     monkeypatch.setattr("shardforge.node.controller.loop.SILENT_SECONDS", 0.5)
@@ -71,7 +68,6 @@ async def test_a_node_given_up_ends_and_the_others_do_not(three: Three, *, monke
         end.cancel()
 
 
-@given_by(on_three)
 async def test_without_a_leader_nobody_is_told_anything(three: Three):
     controller = await three.controller()
     for number in three.nodes:
@@ -83,7 +79,6 @@ async def test_without_a_leader_nobody_is_told_anything(three: Three):
         await told(three, controller.id, 2)
 
 
-@given_by(on_three)
 async def test_the_late_question_of_one_that_served_changes_nobody_s_mind(three: Three):
     """A leader that stood still asks once more before it notices that another one leads."""
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from unittest.mock import patch
 
@@ -11,21 +11,23 @@ import pytest
 from shardforge.ids import META_SHARD
 from shardforge.node import Node
 from shardforge.storage.memory import MemoryEngine
-from tests.asynchronous import given_by
+from tests.asynchronous import async_fixture
 from tests.inprocess import run, session_of
-from tests.three_nodes import FAST, Three, on_three, until
+from tests.three_nodes import FAST, Three, running_three, until
 
 CALM = replace(FAST, raft=replace(FAST.raft, election_timeout_ms=400))
 
 
-def on_calm_three(test: Callable[[Three], Awaitable[None]]) -> None:
+@async_fixture
+async def calm() -> AsyncIterator[Three]:
     """Leaders change only if somebody wants that, however busy the machine is."""
     with (
         patch("tests.three_nodes.FAST", CALM),
         patch("shardforge.shard.replica.repair.SECONDS_MAX", 60.0),
         patch("shardforge.shard.leader.leader.REPLACED_SECONDS", 60.0),
     ):
-        on_three(test)
+        async with running_three() as three:
+            yield three
 
 
 def spoil(node: Node) -> None:
@@ -37,14 +39,13 @@ def spoil(node: Node) -> None:
 
 
 @pytest.mark.interpreted
-@given_by(on_calm_three)
-async def test_transactions_wait_for_damaged_data_and_go_on(three: Three):
-    node = await three.controller()
+async def test_transactions_wait_for_damaged_data_and_go_on(calm: Three):
+    node = await calm.controller()
     session = session_of(node)
     await run(session, "CREATE TABLE t (a int PRIMARY KEY, b int)")
     await run(session, "INSERT INTO t SELECT g, 1 FROM generate_series(1, 100) g")
     # To a new leader an intent may be a later commit, for which a serializable transaction gets 40001.
-    await until(lambda: not any(one.metrics()["commit_marks"] for one in three.nodes.values()))
+    await until(lambda: not any(one.metrics()["commit_marks"] for one in calm.nodes.values()))
     served = node.instance
     spoil(node)
     assert await run(session, "SELECT sum(b) FROM t") == [(100,)]

@@ -15,6 +15,7 @@ import shardforge
 from shardforge.client import Client
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.telemetry.counters import COMPILED
+from tests.refusals import fails_with
 
 
 @pytest.fixture(scope="module")
@@ -63,18 +64,16 @@ def test_a_table_of_arrow_is_loaded_whole_or_not_at_all(database: Client) -> Non
     database.execute("CREATE TABLE copy (LIKE sale INCLUDING ALL)")
     sales = database.query("SELECT * FROM sale").arrow()
     assert database.load("copy", sales.slice(3)) == 6
-    with pytest.raises(DatabaseError) as raised:
+    with fails_with("23505"):
         database.load("public.copy", sales)
-    assert raised.value.sqlstate == "23505"
     assert database.load("copy", sales.slice(0, 3).select(["id", "amount"])) == 3
     assert database.execute("SELECT count(*), count(region), sum(amount) FROM copy").rows == [(9, 6, Decimal("11.25"))]
 
 
 def test_errors_are_the_clients_own(database: Client) -> None:
     for sql, sqlstate in (("SELECT 1 / 0", "22012"), ("SELECT nothing", "42703"), ("SELECT $1", "42P02")):
-        with pytest.raises(DatabaseError) as raised:
+        with fails_with(sqlstate):
             database.query(sql).arrow()
-        assert raised.value.sqlstate == sqlstate
     with pytest.raises(DatabaseError, match="one statement"):
         database.query("SELECT 1; SELECT 2")
 

@@ -10,9 +10,8 @@ from shardforge.ids import NodeId
 from shardforge.node import Node
 from shardforge.node.metrics import asked_of
 from shardforge.telemetry.counters import Labelled
-from tests.asynchronous import given_by
 from tests.inprocess import run, session_of
-from tests.three_nodes import Three, on_three, until
+from tests.three_nodes import Three, until
 
 SHARDS = {0, 1, 2, 3}
 
@@ -22,7 +21,6 @@ def parsed(node: Node) -> dict[str, float]:
     return {name: float(value) for name, value in (line.rsplit(" ", 1) for line in lines if not line.startswith("#"))}
 
 
-@given_by(on_three)
 async def test_every_node_tells_of_the_cluster(three: Three):
     controller_node = await three.controller()
     await until(lambda: controller_node.controller is not None)
@@ -57,7 +55,6 @@ def lags(node: Node) -> dict[tuple[str, ...], float]:
     return dict(found.samples)
 
 
-@given_by(on_three)
 async def test_elections_are_counted_where_they_are_won_and_where_they_are_heard_of(three: Three):
     controller_node = await three.controller()
     won = controller_node.metrics()["elections_won_total"]
@@ -74,7 +71,6 @@ async def test_elections_are_counted_where_they_are_won_and_where_they_are_heard
     await until(lambda: third.metrics()["leader_changes_total"] > before[third.id])
 
 
-@given_by(on_three)
 async def test_without_a_majority_a_node_reads_only(three: Three):
     controller_node = await three.controller()
     await until(lambda: controller_node.controller is not None)
@@ -92,8 +88,7 @@ async def test_without_a_majority_a_node_reads_only(three: Three):
     await until(lambda: not cut.metrics()["read_only"])
 
 
-@given_by(on_three)
-async def test_metrics_and_status_name_a_cut_link(three: Three, *, monkeypatch):
+async def test_metrics_and_status_name_a_cut_link(three: Three, monkeypatch):
     monkeypatch.setattr("shardforge.node.link_watch.ROUND_SECONDS", 0.05)
     await three.controller()
     three.fabric.cut.add((NodeId(2), NodeId(3)))
@@ -105,7 +100,6 @@ async def test_metrics_and_status_name_a_cut_link(three: Three, *, monkeypatch):
     assert "the link from node 2 to node 3 is cut" in status["summary"]
 
 
-@given_by(on_three)
 async def test_a_snapshot_is_counted_at_both_ends(three: Three):
     controller_node = await three.controller()
     await until(lambda: controller_node.controller is not None)

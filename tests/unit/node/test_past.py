@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 
-import pytest
-
-from shardforge.errors import DatabaseError
 from shardforge.node import Node
-from tests.asynchronous import given_by
-from tests.inprocess import MEMORY, run, running_node, session_of
-from tests.three_nodes import Three, on_three, until
+from tests.inprocess import on_disk, run, running_node, session_of
+from tests.refusals import fails_with
+from tests.three_nodes import Three, until
 from tests.unit.sql.session import test_as_of as as_of
 from tests.unit.sql.session import test_changefeed as feeds
 
@@ -38,9 +34,8 @@ async def changes_since(node: Node, cursor: int) -> list:
 
 async def assert_refused(node: Node, moment: str, cursor: int, sqlstate: str) -> None:
     for read in (lambda: read_at(node, moment), lambda: changes_since(node, cursor)):
-        with pytest.raises(DatabaseError) as refused:
+        with fails_with(sqlstate):
             await read()
-        assert refused.value.sqlstate == sqlstate
 
 
 async def successor(three: Three, lost: Node) -> Node:
@@ -51,8 +46,7 @@ async def successor(three: Three, lost: Node) -> Node:
 
 
 async def test_they_outlive_a_restart(tmp_path: Path) -> None:
-    cluster = replace(MEMORY.cluster, data_directory=str(tmp_path))
-    config = replace(MEMORY, storage=replace(MEMORY.storage, engine="rocksdb"), cluster=cluster)
+    config = on_disk(tmp_path)
     async with running_node(config) as node:
         moment, cursor = await history(node)
     async with running_node(config) as node:
@@ -60,7 +54,6 @@ async def test_they_outlive_a_restart(tmp_path: Path) -> None:
         assert await changes_since(node, cursor) == [{"id": 1, "v": 11}]
 
 
-@given_by(on_three)
 async def test_they_outlive_the_controller(three: Three) -> None:
     first = await three.controller()
     moment, cursor = await history(first)
@@ -70,7 +63,6 @@ async def test_they_outlive_the_controller(three: Three) -> None:
     assert await changes_since(second, cursor) == [{"id": 1, "v": 11}, {"id": 1, "v": 12}]
 
 
-@given_by(on_three)
 async def test_what_an_earlier_controller_collected_is_not_guessed(three: Three) -> None:
     first = await three.controller()
     moment, cursor = await history(first)
@@ -82,7 +74,6 @@ async def test_what_an_earlier_controller_collected_is_not_guessed(three: Three)
     await assert_refused(await successor(three, first), moment, cursor, "72000")
 
 
-@given_by(on_three)
 async def test_a_definition_that_an_earlier_controller_changed_is_not_read_back(three: Three) -> None:
     first = await three.controller()
     moment, cursor = await history(first)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable
 from copy import deepcopy
 
 import msgspec
@@ -18,9 +18,10 @@ from shardforge.node.agent import CREATE
 from shardforge.node.controller.loop import ClusterController
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.storage.open_files import FileBudget
-from tests.asynchronous import given_by
+from tests.asynchronous import async_fixture
 from tests.inprocess import run, session_of
-from tests.three_nodes import Three, until
+from tests.refusals import fails_with
+from tests.three_nodes import Three, running, until
 
 SECONDS_MAX = 40.0
 
@@ -59,17 +60,10 @@ class Two(Four):
     count, factor = 2, 1
 
 
-def on_four(test: Callable[[Four], Awaitable[None]], kind: type[Four] = Four) -> None:
-    async def body() -> None:
-        four = kind()
-        await four.start()
-        try:
-            async with asyncio.timeout(SECONDS_MAX):
-                await test(four)
-        finally:
-            await four.stop()
-
-    asyncio.run(body())
+@async_fixture
+async def four() -> AsyncIterator[Four]:
+    async with running(Four()) as four, asyncio.timeout(SECONDS_MAX):
+        yield four
 
 
 def voters(controller: ClusterController, shard: int) -> set[int]:
@@ -84,7 +78,6 @@ def homes(controller: ClusterController, shard: int) -> tuple[NodeId, NodeId]:
     return NodeId(source), NodeId(({1, 2, 3, 4} - there).pop())
 
 
-@given_by(on_four)
 async def test_a_replica_moves_with_its_data_and_is_not_moved_back(four: Four) -> None:
     controller_node, controller = await four.settled()
     session = session_of(controller_node)
@@ -101,22 +94,21 @@ async def test_a_replica_moves_with_its_data_and_is_not_moved_back(four: Four) -
     assert await run(session, "SELECT count(*) FROM t") == [(600,)]
 
 
-@given_by(on_four, kind=Two)
-async def test_sessions_go_on_while_the_only_replica_of_a_shard_moves(two: Four) -> None:
-    controller_node, controller = await two.settled()
-    session = session_of(controller_node)
-    await run(session, "CREATE TABLE t (a int PRIMARY KEY)")
-    await run(session, "INSERT INTO t SELECT generate_series(1, 500)")
-    held = next(shard for shard in SHARDS if voters(controller, shard) == {controller_node.id})
-    other = NodeId(3 - controller_node.id)
-    await controller_node.operations.move(ShardId(held), controller_node.id, other)
-    assert voters(controller, held) == {other}
-    await run(session, "INSERT INTO t SELECT generate_series(501, 600)")
-    assert await run(session, "SELECT count(*) FROM t") == [(600,)]
-    assert controller_node.controller is controller, "it served all the time"
+async def test_sessions_go_on_while_the_only_replica_of_a_shard_moves() -> None:
+    async with running(Two()) as two, asyncio.timeout(SECONDS_MAX):
+        controller_node, controller = await two.settled()
+        session = session_of(controller_node)
+        await run(session, "CREATE TABLE t (a int PRIMARY KEY)")
+        await run(session, "INSERT INTO t SELECT generate_series(1, 500)")
+        held = next(shard for shard in SHARDS if voters(controller, shard) == {controller_node.id})
+        other = NodeId(3 - controller_node.id)
+        await controller_node.operations.move(ShardId(held), controller_node.id, other)
+        assert voters(controller, held) == {other}
+        await run(session, "INSERT INTO t SELECT generate_series(501, 600)")
+        assert await run(session, "SELECT count(*) FROM t") == [(600,)]
+        assert controller_node.controller is controller, "it served all the time"
 
 
-@given_by(on_four)
 async def test_what_cannot_be_moved_is_refused(four: Four) -> None:
     controller_node, controller = await four.settled()
     source, target = homes(controller, 1)
@@ -139,17 +131,15 @@ async def test_what_cannot_be_moved_is_refused(four: Four) -> None:
     await moving
 
 
-@given_by(on_four)
-async def test_a_move_that_ends_otherwise_is_said_to_have(four: Four, *, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_move_that_ends_otherwise_is_said_to_have(four: Four, monkeypatch: pytest.MonkeyPatch) -> None:
     controller_node, controller = await four.settled()
     shard = ShardId(1)
     _, target = homes(controller, 1)
     source = NodeId(next(iter(voters(controller, 1) - {controller_node.id})))
     begin = controller.history.begin
     monkeypatch.setattr(controller.history, "begin", lambda moves, _: begin(moves, -1_000.0))
-    with pytest.raises(DatabaseError) as caught:
+    with fails_with("55000"):
         await controller_node.operations.move(shard, source, target)  # it has begun long ago
-    assert caught.value.sqlstate == "55000"
 
 
 SHARDS = (1, 2, 3)
@@ -162,7 +152,6 @@ def spread(controller: ClusterController) -> dict[int, int]:
     return dict(sorted(counts.items(), key=lambda one: (one[1], one[0])))
 
 
-@given_by(on_four)
 async def test_scattering_moves_replicas_until_they_are_even(four: Four) -> None:
     controller_node, controller = await four.settled()
     session = session_of(controller_node)
@@ -177,9 +166,8 @@ async def test_scattering_moves_replicas_until_they_are_even(four: Four) -> None
         await controller_node.operations.move(ShardId(shard), NodeId(source), NodeId(target))
     await until(lambda: [*spread(controller).values()] == [1, 2, 3, 3])
     other = next(node for node in four.nodes.values() if node is not controller_node)
-    with pytest.raises(DatabaseError) as caught:
+    with fails_with("42P01"):
         await other.operations.scatter("shardforge", "public", "nothing")
-    assert caught.value.sqlstate == "42P01"
     moves, _ = await other.operations.scatter("shardforge", "public", "t")
     assert moves == 1
     await until(lambda: not controller.history.under_way)
@@ -188,8 +176,7 @@ async def test_scattering_moves_replicas_until_they_are_even(four: Four) -> None
     assert (await other.operations.scatter("shardforge", "public", "t"))[0] == 0, "even already"
 
 
-@given_by(on_four)
-async def test_a_series_of_transfers_to_one_node_is_one_event(four: Four, *, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_series_of_transfers_to_one_node_is_one_event(four: Four, monkeypatch: pytest.MonkeyPatch) -> None:
     async def handed_over(*_: object, **__: object) -> None:
         """Every leader agrees."""
 
@@ -201,9 +188,8 @@ async def test_a_series_of_transfers_to_one_node_is_one_event(four: Four, *, mon
     assert told == ["node 9 is to lead 300 more shards"]
 
 
-@given_by(on_four)
 async def test_nothing_is_split_or_moved_to_a_node_without_room_for_files(
-    four: Four, *, caplog: pytest.LogCaptureFixture
+    four: Four, caplog: pytest.LogCaptureFixture
 ) -> None:
     controller_node, controller = await four.settled()
     operations, shard = controller_node.operations, ShardId(1)
@@ -240,9 +226,8 @@ async def nothing() -> None:
     """A round in which nothing is done."""
 
 
-@given_by(on_four)
 async def test_a_member_is_not_dropped_because_an_old_report_knows_nothing_of_it(
-    four: Four, *, monkeypatch: pytest.MonkeyPatch
+    four: Four, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, controller = await four.settled()
     shard = ShardId(1)
@@ -271,9 +256,8 @@ async def test_a_member_is_not_dropped_because_an_old_report_knows_nothing_of_it
             await asyncio.sleep(0.01)
 
 
-@given_by(on_four)
 async def test_a_supervisor_that_ends_on_a_mistake_is_logged_and_begins_again(
-    four: Four, *, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    four: Four, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def broken() -> None:
         raise RuntimeError("a mistake")
@@ -288,9 +272,8 @@ async def test_a_supervisor_that_ends_on_a_mistake_is_logged_and_begins_again(
     await until(lambda: len(again.view().ready) == len(four.nodes))
 
 
-@given_by(on_four)
 async def test_a_supervisor_that_fails_while_it_is_ended_does_not_begin_again(
-    four: Four, *, monkeypatch: pytest.MonkeyPatch
+    four: Four, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     controller_node, controller = await four.settled()
     reached = asyncio.Event()

@@ -19,9 +19,8 @@ from shardforge.shard.replica.replica import Replica
 from shardforge.sql.bulk import choice
 from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.storage import mvcc
-from tests.asynchronous import given_by
 from tests.inprocess import run, session_of
-from tests.three_nodes import Three, on_three, until
+from tests.three_nodes import Three, until
 
 
 async def ask(three: Three, to: int, method: Method[Any, Any], body: object) -> bytes:
@@ -48,14 +47,12 @@ def replica_of(three: Three, node: int, shard: int) -> Replica:
     return replica
 
 
-@given_by(on_three)
 async def test_replicas_may_differ_in_their_notes_of_changes(three: Three):
     """Followers apply several entries in one batch, and a batch has one note."""
     replica_of(three, 2, 1).machine.engine.write([(mvcc.NOTES[0] + b"\x01\x00\x3f", b"\x90")])
     assert (await verified(three, 1))["equal"]
 
 
-@given_by(on_three)
 async def test_replicas_are_equal_at_one_entry_under_load(three: Three):
     session = session_of(await three.controller())
     await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
@@ -81,8 +78,7 @@ async def test_replicas_are_equal_at_one_entry_under_load(three: Three):
 
 
 @pytest.mark.parametrize(("node", "damage"), [(1, "changed"), (2, "changed"), (2, "removed"), (3, "added")])
-@given_by(on_three)
-async def test_a_damaged_replica_is_found(three: Three, *, node: int, damage: str):
+async def test_a_damaged_replica_is_found(three: Three, node: int, damage: str):
     controller_node = await three.controller()
     session = session_of(controller_node)
     await run(session, "CREATE TABLE t (a int PRIMARY KEY, b text)")
@@ -107,7 +103,6 @@ async def test_a_damaged_replica_is_found(three: Three, *, node: int, damage: st
     assert (await verified(three, 2))["equal"]
 
 
-@given_by(on_three)
 async def test_a_shard_that_is_led_on_another_node_is_compared_by_its_leader(three: Three):
     controller_node = await three.controller()
     controller, other = controller_node.controller, NodeId(controller_node.id % 3 + 1)
@@ -127,7 +122,6 @@ async def test_a_shard_that_is_led_on_another_node_is_compared_by_its_leader(thr
         assert [replica["node"] for replica in found["replicas"]] == [1, 2, 3]
 
 
-@given_by(on_three)
 async def test_what_cannot_be_compared_is_told(three: Three):
     controller_node = await three.controller()
     await until(lambda: controller_node.controller is not None and controller_node.controller.map.whole)
@@ -142,8 +136,7 @@ async def test_what_cannot_be_compared_is_told(three: Three):
         await network.call(controller_node.id, VERIFY.name, pack(99), 20)
 
 
-@given_by(on_three)
-async def test_a_replica_that_goes_amid_the_comparison_does_not_count(three: Three, *, monkeypatch):
+async def test_a_replica_that_goes_amid_the_comparison_does_not_count(three: Three, monkeypatch):
     controller = (await three.controller()).controller
     await until(lambda: controller.map.whole)
     await verified(three, 1)
@@ -163,7 +156,6 @@ async def test_a_replica_that_goes_amid_the_comparison_does_not_count(three: Thr
     assert (found["equal"], found["complete"], len(found["replicas"])) == (True, True, 2), found
 
 
-@given_by(on_three)
 async def test_a_state_is_kept_only_at_an_entry_to_come_and_taken_once(three: Three):
     controller_node = await three.controller()
     replica = replica_of(three, controller_node.id, 1)
@@ -183,8 +175,7 @@ async def test_a_state_is_kept_only_at_an_entry_to_come_and_taken_once(three: Th
         await ask(three, here, TAKE, second)
 
 
-@given_by(on_three)
-async def test_an_entry_that_does_not_come_is_told(three: Three, *, monkeypatch):
+async def test_an_entry_that_does_not_come_is_told(three: Three, monkeypatch):
     monkeypatch.setattr("shardforge.node.controller.consistency_check.ARRIVE_SECONDS", 0.05)
 
     controller_node = await three.controller()
@@ -195,8 +186,7 @@ async def test_an_entry_that_does_not_come_is_told(three: Three, *, monkeypatch)
 
 
 @pytest.mark.slow
-@given_by(on_three)
-async def test_workers_digest_the_state_of_the_entry_while_writes_go_on(three: Three, *, monkeypatch):
+async def test_workers_digest_the_state_of_the_entry_while_writes_go_on(three: Three, monkeypatch):
     """The checkpoint is slow, so it would hold later entries if these did not wait for it."""
     session = session_of(await three.controller())
     await run(session, "CREATE TABLE t (a int PRIMARY KEY)")
@@ -220,8 +210,7 @@ async def test_workers_digest_the_state_of_the_entry_while_writes_go_on(three: T
     assert (found["equal"], found["complete"]) == (True, True), found
 
 
-@given_by(on_three)
-async def test_writes_do_not_wait_for_a_checkpoint_that_takes_long(three: Three, *, monkeypatch):
+async def test_writes_do_not_wait_for_a_checkpoint_that_takes_long(three: Three, monkeypatch):
     session = session_of(await three.controller())
     await run(session, "CREATE TABLE t (a int PRIMARY KEY)")
     take, begun, written = Workers.take, asyncio.Event(), asyncio.Event()

@@ -1,11 +1,10 @@
 """Whoever makes a call need not care which node answers it."""
 
-import pytest
-
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId
 from shardforge.rpc.calls import Calls, Method
 from tests.fabric import Fabric
+from tests.refusals import fails_with
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 WHO, SERVER = Method("who", str, str), Method("server", str, str)
@@ -44,6 +43,5 @@ async def test_the_controller_answers_whoever_is_asked():
 
 async def test_without_a_controller_the_caller_is_told_to_try_again():
     _, nodes = three_nodes({})
-    with pytest.raises(ConsensusError) as raised:
+    with fails_with("57P03", ConsensusError):
         await nodes[ONE].to_controller(SERVER, "")
-    assert raised.value.sqlstate == "57P03"

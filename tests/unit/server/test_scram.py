@@ -21,6 +21,7 @@ from shardforge.sql.catalog.passwords import (
     unknown_verifier,
     usable_verifier,
 )
+from tests.refusals import fails_with
 
 UNKNOWN = unknown_verifier("ada", b"key")
 
@@ -65,9 +66,8 @@ def test_libpq_sends_no_user_name() -> None:
 def test_other_bytes_are_refused(data: bytes, step: bool) -> None:
     begun = exchange("x")
     begun.first(b"n,,n=,r=abc")
-    with pytest.raises(NetworkError) as caught:
+    with fails_with("08P01", NetworkError):
         (begun.final if step else begun.first)(b"\xff" + data)
-    assert caught.value.sqlstate == "08P01"
 
 
 # ---- bound to the channel ------------------------------------------------------------------------------
@@ -103,9 +103,8 @@ def test_an_offer_that_was_kept_from_the_client_is_noticed(
         begun.choose(mechanism)
         begun.first(f"{flag},,n=,r=abc".encode())
 
-    with pytest.raises(NetworkError) as caught:
+    with fails_with(sqlstate, NetworkError):
         negotiate()
-    assert caught.value.sqlstate == sqlstate
 
 
 # ---- what is kept --------------------------------------------------------------------------------------

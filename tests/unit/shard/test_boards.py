@@ -98,7 +98,6 @@ def test_a_guard_holds(scene) -> None:
 
 
 @pytest.mark.mutant
-@pytest.mark.interpreted
 @pytest.mark.parametrize("scene", GUARDS)
 def test_a_build_without_the_guard_is_noticed(scene) -> None:
     with mutated(*GUARDS[scene]), pytest.raises(AssertionError):

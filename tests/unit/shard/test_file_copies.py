@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from shardforge.adapters.clock import SystemClock
-from shardforge.errors import DatabaseError, StorageError
+from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.rpc.calls import pack, unpack
 from shardforge.shard.snapshot import fetch
@@ -29,6 +29,7 @@ from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.storage.rocksdb.shipping import ROCKSDB, RocksExport, RocksImport
 from shardforge.storage.sst.writer import TableWriter
 from tests.inline import Inline
+from tests.refusals import fails_with
 
 
 class Pair:
@@ -141,8 +142,7 @@ async def test_a_damaged_file_is_not_taken(pair: Pair, name: str, at: float) -> 
 async def test_files_that_would_fill_the_disk_are_not_pulled(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     small = SimpleNamespace(measure=lambda _: Measure(100_000, 1 << 30))
     monkeypatch.setattr("shardforge.storage.rocksdb.shipping.OS_FILES", small)
-    with pytest.raises(DatabaseError) as raised:
+    with fails_with("53100"):
         await pair.copy()
-    assert raised.value.sqlstate == "53100"
     assert pair.calls.keys() == {LIST_FILES}
     assert not list(pair.here.iterdir())

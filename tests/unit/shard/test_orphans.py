@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 from dataclasses import replace
 
 from shardforge.config import Config
@@ -14,7 +14,7 @@ from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.orphans import Orphans
 from shardforge.shard.locks.pending import PendingCommit
 from shardforge.shard.state.command import CommitRecord, Outcome, Prepare, Resolve, record_of
-from tests.asynchronous import given_by
+from tests.asynchronous import async_fixture
 from tests.stores import LoneStore, running_store
 
 CONFIG = replace(Config(), sharding=replace(Config().sharding, strategy="hash", initial_shard_count=2))
@@ -23,12 +23,10 @@ FAR = [b"h\x00\x3f%04d" % number for number in range(50)]
 TXN = TxnId(99)
 
 
-def on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
-    async def run() -> None:
-        async with running_store(config=CONFIG) as store:
-            await asyncio.wait_for(test(store), 5)
-
-    asyncio.run(run())
+@async_fixture
+async def store() -> AsyncIterator[LoneStore]:
+    async with running_store(config=CONFIG) as store, asyncio.timeout(5):
+        yield store
 
 
 async def orphan(store: LoneStore, *, committed: bool) -> tuple[Leader, Leader]:
@@ -46,7 +44,7 @@ async def resolved_by_the_next_tenure(store: LoneStore, far: Leader) -> None:
     await store.client.ask_at(FAR[0], Close(await store.oracle.next(), wait=True))
 
 
-def test_an_orphan_is_resolved_piece_by_piece(monkeypatch) -> None:
+async def test_an_orphan_is_resolved_piece_by_piece(store: LoneStore, monkeypatch) -> None:
     monkeypatch.setattr(resolution, "KEYS_A_STEP", 20)
     sizes: list[int] = []
 
@@ -54,17 +52,13 @@ def test_an_orphan_is_resolved_piece_by_piece(monkeypatch) -> None:
         sizes.append(len(keys))
         return Resolve(txn, timestamp, keys)
 
-    async def test(store: LoneStore) -> None:
-        _, far = await orphan(store, committed=True)
-        monkeypatch.setattr(resolution, "Resolve", counted)
-        await resolved_by_the_next_tenure(store, far)
-        assert sizes == [20, 20, 10]
-        assert [await store.coordinator.read_latest(key) for key in FAR] == [b"x"] * len(FAR)
-
-    on_store(test)
+    _, far = await orphan(store, committed=True)
+    monkeypatch.setattr(resolution, "Resolve", counted)
+    await resolved_by_the_next_tenure(store, far)
+    assert sizes == [20, 20, 10]
+    assert [await store.coordinator.read_latest(key) for key in FAR] == [b"x"] * len(FAR)
 
 
-@given_by(on_store)
 async def test_intents_without_a_record_abort_for_good(store: LoneStore) -> None:
     home, far = await orphan(store, committed=False)
     await resolved_by_the_next_tenure(store, far)
@@ -73,7 +67,6 @@ async def test_intents_without_a_record_abort_for_good(store: LoneStore) -> None
     assert await home.ordered(late) is Outcome.REFUSED
 
 
-@given_by(on_store)
 async def test_the_record_stays_while_a_shard_has_intents(store: LoneStore) -> None:
     home, far = await orphan(store, committed=True)
     assert far.pending.add(PendingCommit(TXN, Timestamp(0), FAR))

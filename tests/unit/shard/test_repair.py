@@ -18,12 +18,7 @@ from shardforge.storage.wal.log import RaftLog
 from tests.asynchronous import given_by
 from tests.raft_logs import contents, entries, reopened, segments
 from tests.unit.shard.test_group import KEY, Group, run, until
-
-
-def flip(path: Path, at: int) -> None:
-    data = bytearray(path.read_bytes())
-    data[at] ^= 0x5A
-    path.write_bytes(data)
+from tests.unit.shard.test_remains import flip
 
 
 @given_by(run, 1, 2, 3)

@@ -55,6 +55,7 @@ from shardforge.storage.rocksdb.engine import RocksEngine
 from tests.asynchronous import given_by
 from tests.inline import Inline
 from tests.peers import until
+from tests.refusals import fails_with
 from tests.stores import open_directory, put_rows, running_store, start_store
 
 A, B = b"h\x00\x00a", b"h\x00\x3fb"
@@ -381,9 +382,8 @@ async def test_a_log_whose_sync_failed_is_opened_again_when_the_disk_is_well(tmp
         with monkeypatch.context() as broken:
             broken.setattr(OsFiles, "sync", fail)
             broken.setattr(ThreadBlocking, "sync_files", lambda pool, files, done: sync_each(pool, fail, files, done))
-            with pytest.raises(TransactionError) as caught:
+            with fails_with("40003", TransactionError):
                 await put_rows(store, {A: b"lost, or not"})
-            assert caught.value.sqlstate == "40003"
             async with asyncio.timeout(10):
                 while len(attempts) < 4:  # noqa: ASYNC110
                     await asyncio.sleep(0.01)
@@ -529,9 +529,8 @@ class FailingLog:
 @given_by(on_failing_logs)
 async def test_after_a_failed_sync_the_shard_stops_and_the_outcome_is_unknown(store, logs, stopped):
     logs[1].fails = True
-    with pytest.raises(TransactionError) as caught:
+    with fails_with("40003", TransactionError):
         await put_rows(store, {A: b"2"})
-    assert caught.value.sqlstate == "40003"
     assert stopped == [1]
     with pytest.raises(ConsensusError):
         await store.coordinator.read_latest(A)
@@ -556,9 +555,8 @@ async def test_a_failed_sync_stops_a_leader_that_cannot_even_resign(store, logs,
 @given_by(on_failing_logs)
 async def test_a_shard_that_cannot_prepare_aborts_the_transaction(store, logs, stopped):
     logs[2].fails = True
-    with pytest.raises(TransactionError, match="shard 2 has stopped") as caught:
+    with fails_with("40001", TransactionError, match="shard 2 has stopped"):
         await put_rows(store, {A: b"2", b"h\x00\x00aa": b"2", B: b"2"})
-    assert caught.value.sqlstate == "40001"
     assert await store.coordinator.read_latest(A) == b"1"
     await put_rows(store, {A: b"3"})
     assert stopped == [2]
@@ -567,8 +565,7 @@ async def test_a_shard_that_cannot_prepare_aborts_the_transaction(store, logs, s
 @given_by(on_failing_logs)
 async def test_an_unknown_decision_refuses_the_readers_that_need_it(store, logs, stopped):
     logs[1].fails = True
-    with pytest.raises(TransactionError) as caught:
+    with fails_with("40003", TransactionError):
         await put_rows(store, {A: b"2", b"h\x00\x00aa": b"2", B: b"2"})
-    assert caught.value.sqlstate == "40003"
     with pytest.raises(ConsensusError):
         await store.coordinator.read_latest(B)

@@ -18,6 +18,7 @@ from tests.raft_logs import (
     entries,
     reopened,
 )
+from tests.refusals import fails_with
 
 
 def test_after_a_failed_sync_the_log_is_out_of_use(tmp_path: Path) -> None:
@@ -27,14 +28,12 @@ def test_after_a_failed_sync_the_log_is_out_of_use(tmp_path: Path) -> None:
     log.sync()
     files.sync_error = errno.EIO
     log.append(entries(3, 5))
-    with pytest.raises(StorageError) as raised:
+    with fails_with("58030", StorageError):
         log.sync()
-    assert raised.value.sqlstate == "58030"
     files.sync_error = None
     for call in (log.sync, lambda: log.append([]), lambda: log.truncate_suffix(1)):
-        with pytest.raises(StorageError, match="out of use") as again:
+        with fails_with("58030", StorageError, match="out of use"):
             call()
-        assert again.value.sqlstate == "58030"
     assert log.read(1, 3) == entries(1, 3)
     log = reopened(log, tmp_path)
     assert contents(log)[:2] == entries(1, 3)

@@ -6,28 +6,25 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable
 
 import pytest
 
 from shardforge.errors import TransactionError
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
-from tests.asynchronous import given_by
+from tests.asynchronous import async_fixture
 from tests.stores import LoneStore, running_store
 
 RC, RR, SER = Isolation
 A, B, B2 = b"h\x00\x00a", b"h\x00\x3fb", b"h\x00\x3fbb"
 
 
-def on_store(test: Callable[[LoneStore], Awaitable[None]]) -> None:
-    """Run `test` on a fresh store in which a and b are 1."""
-
-    async def run() -> None:
-        async with running_store() as store:
-            await write(store, {A: b"1", B: b"1"})
-            await asyncio.wait_for(test(store), 5)
-
-    asyncio.run(run())
+@async_fixture
+async def store() -> AsyncIterator[LoneStore]:
+    """A fresh store in which a and b are 1."""
+    async with running_store() as store, asyncio.timeout(5):
+        await write(store, {A: b"1", B: b"1"})
+        yield store
 
 
 async def write(store: LoneStore, values: dict[bytes, bytes | None], level: Isolation = RC) -> None:
@@ -57,8 +54,7 @@ async def fails_with(sqlstate: str, work: Awaitable[object]) -> None:
 
 
 @pytest.mark.parametrize("level", list(Isolation))
-@given_by(on_store)
-async def test_no_dirty_read(store: LoneStore, *, level):
+async def test_no_dirty_read(store: LoneStore, level):
     writer = store.coordinator.begin(RC)
     await set_row(writer, A, b"2")
     reader = store.coordinator.begin(level)
@@ -67,7 +63,6 @@ async def test_no_dirty_read(store: LoneStore, *, level):
     assert await reader.get(A) == b"1"
 
 
-@given_by(on_store)
 async def test_read_committed_sees_each_statement_anew(store: LoneStore):
     reader = store.coordinator.begin(RC)
     assert await reader.get(A) == b"1"
@@ -78,8 +73,7 @@ async def test_read_committed_sees_each_statement_anew(store: LoneStore):
 
 
 @pytest.mark.parametrize("level", [RR, SER])
-@given_by(on_store)
-async def test_no_read_skew(store: LoneStore, *, level):
+async def test_no_read_skew(store: LoneStore, level):
     reader = store.coordinator.begin(level)
     assert await reader.get(A) == b"1"
     await write(store, {A: b"2", B: b"2"})
@@ -90,8 +84,7 @@ async def test_no_read_skew(store: LoneStore, *, level):
 
 
 @pytest.mark.parametrize("level", [RR, SER])
-@given_by(on_store)
-async def test_lost_update_is_refused(store: LoneStore, *, level):
+async def test_lost_update_is_refused(store: LoneStore, level):
     transaction = store.coordinator.begin(level)
     assert await transaction.get(A) == b"1"
     await write(store, {A: b"2"})
@@ -100,7 +93,6 @@ async def test_lost_update_is_refused(store: LoneStore, *, level):
     assert await store.coordinator.read_latest(A) == b"2"
 
 
-@given_by(on_store)
 async def test_read_committed_is_told_that_the_row_changed(store: LoneStore):
     transaction = store.coordinator.begin(RC)
     assert await transaction.get(A) == b"1"
@@ -113,36 +105,31 @@ async def test_read_committed_is_told_that_the_row_changed(store: LoneStore):
     await transaction.rollback()
 
 
-def write_skew(level: Isolation) -> list[str]:
+async def write_skew(store: LoneStore, level: Isolation) -> list[str]:
     """Each reads both rows and writes the other one; which commits fail."""
     failures: list[str] = []
-
-    async def test(store: LoneStore) -> None:
-        one, two = store.coordinator.begin(level), store.coordinator.begin(level)
-        for transaction in (one, two):
-            assert await transaction.get(A) == b"1"
-            assert await transaction.get(B) == b"1"
-        await set_row(one, A, b"0")
-        await set_row(two, B, b"0")
-        for name, transaction in (("one", one), ("two", two)):
-            try:
-                await transaction.commit()
-            except TransactionError as error:
-                failures.append(f"{name} {error.sqlstate}")
-
-    on_store(test)
+    one, two = store.coordinator.begin(level), store.coordinator.begin(level)
+    for transaction in (one, two):
+        assert await transaction.get(A) == b"1"
+        assert await transaction.get(B) == b"1"
+    await set_row(one, A, b"0")
+    await set_row(two, B, b"0")
+    for name, transaction in (("one", one), ("two", two)):
+        try:
+            await transaction.commit()
+        except TransactionError as error:
+            failures.append(f"{name} {error.sqlstate}")
     return failures
 
 
-def test_write_skew_is_refused_when_serializable():
-    assert write_skew(SER) == ["two 40001"]
+async def test_write_skew_is_refused_when_serializable(store: LoneStore):
+    assert await write_skew(store, SER) == ["two 40001"]
 
 
-def test_write_skew_passes_at_repeatable_read():
-    assert write_skew(RR) == []
+async def test_write_skew_passes_at_repeatable_read(store: LoneStore):
+    assert await write_skew(store, RR) == []
 
 
-@given_by(on_store)
 async def test_write_skew_of_simultaneous_commits_is_refused(store: LoneStore):
     one, two = store.coordinator.begin(SER), store.coordinator.begin(SER)
     for transaction, key in ((one, A), (two, B)):
@@ -152,32 +139,27 @@ async def test_write_skew_of_simultaneous_commits_is_refused(store: LoneStore):
     assert [isinstance(result, TransactionError) for result in results].count(True) >= 1
 
 
-def phantom(level: Isolation) -> list[str]:
+async def phantom(store: LoneStore, level: Isolation) -> list[str]:
     """Each counts the rows of a span and inserts one into it; which commits fail."""
     failures: list[str] = []
-
-    async def test(store: LoneStore) -> None:
-        one, two = store.coordinator.begin(level), store.coordinator.begin(level)
-        for transaction in (one, two):
-            assert await span(transaction) == [A, B]
-        await set_row(one, B2, b"1")
-        await set_row(two, b"h\x00\x01c", b"1")
-        await one.commit()
-        try:
-            await two.commit()
-        except TransactionError as error:
-            failures.append(error.sqlstate)
-
-    on_store(test)
+    one, two = store.coordinator.begin(level), store.coordinator.begin(level)
+    for transaction in (one, two):
+        assert await span(transaction) == [A, B]
+    await set_row(one, B2, b"1")
+    await set_row(two, b"h\x00\x01c", b"1")
+    await one.commit()
+    try:
+        await two.commit()
+    except TransactionError as error:
+        failures.append(error.sqlstate)
     return failures
 
 
-def test_phantoms_are_refused_when_serializable():
-    assert phantom(SER) == ["40001"]
-    assert phantom(RR) == []
+@pytest.mark.parametrize(("level", "failures"), [(SER, ["40001"]), (RR, [])])
+async def test_phantoms_are_refused_when_serializable(store: LoneStore, level: Isolation, failures: list[str]):
+    assert await phantom(store, level) == failures
 
 
-@given_by(on_store)
 async def test_a_row_deleted_from_a_scanned_span_is_a_conflict(store: LoneStore):
     transaction = store.coordinator.begin(SER)
     assert await span(transaction) == [A, B]
@@ -186,7 +168,6 @@ async def test_a_row_deleted_from_a_scanned_span_is_a_conflict(store: LoneStore)
     await fails_with("40001", transaction.commit())
 
 
-@given_by(on_store)
 async def test_a_limited_scan_conflicts_only_with_what_it_saw(store: LoneStore):
     transaction = store.coordinator.begin(SER)
     assert await span(transaction, limit=1) == [A]
@@ -200,7 +181,6 @@ async def test_a_limited_scan_conflicts_only_with_what_it_saw(store: LoneStore):
     await transaction.commit()
 
 
-@given_by(on_store)
 async def test_an_absent_key_that_was_read_is_a_conflict(store: LoneStore):
     transaction = store.coordinator.begin(SER)
     assert await transaction.get(B2) is None
@@ -209,7 +189,6 @@ async def test_an_absent_key_that_was_read_is_a_conflict(store: LoneStore):
     await fails_with("40001", transaction.commit())
 
 
-@given_by(on_store)
 async def test_a_read_only_transaction_never_fails(store: LoneStore):
     transaction = store.coordinator.begin(SER)
     assert await transaction.get(A) == b"1"
@@ -218,7 +197,6 @@ async def test_a_read_only_transaction_never_fails(store: LoneStore):
     await transaction.commit()
 
 
-@given_by(on_store)
 async def test_a_commit_is_visible_to_whoever_begins_after_it(store: LoneStore):
     for number in range(20):
         value = b"%d" % number

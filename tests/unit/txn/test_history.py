@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
-from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
 import pytest
@@ -19,30 +17,22 @@ from shardforge.storage.engine import Engine
 from shardforge.txn.feeds import history
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.store import Store
-from tests.asynchronous import given_by
-from tests.inprocess import MEMORY, run, running_node, session_of
+from tests.asynchronous import async_fixture
+from tests.fixtures import node_with
+from tests.inprocess import MEMORY, hashed, run, session_of
 from tests.peers import until
 
 ROWS = 300
 State = dict[bytes, bytes]
 
 
-def play(scenario: Callable[[Node, Store], Awaitable[None]]) -> None:
-    """A node that collects what no hold keeps at once."""
-    config = replace(
-        MEMORY,
-        sharding=replace(MEMORY.sharding, strategy="hash", initial_shard_count=3),
-        storage=replace(MEMORY.storage, gc_retention_sec=0),
-    )
+node = node_with(replace(hashed(3), storage=replace(MEMORY.storage, gc_retention_sec=0)))
+"""It collects at once what no hold keeps."""
 
-    async def main() -> None:
-        async with running_node(config) as node:
-            assert node.instance is not None
-            store = node.instance.store
-            assert isinstance(store, Store)
-            await scenario(node, store)
 
-    asyncio.run(main())
+@async_fixture
+async def store(node: Node) -> Store:
+    return node.instance.store
 
 
 async def read(store: Store, state: State, wanted: Wanted) -> int:
@@ -87,8 +77,7 @@ async def collected(store: Store) -> None:
 
 
 @pytest.mark.parametrize("every_change", [False, True])
-@given_by(play)
-async def test_changes_bring_an_older_state_up_to_date(node: Node, store: Store, *, every_change: bool) -> None:
+async def test_changes_bring_an_older_state_up_to_date(node: Node, store: Store, every_change: bool) -> None:
     chance = random.Random(7)
     session = session_of(node)
     await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int, UNIQUE (v, id))")
@@ -122,7 +111,6 @@ async def test_changes_bring_an_older_state_up_to_date(node: Node, store: Store,
         before = now
 
 
-@given_by(play)
 async def test_a_state_comes_with_every_change_since(node: Node, store: Store) -> None:
     session = session_of(node)
     await run(session, "CREATE TABLE t (id int PRIMARY KEY, v int)")
@@ -146,60 +134,54 @@ async def test_a_state_comes_with_every_change_since(node: Node, store: Store) -
         assert {mvcc.key_of(key): value for key, value in newest} == stored(store, moment)
 
 
-def test_a_page_comes_in_time_where_the_notes_leave_out_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_page_comes_in_time_where_the_notes_leave_out_nothing(
+    node: Node, store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(history, "LOOK_BYTES", 5000)
     monkeypatch.setattr(history, "PAIRS_A_TURN", 100)
-
-    async def scenario(node: Node, store: Store) -> None:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
-        await run(session, "INSERT INTO t SELECT i, repeat('x', 100) FROM generate_series(1, 1000) i")
-        before = await store.protected_timestamps.begin("a", 60)
-        await run(session, "UPDATE t SET v = 'y' WHERE id = 999")
-        now = await store.protected_timestamps.begin("b", 60)
-        monkeypatch.setattr(type(store.history), "_call", lambda _, start, end, __: ReadPortion(start, end, 100))
-        found, cursor, pages = 0, b"k", 0
-        while cursor:
-            page = await store.history.page(Wanted(before, now, now), cursor, 1 << 20)
-            found, cursor, pages = found + len(page.pairs), page.cursor, pages + 1
-        assert pages > 5
-        assert found >= 1
-
-    play(scenario)
+    session = session_of(node)
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
+    await run(session, "INSERT INTO t SELECT i, repeat('x', 100) FROM generate_series(1, 1000) i")
+    before = await store.protected_timestamps.begin("a", 60)
+    await run(session, "UPDATE t SET v = 'y' WHERE id = 999")
+    now = await store.protected_timestamps.begin("b", 60)
+    monkeypatch.setattr(type(store.history), "_call", lambda _, start, end, __: ReadPortion(start, end, 100))
+    found, cursor, pages = 0, b"k", 0
+    while cursor:
+        page = await store.history.page(Wanted(before, now, now), cursor, 1 << 20)
+        found, cursor, pages = found + len(page.pairs), page.cursor, pages + 1
+    assert pages > 5
+    assert found >= 1
 
 
-def test_remembered_deletions_come_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_remembered_deletions_come_in_pages(node: Node, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "PAIRS_A_TURN", 10)
-
-    async def scenario(node: Node, store: Store) -> None:
-        session = session_of(node)
-        await run(session, "CREATE TABLE t (id int PRIMARY KEY)")
-        await run(session, "INSERT INTO t SELECT generate_series(1, 100)")
-        before = await store.protected_timestamps.begin("a", 60)
-        await run(session, "DELETE FROM t WHERE id % 30 <> 0")
-        now = await store.protected_timestamps.begin("b", 60)
-        wanted = Wanted(before, now, now)
-        whole = (await store.history.page(wanted, b"", 1 << 20)).pairs
-        for replica in node.host.live:  # as the collector does it
-            engine = replica.machine.engine
-            deleted = {mvcc.key_of(key): mvcc.remembered_deletion(key, before) for key in reversed(versions(engine))}
-            engine.write([(key, None) for key in versions(engine) if deleted[mvcc.key_of(key)]])
-            engine.write(list(filter(None, deleted.values())))
-        found, cursor = [], b"k"
-        while cursor:
-            page = await store.history.page(wanted, cursor, 1)
-            assert len(page.pairs) <= 20
-            found, cursor = found + page.pairs, page.cursor
-        assert found == whole
-        assert len(found) >= 97
 
     def versions(engine: Engine) -> list[bytes]:
         return list(engine.keys(b"v", b"w"))
 
-    play(scenario)
+    session = session_of(node)
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY)")
+    await run(session, "INSERT INTO t SELECT generate_series(1, 100)")
+    before = await store.protected_timestamps.begin("a", 60)
+    await run(session, "DELETE FROM t WHERE id % 30 <> 0")
+    now = await store.protected_timestamps.begin("b", 60)
+    wanted = Wanted(before, now, now)
+    whole = (await store.history.page(wanted, b"", 1 << 20)).pairs
+    for replica in node.host.live:  # as the collector does it
+        engine = replica.machine.engine
+        deleted = {mvcc.key_of(key): mvcc.remembered_deletion(key, before) for key in reversed(versions(engine))}
+        engine.write([(key, None) for key in versions(engine) if deleted[mvcc.key_of(key)]])
+        engine.write(list(filter(None, deleted.values())))
+    found, cursor = [], b"k"
+    while cursor:
+        page = await store.history.page(wanted, cursor, 1)
+        assert len(page.pairs) <= 20
+        found, cursor = found + page.pairs, page.cursor
+    assert found == whole
+    assert len(found) >= 97
 
 
-@given_by(play)
 async def test_what_is_not_kept_is_refused(node: Node, store: Store) -> None:
     now = await store.protected_timestamps.begin("a", 60)
     await store.protected_timestamps.release("a")
@@ -209,7 +191,6 @@ async def test_what_is_not_kept_is_refused(node: Node, store: Store) -> None:
         await store.protected_timestamps.keep("a", now, 60, versions=True)
 
 
-@given_by(play)
 async def test_remembered_deletions_go_when_no_backup_asks_for_them(node: Node, store: Store) -> None:
     session = session_of(node)
     await run(session, "CREATE TABLE t (id int PRIMARY KEY)")

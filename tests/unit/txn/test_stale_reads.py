@@ -8,7 +8,6 @@ from dataclasses import replace
 
 import pytest
 
-from shardforge.errors import DatabaseError
 from shardforge.ids import ShardId, Timestamp
 from shardforge.node import Node
 from shardforge.node.stale_reads import StaleReads
@@ -23,8 +22,8 @@ from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.stale.closed import OFFERS_MAX, Closed, ClosedTimestamps, closed_now
 from shardforge.txn.store import Store
 from tests.asynchronous import given_by
-from tests.inprocess import MEMORY, run, running_node, session_of
-from tests.three_nodes import Three, on_three, until
+from tests.inprocess import MEMORY, answer, run, running_node, session_of
+from tests.three_nodes import running_three, until
 
 SHARD = ShardId(1)
 
@@ -91,21 +90,22 @@ def test_what_is_removed_leaves_a_note_for_readers_of_the_past(kind: type[Collec
 def followed(test: Callable[[Session, Session, Node, Node], Awaitable[None]]) -> None:
     """Run a test with a session on the controller and one on a follower, and the two nodes."""
 
-    async def body(three: Three) -> None:
-        controller = await three.controller()
-        node = next(node for node in three.nodes.values() if node is not controller)
-        writer = session_of(controller)
-        await run(writer, "CREATE TABLE t (a int PRIMARY KEY, b int)")
-        await run(writer, "INSERT INTO t SELECT g, 0 FROM generate_series(1, 50) g")
-        await caught_up(stale_reads_of(node), "bounded")
-        instance = await stale_reads_of(node).ready("bounded")
-        assert instance is not None
-        reader = Session(instance, user="shardforge", database="shardforge")
-        await run(reader, "SET shardforge.consistency_level = 'bounded'")
-        await test(writer, reader, controller, node)
-        await reader.close()
+    async def body() -> None:
+        async with running_three() as three:
+            controller = await three.controller()
+            node = next(node for node in three.nodes.values() if node is not controller)
+            writer = session_of(controller)
+            await run(writer, "CREATE TABLE t (a int PRIMARY KEY, b int)")
+            await run(writer, "INSERT INTO t SELECT g, 0 FROM generate_series(1, 50) g")
+            await caught_up(stale_reads_of(node), "bounded")
+            instance = await stale_reads_of(node).ready("bounded")
+            assert instance is not None
+            reader = Session(instance, user="shardforge", database="shardforge")
+            await run(reader, "SET shardforge.consistency_level = 'bounded'")
+            await test(writer, reader, controller, node)
+            await reader.close()
 
-    on_three(body)
+    asyncio.run(body())
 
 
 def stale_reads_of(node: Node) -> StaleReads:
@@ -119,13 +119,6 @@ async def caught_up(stale_reads: StaleReads, level: str) -> None:
         while stale_reads.closed.asked_us <= asked_us:
             await stale_reads.ready(level)
             await asyncio.sleep(0.005)
-
-
-async def refused(session: Session, sql: str) -> str:
-    """The SQLSTATE that a statement is refused with."""
-    with pytest.raises(DatabaseError) as error:
-        await run(session, sql)
-    return error.value.sqlstate
 
 
 @given_by(followed)
@@ -177,11 +170,11 @@ def test_what_was_removed_is_refused_and_never_missed(monkeypatch: pytest.Monkey
         host = node.host
         assert host is not None
         await until(lambda: any(replica.machine.gc_threshold for replica in host.replicas))
-        assert await refused(reader, "SELECT count(*) FROM t") == "72000"
-        assert await refused(reader, "SELECT 1") == "25P02"
+        assert await answer(reader, "SELECT count(*) FROM t") == "72000"
+        assert await answer(reader, "SELECT 1") == "25P02"
         await run(reader, "ROLLBACK")
         await caught_up(stale_reads_of(node), "bounded")
-        assert await refused(reader, "SELECT count(*) FROM t") == "42P01"
+        assert await answer(reader, "SELECT count(*) FROM t") == "42P01"
 
     followed(test)
 
@@ -208,7 +201,7 @@ def test_bounded_waits_and_then_refuses_what_is_too_old(monkeypatch: pytest.Monk
             "SELECT b FROM t WHERE a = 1",
             "EXPLAIN ANALYZE TABLE t",
         ):
-            assert await refused(reader, sql) == "57P03"
+            assert await answer(reader, sql) == "57P03"
         assert await stale_reads.ready("bounded") is None, "others read strongly"
         await run(reader, "SET shardforge.consistency_level = 'eventual'")
         assert await run(reader, "SELECT count(*) FROM t") == [(50,)]
@@ -227,7 +220,7 @@ async def test_sessions_go_on_when_their_node_becomes_the_controller(
     await run(session_of(node), "INSERT INTO t VALUES (100, 0)")
     await caught_up(stale_reads_of(node), "bounded")
     assert await run(reader, "SELECT count(*) FROM t") == [(51,)]
-    assert await refused(reader, "INSERT INTO t VALUES (101, 0)") == "25006"
+    assert await answer(reader, "INSERT INTO t VALUES (101, 0)") == "25006"
 
 
 def test_a_dropped_table_is_gone_though_its_deletion_was_collected():
@@ -248,7 +241,7 @@ def test_a_dropped_table_is_gone_though_its_deletion_was_collected():
         await collected
         await run(writer, "CREATE TABLE later (id int)")
         await caught_up(stale_reads_of(node), "bounded")
-        assert await refused(reader, "SELECT count(*) FROM t") == "42P01"
+        assert await answer(reader, "SELECT count(*) FROM t") == "42P01"
 
     followed(test)
 

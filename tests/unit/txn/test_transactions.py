@@ -9,6 +9,7 @@ import pytest
 from shardforge.errors import TransactionError
 from shardforge.txn.conditional_locks import lock_vacant
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
+from tests.refusals import fails_with
 from tests.stores import LoneStore
 
 RC, RR, SER = Isolation
@@ -62,9 +63,8 @@ async def test_a_lock_outlives_the_tenure_that_granted_it(store: LoneStore):
 async def test_nowait_and_skip_locked(store: LoneStore):
     one, two = store.coordinator.begin(RC), store.coordinator.begin(RC)
     await lock(one, A)
-    with pytest.raises(TransactionError) as caught:
+    with fails_with("55P03", TransactionError):
         await lock(two, A, policy=WaitPolicy.ERROR)
-    assert caught.value.sqlstate == "55P03"
     rows = await lock(two, A, B, policy=WaitPolicy.SKIP)
     assert [row.granted for row in rows] == [False, True]
     await one.rollback()
@@ -114,9 +114,8 @@ async def test_a_deadlock_over_two_shards_has_one_victim_at_once(store: LoneStor
     await lock(two, B)
     first = asyncio.create_task(lock(one, B))
     await settle()
-    with pytest.raises(TransactionError) as caught:
+    with fails_with("40P01", TransactionError):
         await lock(two, A)
-    assert caught.value.sqlstate == "40P01"
     assert not first.done()
     await two.rollback()
     await first
@@ -131,9 +130,8 @@ async def test_a_deadlock_may_end_another_than_the_one_that_closed_it(store: Lon
     await settle()
     closing = asyncio.create_task(lock(old, B))
     await settle()
-    with pytest.raises(TransactionError) as caught:
+    with fails_with("40P01", TransactionError):
         await victim
-    assert caught.value.sqlstate == "40P01"
     await young.rollback()
     await closing
     await old.rollback()
@@ -220,9 +218,8 @@ async def test_a_row_must_be_locked_to_be_written(store: LoneStore):
 
 async def test_a_read_only_transaction_cannot_write(store: LoneStore):
     transaction = store.coordinator.begin(RC, read_only=True)
-    with pytest.raises(TransactionError) as caught:
+    with fails_with("25006", TransactionError):
         transaction.put(A, b"1", blind=True)
-    assert caught.value.sqlstate == "25006"
     await transaction.rollback()
 
 

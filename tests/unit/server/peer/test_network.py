@@ -10,13 +10,14 @@ from typing import Any
 
 import pytest
 
-from shardforge.errors import DatabaseError, NetworkError, QueryError
+from shardforge.errors import NetworkError, QueryError
 from shardforge.ids import NodeId
 from shardforge.rpc.retry import Backoff
 from shardforge.server.peer import codec, frames, incoming, outgoing
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.peer.opening import Standing, dial
 from shardforge.versions import NEWEST, OLDEST
+from tests.grpc_node import failure as failure_of
 from tests.peers import LOOPS, Authority, Member, members, until
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
@@ -26,12 +27,6 @@ pytestmark = pytest.mark.parametrize("loop", LOOPS)
 
 async def echo(node: NodeId, body: bytes) -> bytes:
     return b"%d:%s" % (node, body)
-
-
-async def failure_of(call: Any) -> DatabaseError:
-    with pytest.raises(DatabaseError) as caught:
-        await call
-    return caught.value
 
 
 async def test_frames_keep_their_order_both_ways(loop: str) -> None:

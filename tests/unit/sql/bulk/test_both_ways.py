@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from shardforge.adapters.metrics import metrics_text
-from tests.inprocess import MEMORY, failure, run, run_script, running_node, session_of
+from tests.inprocess import MEMORY, failure, on_disk, run, run_script, running_node, session_of
 from tests.unit.sql.routines.test_routines import SCRIPTS, answers
 
 DDL = re.compile(r"(?i)create (unique )?index|alter (table|domain)|reindex")
@@ -21,8 +21,7 @@ SQL = {way: replace(MEMORY.sql, bulk_work=way) for way in ("rows", "workers")}
 @pytest.mark.parametrize("way", SQL)
 @pytest.mark.parametrize("name", [name for name, path in SCRIPTS.items() if DDL.search(path.read_text("utf-8"))])
 async def test_the_recorded_ddl_passes_on_rocksdb(tmp_path: Path, name: str, way: str) -> None:
-    storage, cluster = replace(MEMORY.storage, engine="rocksdb"), replace(MEMORY.cluster, data_directory=str(tmp_path))
-    async with running_node(replace(MEMORY, sql=SQL[way], storage=storage, cluster=cluster)) as node:
+    async with running_node(replace(on_disk(tmp_path), sql=SQL[way])) as node:
         assert await answers(node, list(map(json.loads, SCRIPTS[name].read_text("utf-8").splitlines()))) == []
         if name == "changed_values":
             assert all(node.telemetry.bulk_jobs[kind, way] for kind in ("index", "rewrite", "check"))

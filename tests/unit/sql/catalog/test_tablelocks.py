@@ -12,6 +12,7 @@ from shardforge.ids import TxnId
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode, TableLocks
 from tests.inprocess import run
 from tests.locks import begin_waiting, until_blocked
+from tests.refusals import fails_with
 
 M = TableLockMode
 T = 1
@@ -84,9 +85,8 @@ async def test_nowait_and_timeout_leave_nothing_behind():
     locks, a, b = TableLocks(), LockOwner(), LockOwner()
     await locks.acquire(a, T, M.EXCLUSIVE)
     for options in ({"nowait": True}, {"timeout_ms": 1}):
-        with pytest.raises(DatabaseError) as failure:
+        with fails_with("55P03"):
             await locks.acquire(b, T, M.EXCLUSIVE, **options)
-        assert failure.value.sqlstate == "55P03"
     locks.release_all(a)
     assert list(locks.held()) == []
 
@@ -97,9 +97,8 @@ async def test_upgrades_of_two_owners_are_a_deadlock():
     await locks.acquire(b, T, M.ACCESS_SHARE)
     waiting = asyncio.create_task(locks.acquire(a, T, M.ACCESS_EXCLUSIVE))
     await asyncio.sleep(0)
-    with pytest.raises(DatabaseError) as failure:
+    with fails_with("40P01"):
         await locks.acquire(b, T, M.ACCESS_EXCLUSIVE)
-    assert failure.value.sqlstate == "40P01"
     locks.release_all(b)
     await waiting
 

@@ -15,10 +15,9 @@ from shardforge.sql.ddl.indexes import libraries
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.collation import icu
 from shardforge.sql.types.collation.orders import recorded, text_key
-from tests.asynchronous import given_by
 from tests.beside_writers import described
 from tests.inprocess import failure, run, running_node, session_of
-from tests.three_nodes import Three, on_three
+from tests.three_nodes import Three
 from tests.unit.sql.collation.machines import NEWER, OLD, SAME_VERSION, machine, reload
 
 LOOSE = "create collation ci (provider = icu, locale = 'und-u-ks-level2', deterministic = false)"
@@ -352,7 +351,6 @@ async def test_statements_wait_for_the_check_of_their_table_and_it_is_repeated_a
     await assert_index_works(session)
 
 
-@given_by(on_three)
 async def test_every_node_waits_until_one_has_recorded_the_library(three: Three) -> None:
     sessions = [session_of(node) for node in three.nodes.values()]
     for sql in ACCOUNTS:

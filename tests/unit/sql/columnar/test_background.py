@@ -16,7 +16,7 @@ from shardforge.sql.columnar import database, filling, keeper
 from shardforge.sql.columnar.table_copy import TableCopy
 from shardforge.txn.feeds import change_watcher
 from tests.asynchronous import given_by
-from tests.inprocess import MEMORY, run, running_node, session_of
+from tests.inprocess import MEMORY, on_disk, run, running_node, session_of
 from tests.peers import run as run_on
 from tests.peers import until
 
@@ -48,11 +48,7 @@ def on_node(test, directory=None, *, auto_analyze=False, **settings):
     config = replace(MEMORY, columns=replace(MEMORY.columns, **{"rows_min": 100, "wait_ms": 60_000, **settings}))
     config = replace(config, sql=replace(config.sql, auto_analyze=auto_analyze))
     if directory is not None:
-        config = replace(
-            config,
-            cluster=replace(config.cluster, data_directory=str(directory)),
-            storage=replace(config.storage, engine="rocksdb"),
-        )
+        config = on_disk(directory, config)
 
     async def whole():
         async with running_node(config) as node:

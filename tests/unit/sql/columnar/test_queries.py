@@ -5,7 +5,6 @@ import logging
 import random
 import threading
 from dataclasses import replace
-from functools import partial
 
 import pytest
 
@@ -14,9 +13,8 @@ from shardforge.sql.columnar import copy as copies
 from shardforge.sql.columnar import database, keeper
 from shardforge.sql.columnar.overlays import NotCopiedError
 from shardforge.txn.feeds import feed
-from tests.asynchronous import given_by
-from tests.inprocess import MEMORY, failure, open_feeds, run, run_text, running_node, session_of
-from tests.peers import run as run_on
+from tests.fixtures import node_with, session_after
+from tests.inprocess import MEMORY, failure, open_feeds, run, run_each, run_text, running_node, session_of
 from tests.peers import until
 
 CONFIG = replace(MEMORY, columns=replace(MEMORY.columns, rows_min=100, wait_ms=60_000))
@@ -35,17 +33,8 @@ SCHEMA = (
 )
 
 
-def on_node(test, *, config=CONFIG):
-    """Run a test beside a node with data; what it gets is the node and a session."""
-
-    async def whole():
-        async with running_node(config) as node:
-            session = session_of(node)
-            for statement in SCHEMA:
-                await run(session, statement)
-            await test(node, session)
-
-    run_on("uvloop", whole)
+node = node_with(CONFIG)
+session = session_after(*SCHEMA)
 
 
 def feeds_of(node):
@@ -129,8 +118,8 @@ QUERIES = [
 
 
 @pytest.mark.parametrize("part", range(3))
-def test_columns_give_the_text_that_rows_give(part):
-    on_node(partial(same_text, QUERIES[part::3]))
+async def test_columns_give_the_text_that_rows_give(node, session, part):
+    await same_text(QUERIES[part::3], node, session)
 
 
 async def same_text(queries, node, session):
@@ -143,7 +132,6 @@ async def same_text(queries, node, session):
         await run(session, "SET shardforge.columnar = on")
 
 
-@given_by(on_node)
 async def test_what_duckdb_does_otherwise_is_answered_by_rows(node, session):
     await run(session, "ANALYZE")
     for query, reason in (
@@ -173,7 +161,6 @@ async def test_what_duckdb_does_otherwise_is_answered_by_rows(node, session):
     assert ("Columnar: yes, after 50 rows",) in await run(session, "EXPLAIN SELECT count(*) FROM sale")
 
 
-@given_by(on_node)
 async def test_a_query_sees_what_was_committed_before_it(node, session):
     total, changing = "SELECT count(*), sum(amount) FROM sale", session_of(node)
     count, amount = (await run(session, total))[0]
@@ -191,7 +178,6 @@ async def test_a_query_sees_what_was_committed_before_it(node, session):
     assert node.telemetry.columnar_queries_total == 5
 
 
-@given_by(on_node)
 async def test_a_transaction_sees_its_own_writes(node, session):
     total = "SELECT count(*), sum(amount), count(DISTINCT note), min(id) FROM sale"
     await run(session, total)
@@ -214,7 +200,6 @@ async def test_a_transaction_sees_its_own_writes(node, session):
         await run(session, "ROLLBACK")
 
 
-@given_by(on_node)
 async def test_a_transaction_keeps_its_snapshot(node, session):
     """Whether the copy was there before it, or is made for it."""
     total, writer = "SELECT count(*), sum(amount), max(id) FROM sale", session_of(node)
@@ -235,7 +220,6 @@ async def test_a_transaction_keeps_its_snapshot(node, session):
         wanted = newer
 
 
-@given_by(on_node)
 async def test_a_serializable_transaction_has_read_what_columns_read(node, session):
     """Two transactions each add a row that has the sum of what they see: one has to fail."""
     other, query = session_of(node), "SELECT sum(pieces) FROM sale"
@@ -251,7 +235,6 @@ async def test_a_serializable_transaction_has_read_what_columns_read(node, sessi
     assert (await failure(other, "COMMIT")).sqlstate == "40001"
 
 
-@given_by(on_node)
 async def test_each_answer_is_one_committed_state(node, session):
     """Money moves between accounts, rows go and come back: no sum and no count is ever another."""
     await run(session, "CREATE TABLE account (id int PRIMARY KEY, balance bigint NOT NULL)")
@@ -286,7 +269,6 @@ async def test_each_answer_is_one_committed_state(node, session):
     assert node.telemetry.columnar_queries_total == 40
 
 
-@given_by(on_node)
 async def test_changed_tables_are_copied_anew(node, session):
     assert await run(session, "SELECT count(id) FROM sale") == [(ROWS,)]
     await run(session, "ALTER TABLE sale ADD COLUMN region text DEFAULT 'north'")
@@ -302,7 +284,6 @@ async def test_changed_tables_are_copied_anew(node, session):
     assert node.telemetry.columnar_queries_total == 3
 
 
-@given_by(on_node)
 async def test_values_that_duckdb_cannot_hold_are_left_to_rows(node, session):
     await run(session, "SELECT count(*) FROM person, sale WHERE person = person.id")
     await run(session, "UPDATE person SET born = 'infinity' WHERE id = 1")
@@ -317,7 +298,6 @@ async def test_values_that_duckdb_cannot_hold_are_left_to_rows(node, session):
     assert list(node.instance.columnar.copy.watched.values()) == copies_made, "and are not copied for each query"
 
 
-@given_by(on_node)
 async def test_a_transaction_may_write_what_duckdb_cannot_hold(node, session):
     assert await run(session, "SELECT count(id) FROM sale") == [(ROWS,)]
     await run(session, "BEGIN")
@@ -326,8 +306,7 @@ async def test_a_transaction_may_write_what_duckdb_cannot_hold(node, session):
     await run(session, "COMMIT")
 
 
-@given_by(on_node)
-async def test_a_cancel_just_before_the_query_begins_ends_it(node, session, *, monkeypatch):
+async def test_a_cancel_just_before_the_query_begins_ends_it(node, session, monkeypatch):
     loop, first = asyncio.get_running_loop(), database._first
     arrived, interrupted, ends = asyncio.Event(), threading.Event(), []
 
@@ -351,8 +330,7 @@ async def test_a_cancel_just_before_the_query_begins_ends_it(node, session, *, m
     assert ["interrupt" in end for end in ends] == [True]
 
 
-@given_by(on_node)
-async def test_errors_are_those_of_rows(node, session, *, caplog):
+async def test_errors_are_those_of_rows(node, session, caplog):
     caplog.set_level(logging.INFO, "shardforge.columns")
     await run(session, "UPDATE person SET born = '4714-11-30 BC' WHERE id = 300")
     await run(session, f"UPDATE sale SET id = id + 9223372036854770000 WHERE id = {ROWS}")
@@ -372,8 +350,7 @@ async def test_errors_are_those_of_rows(node, session, *, caplog):
     assert "92233720368547" not in caplog.text, "the log has no values of rows"
 
 
-@given_by(on_node)
-async def test_a_nearly_full_disk_has_no_room_for_the_copy(node, session, *, monkeypatch):
+async def test_a_nearly_full_disk_has_no_room_for_the_copy(node, session, monkeypatch):
     copy = node.instance.columnar.copy
     assert await run(session, "SELECT count(id) FROM sale") == [(ROWS,)]
     assert copy.is_open
@@ -388,10 +365,7 @@ async def test_a_nearly_full_disk_has_no_room_for_the_copy(node, session, *, mon
 
 @pytest.mark.parametrize("error", [asyncio.CancelledError(), ConsensusError("the shard has no leader")], ids=repr)
 @pytest.mark.parametrize("step", ["behind", "values_at"])
-@given_by(on_node)
-async def test_changes_reach_the_copy_though_the_query_that_fetched_them_fails(
-    node, session, *, monkeypatch, error, step
-):
+async def test_changes_reach_the_copy_though_the_query_that_fetched_them_fails(node, session, monkeypatch, error, step):
     def failing(*_):
         raise error
 
@@ -406,7 +380,6 @@ async def test_changes_reach_the_copy_though_the_query_that_fetched_them_fails(
     assert node.telemetry.columnar_queries_total == 2
 
 
-@given_by(on_node)
 async def test_a_snapshot_has_the_rows_that_came_and_went_between_two_queries(node, session):
     count, changing = "SELECT count(id) FROM sale", session_of(node)
     assert await run(changing, count) == [(ROWS,)]
@@ -419,7 +392,6 @@ async def test_a_snapshot_has_the_rows_that_came_and_went_between_two_queries(no
     assert node.telemetry.columnar_queries_total == 3
 
 
-@given_by(on_node)
 async def test_who_waited_for_a_copy_that_was_given_up_shares_the_next_one(node, session):
     copy, count = node.instance.columnar.copy, "SELECT count(id) FROM sale"
     begun, may_fail, opened = asyncio.Event(), asyncio.Event(), await copy.open()
@@ -443,8 +415,7 @@ async def test_who_waited_for_a_copy_that_was_given_up_shares_the_next_one(node,
 
 
 @pytest.mark.parametrize("change", ["ADD COLUMN more jsonb", "ADD COLUMN more int[] DEFAULT '{1}'", "DROP COLUMN tax"])
-@given_by(on_node)
-async def test_the_copy_takes_rows_that_are_stored_with_other_columns(node, session, *, change):
+async def test_the_copy_takes_rows_that_are_stored_with_other_columns(node, session, change):
     total = "SELECT count(id), sum(pieces) FROM sale"
     ((count, pieces),) = await run(session, total)
     await run(session, f"ALTER TABLE sale {change}")
@@ -453,7 +424,6 @@ async def test_the_copy_takes_rows_that_are_stored_with_other_columns(node, sess
     assert node.telemetry.columnar_queries_total == 2
 
 
-@given_by(on_node)
 async def test_a_definition_that_was_rolled_back_is_not_kept_in_the_copy(node, session):
     for default, ending in ((1, "ROLLBACK"), (2, "COMMIT")):
         await run(session, "BEGIN")
@@ -466,19 +436,18 @@ async def test_a_definition_that_was_rolled_back_is_not_kept_in_the_copy(node, s
 
 
 @pytest.mark.parametrize("change", ["ALTER TABLE sale ALTER pieces TYPE bigint", "TRUNCATE sale", "DROP TABLE sale"])
-def test_a_table_that_is_defined_anew_leaves_the_copy_unasked(monkeypatch, change):
-    async def test(node, session):
+async def test_a_table_that_is_defined_anew_leaves_the_copy_unasked(monkeypatch, change):
+    monkeypatch.setattr(keeper, "TICK_SECONDS", 0.01)
+    monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.01)
+    async with running_node(CONFIG) as node:
+        session = session_of(node)
+        await run_each(session, *SCHEMA)
         await run(session, "SELECT count(id) FROM sale")
         assert feeds_of(node)
         await run(session, change)
         await until(lambda: not feeds_of(node) and not node.instance.columnar.copy.stored)
 
-    monkeypatch.setattr(keeper, "TICK_SECONDS", 0.01)
-    monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.01)
-    on_node(test)
 
-
-@given_by(on_node)
 async def test_columns_that_the_copy_lacks_matter_only_where_they_are_used(node, session):
     await run(session, "ALTER TABLE sale ADD COLUMN more jsonb DEFAULT '{}', ADD COLUMN tags int[]")
     await run(session, "UPDATE sale SET tags = ARRAY[id % 3]")
@@ -502,8 +471,7 @@ async def test_columns_that_the_copy_lacks_matter_only_where_they_are_used(node,
 @pytest.mark.parametrize(
     "zone", ["Europe/Berlin", "America/Sao_Paulo", "Africa/Casablanca", "Australia/Lord_Howe", "+5"]
 )
-@given_by(on_node)
-async def test_local_times_are_those_of_rows(node, session, *, zone):
+async def test_local_times_are_those_of_rows(node, session, zone):
     """The moments lie around the changes of the offset, in UTC and in local time."""
     await run(session, f"SET TimeZone = '{zone}'")
     await run(session, "CREATE TABLE moment (at timestamptz PRIMARY KEY)")

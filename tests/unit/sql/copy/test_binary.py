@@ -15,6 +15,7 @@ from shardforge.sql.copy.binary import HEADER, TRAILER, BinaryReader, tuple_writ
 from shardforge.sql.session.session import Session
 from tests.inprocess import run, run_text, running_node, session_of
 from tests.paths import ROOT
+from tests.unit.sql.bulk.test_copy import copied
 
 GOLDEN = ROOT / "tests" / "golden" / "copy"
 
@@ -35,23 +36,6 @@ async def copy_out(session: Session, sql: str) -> bytes:
     return data
 
 
-async def copy_in(session: Session, sql: str, data: bytes, step: int) -> str:
-    session.begin_statement(sql)
-    try:
-        prepared = session.prepare(sql)
-        assert prepared is not None
-        outcome = await session.run(prepared)
-        assert outcome.copy_in is not None
-        for start in range(0, len(data), step):
-            await outcome.copy_in.feed(data[start : start + step])
-        tag = await outcome.copy_in.finish()
-        await session.finish_implicit()
-    except DatabaseError:
-        await session.fail()
-        raise
-    return tag
-
-
 async def test_every_type_travels_as_postgresql_sends_it(session: Session) -> None:
     await run(session, "SET timezone = 'UTC'")
     for number, case in enumerate(cases("binary.jsonl")):
@@ -66,9 +50,9 @@ async def test_every_type_travels_as_postgresql_sends_it(session: Session) -> No
         data = await copy_out(session, f"COPY ({query}) TO STDOUT (FORMAT binary)")
         assert data.hex() == case["binary"], case
         target = f"COPY {back} (v) FROM STDIN WITH BINARY"
-        assert await copy_in(session, target, data, 7) == "COPY 3"
-        copied = await run_text(session, f"SELECT v FROM {back} ORDER BY id")
-        assert copied == await run_text(session, query), case["type"]
+        assert await copied(session, target, data, 7) == "COPY 3"
+        found = await run_text(session, f"SELECT v FROM {back} ORDER BY id")
+        assert found == await run_text(session, query), case["type"]
 
 
 @pytest.mark.parametrize("step", [1, 1000])
@@ -83,7 +67,7 @@ def test_broken_streams_are_refused_as_postgresql_refuses_them(step: int) -> Non
                 answer: dict[str, Any]
                 try:
                     data = bytes.fromhex(case["stream"])
-                    tag = await copy_in(session, "COPY b2 FROM STDIN (FORMAT binary)", data, step)
+                    tag = await copied(session, "COPY b2 FROM STDIN (FORMAT binary)", data, step)
                     rows, _ = await run_text(session, "SELECT * FROM b2")
                     answer = {"tag": tag, "rows": rows}
                 except DatabaseError as error:

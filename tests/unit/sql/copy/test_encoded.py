@@ -12,6 +12,7 @@ from shardforge.sql.bulk import choice, encoding
 from shardforge.sql.copy import bulk, from_stdin
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, running_node, session_of
+from tests.refusals import fails_with
 from tests.unit.sql.bulk.test_copy import copied
 from tests.written_files import sizes_of
 
@@ -133,9 +134,8 @@ async def test_a_key_that_another_transaction_has_just_inserted(
     await run(other, "INSERT INTO t VALUES (500, 'other')")
     await run(session, "SET lock_timeout = 50")
     lines = "".join(f"{n}\ttext {n}\n" for n in range(1, ROWS + 1))
-    with pytest.raises(DatabaseError) as waited:
+    with fails_with("55P03"):
         await copied(session, "COPY t FROM STDIN", lines)
-    assert waited.value.sqlstate == "55P03"
     await run(other, "COMMIT")
     with pytest.raises(DatabaseError) as failed:
         await copied(session, "COPY t FROM STDIN", lines)
@@ -156,7 +156,6 @@ async def test_lines_that_end_in_another_way(session: Session, encoded: list[int
 async def test_an_exclusion_constraint_holds_for_an_empty_table_too(session: Session, encoded: list[int]) -> None:
     await run(session, "CREATE TABLE t (a int, b int4range, EXCLUDE USING gist (b WITH &&))")
     lines = "".join(f"{n}\t[{n},{n + 1})\n" for n in (*range(ROWS), 77))
-    with pytest.raises(DatabaseError) as failed:
+    with fails_with("23P01"):
         await copied(session, "COPY t FROM STDIN", lines)
-    assert failed.value.sqlstate == "23P01"
     assert encoded

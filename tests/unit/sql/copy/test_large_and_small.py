@@ -10,8 +10,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.bulk import choice
 from shardforge.sql.bulk.lines import Lines
 from shardforge.sql.copy import bulk
-from shardforge.sql.session.session import Session
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import answer, run, running_node, session_of
 from tests.unit.sql.bulk.test_copy import copied
 
 ROWS = 60
@@ -115,13 +114,6 @@ CASES = {
         "v mood", True, "sad", (MOOD,), ("BEGIN", "ALTER TYPE mood ADD VALUE 'new'"), odd=(40, "new"), error="55P04"
     ),
 }
-
-
-async def answer(session: Session, query: str) -> Any:
-    try:
-        return await run(session, query)
-    except DatabaseError as error:
-        return error.sqlstate
 
 
 async def outcome(case: Case, constraint: str) -> list[Any]:

@@ -2,30 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
-
 import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.catalog.purge import Purger
 from shardforge.sql.ddl.backfill.writer import BATCH
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
-from tests.inprocess import run, running_node, session_of
+from tests.fixtures import session_after
+from tests.inprocess import run
 
 ROWS = BATCH * 2 + 500
 
 
-def play(scenario: Callable[[Session], Awaitable[None]]) -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            session = session_of(node)
-            await run(session, "CREATE TABLE t (a int, b int, c int)")
-            await run(session, f"INSERT INTO t SELECT i, i % 10, NULL FROM generate_series(1, {ROWS}) i")
-            await scenario(session)
-
-    asyncio.run(main())
+session = session_after(
+    "CREATE TABLE t (a int, b int, c int)", f"INSERT INTO t SELECT i, i % 10, NULL FROM generate_series(1, {ROWS}) i"
+)
 
 
 async def refusal(session: Session, sql: str) -> tuple[str, str, str | None]:
@@ -42,8 +33,7 @@ async def refusal(session: Session, sql: str) -> tuple[str, str, str | None]:
         ("ALTER TABLE t ADD CONSTRAINT q UNIQUE (a)", "q"),
     ],
 )
-@given_by(play)
-async def test_two_rows_with_one_key_in_different_batches(session: Session, *, statement: str, name: str) -> None:
+async def test_two_rows_with_one_key_in_different_batches(session: Session, statement: str, name: str) -> None:
     await run(session, f"UPDATE t SET a = 7 WHERE a = {ROWS}")
     expected = (
         "23505",
@@ -57,14 +47,12 @@ async def test_two_rows_with_one_key_in_different_batches(session: Session, *, s
     assert await run(session, f"SELECT b FROM t WHERE a = {ROWS}") == [(ROWS % 10,)]
 
 
-@given_by(play)
 async def test_nulls_are_not_duplicates(session: Session) -> None:
     await run(session, "CREATE UNIQUE INDEX ON t (c)")
     await run(session, "ALTER TABLE t ADD PRIMARY KEY (a)")
     assert await run(session, "SELECT count(*) FROM t WHERE c IS NULL") == [(ROWS,)]
 
 
-@given_by(play)
 async def test_a_rewritten_table_has_all_its_rows_and_entries(session: Session) -> None:
     await run(session, "CREATE INDEX ON t (b)")
     await run(session, "ALTER TABLE t ALTER COLUMN a TYPE bigint, ADD PRIMARY KEY (a)")
@@ -73,7 +61,6 @@ async def test_a_rewritten_table_has_all_its_rows_and_entries(session: Session) 
     assert (await refusal(session, "INSERT INTO t VALUES (5, 1, 1)"))[0] == "23505"
 
 
-@given_by(play)
 async def test_rows_that_numbers_name_can_be_changed_in_the_transaction_that_made_them(session: Session) -> None:
     await run(session, "BEGIN")
     await run(session, "INSERT INTO t VALUES (-1, 1, 1), (-2, 2, 2)")
@@ -86,19 +73,15 @@ async def test_rows_that_numbers_name_can_be_changed_in_the_transaction_that_mad
     assert await run(session, "SELECT * FROM t WHERE a < 0") == [(-1, 1, 1)]
 
 
-def test_an_index_keeps_its_entries_when_what_a_failed_attempt_wrote_is_removed(
-    monkeypatch: pytest.MonkeyPatch,
+async def test_an_index_keeps_its_entries_when_what_a_failed_attempt_wrote_is_removed(
+    session: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("shardforge.sql.catalog.purge.PAUSE_SECONDS", 3600)  # removed when the test says so
-
-    async def scenario(session: Session) -> None:
-        scanned = await run(session, "SELECT a FROM t")
-        (first,), (last,) = scanned[0], scanned[-1]
-        await run(session, f"UPDATE t SET a = {first}, c = 1 WHERE a = {last}")
-        await refusal(session, "CREATE UNIQUE INDEX u ON t (a)")
-        await run(session, f"UPDATE t SET a = {last} WHERE c = 1")
-        await run(session, "CREATE UNIQUE INDEX u ON t (a)")
-        await Purger(session.instance.catalog, session.instance.store).purge()
-        assert await run(session, "SELECT count(*) FROM t WHERE a BETWEEN 1 AND 3") == [(3,)]
-
-    play(scenario)
+    scanned = await run(session, "SELECT a FROM t")
+    (first,), (last,) = scanned[0], scanned[-1]
+    await run(session, f"UPDATE t SET a = {first}, c = 1 WHERE a = {last}")
+    await refusal(session, "CREATE UNIQUE INDEX u ON t (a)")
+    await run(session, f"UPDATE t SET a = {last} WHERE c = 1")
+    await run(session, "CREATE UNIQUE INDEX u ON t (a)")
+    await Purger(session.instance.catalog, session.instance.store).purge()
+    assert await run(session, "SELECT count(*) FROM t WHERE a BETWEEN 1 AND 3") == [(3,)]

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 import pytest
 
-from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from tests.inprocess import run, session_of
+from tests.refusals import fails_with
 
 _INDEXES: Final = "SELECT indexname FROM pg_indexes WHERE tablename = 't' ORDER BY 1"
 
@@ -135,13 +135,11 @@ async def test_both_changes_are_there(node: Node, name: str) -> None:
 async def test_what_another_drops_cannot_be_named(node: Node, name: str) -> None:
     first, second, sqlstate = GONE[name]
     one, other = await prepared(node)
-    with pytest.raises(DatabaseError) as caught:
+    with fails_with(sqlstate):
         await at_once(one, other, first, second)
-    assert caught.value.sqlstate == sqlstate
 
 
 async def test_a_schema_that_another_fills_is_not_dropped(node: Node) -> None:
     one, other = await prepared(node)
-    with pytest.raises(DatabaseError) as caught:
+    with fails_with("2BP01"):
         await at_once(one, other, "CREATE TABLE s.made (a int)", "DROP SCHEMA s")
-    assert caught.value.sqlstate == "2BP01"

@@ -7,10 +7,9 @@ import asyncio
 import pytest
 
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
 from tests.inprocess import run, run_script, session_of
 from tests.locks import begin_waiting
-from tests.three_nodes import Three, on_three
+from tests.three_nodes import Three
 
 INDEXES = "SELECT indexname::text FROM pg_indexes WHERE tablename = 't' ORDER BY 1"
 
@@ -44,7 +43,6 @@ async def test_an_index_is_built_beside_another_lock_in_share_mode(one: Session,
 
 
 @pytest.mark.slow
-@given_by(on_three)
 async def test_builders_at_different_nodes_keep_each_others_indexes(three: Three) -> None:
     sessions = [session_of(node) for node in three.nodes.values()]
     await run_script(sessions[0], "CREATE TABLE t (a int); INSERT INTO t VALUES (1)")

@@ -6,8 +6,7 @@ import asyncio
 
 import pytest
 
-from shardforge.errors import DatabaseError
-from tests.inprocess import run, running_node, session_of
+from tests.inprocess import answer, run, running_node, session_of
 from tests.peers import until
 
 SCHEMA = (
@@ -69,13 +68,6 @@ PAIRS = [
     ("GRANT u TO w", "GRANT w TO u"),
     ("DROP TABLE t CASCADE", "CREATE VIEW above AS SELECT a FROM v"),
 ]
-
-
-async def answer(session, statement):
-    try:
-        return await run(session, statement)
-    except DatabaseError as error:
-        return error.sqlstate
 
 
 async def outcome(first, second, *, at_once):

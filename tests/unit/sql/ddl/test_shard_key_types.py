@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -10,7 +9,7 @@ import pytest
 from shardforge.encoding.keys import can_be_key
 from shardforge.encoding.storedtypes import KIND_OF, kind_of
 from shardforge.sql.ddl.tables import alter_options
-from tests.inprocess import MEMORY, failure, run, run_script, running_node, session_of
+from tests.inprocess import failure, on_disk, run, run_script, running_node, session_of
 
 ACCEPTED = {
     "boolean": ["true", "false"],
@@ -86,11 +85,7 @@ async def test_other_shard_keys_are_refused_by_create_and_alter(session) -> None
 async def test_a_table_that_has_a_refused_shard_key_still_opens(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    config = replace(
-        MEMORY,
-        cluster=replace(MEMORY.cluster, data_directory=str(tmp_path)),
-        storage=replace(MEMORY.storage, engine="rocksdb"),
-    )
+    config = on_disk(tmp_path)
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(alter_options, "_check_shard_column", lambda column: None)
         async with running_node(config) as node:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 from dataclasses import replace
 
 import pytest
@@ -11,8 +11,9 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.sql.catalog.descriptors import Sharding, Table
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
-from tests.inprocess import MEMORY, run, running_node, session_of
+from tests.asynchronous import async_fixture
+from tests.inprocess import MEMORY, run, run_each, running_node, session_of
+from tests.refusals import fails_with
 
 ROWS = 300
 _TABLE = """
@@ -26,17 +27,13 @@ INSERT INTO bare SELECT g, g, '{}' FROM generate_series(1, 50) g
 """
 
 
-def play(scenario: Callable[[Session], Awaitable[None]]) -> None:
+@async_fixture
+async def session() -> AsyncIterator[Session]:
     sharding = replace(MEMORY.sharding, initial_shard_count=4)
-
-    async def main() -> None:
-        async with running_node(replace(MEMORY, sharding=sharding)) as node:
-            session = session_of(node)
-            for statement in _TABLE.split(";"):
-                await run(session, statement)
-            await asyncio.wait_for(scenario(session), 30)
-
-    asyncio.run(main())
+    async with running_node(replace(MEMORY, sharding=sharding)) as node, asyncio.timeout(30):
+        session = session_of(node)
+        await run_each(session, *_TABLE.split(";"))
+        yield session
 
 
 def table_of(session: Session, name: str) -> Table:
@@ -52,17 +49,14 @@ async def whole(session: Session) -> None:
     assert await run(session, "SELECT tenant FROM t WHERE id = 12") == [(5,)]
     assert await run(session, "SELECT id FROM t WHERE note = 'n77'") == [(77,)]
     assert await run(session, "SELECT count(*) FROM t JOIN child USING (tenant, id)") == [(10,)]
-    with pytest.raises(DatabaseError) as caught:
+    with fails_with("23503"):
         await run(session, "INSERT INTO child VALUES (1, 2)")
-    assert caught.value.sqlstate == "23503"
-    with pytest.raises(DatabaseError) as caught:
+    with fails_with("23505"):
         await run(session, "INSERT INTO t VALUES (3, 10, 'new')")
-    assert caught.value.sqlstate == "23505"
     await run(session, "UPDATE t SET note = note || '!' WHERE id = 200")
     await run(session, "UPDATE t SET note = 'n200' WHERE id = 200")
 
 
-@given_by(play)
 async def test_rows_move_to_where_the_options_say(session: Session) -> None:
     places = [
         ("SET (shard_key = 'tenant')", Sharding("colocated", (1,)), "shard_key=tenant"),
@@ -84,7 +78,6 @@ async def test_rows_move_to_where_the_options_say(session: Session) -> None:
     assert table_of(session, "t").options == ("fillfactor=70",)
 
 
-@given_by(play)
 async def test_rows_come_in_the_order_of_insertion(session: Session) -> None:
     await run(session, "CREATE TABLE numbered (id serial PRIMARY KEY, v int UNIQUE)")
     await run(session, "CREATE TABLE unnumbered (v int)")
@@ -97,7 +90,6 @@ async def test_rows_come_in_the_order_of_insertion(session: Session) -> None:
         assert await run(session, f"UPDATE {table} SET v = v RETURNING v") == values
 
 
-@given_by(play)
 async def test_rows_stay_where_nothing_changes(session: Session) -> None:
     before = table_of(session, "t")
     for command in (
@@ -112,7 +104,6 @@ async def test_rows_stay_where_nothing_changes(session: Session) -> None:
     assert table_of(session, "t").options == ("fillfactor=80",)
 
 
-@given_by(play)
 async def test_a_table_without_primary_key_may_have_any_shard_key(session: Session) -> None:
     await run(session, "ALTER TABLE bare SET (shard_key = 'a')")
     assert table_of(session, "bare").sharding == Sharding("colocated", (1,))
@@ -121,7 +112,6 @@ async def test_a_table_without_primary_key_may_have_any_shard_key(session: Sessi
     assert await run(session, "SELECT count(*) FROM bare WHERE a = 7") == [(2,)]
 
 
-@given_by(play)
 async def test_what_is_rolled_back_moves_nothing(session: Session) -> None:
     before = table_of(session, "t")
     await run(session, "BEGIN")
@@ -145,9 +135,8 @@ async def test_what_is_rolled_back_moves_nothing(session: Session) -> None:
         ("bare SET (shard_key = 'c')", "42704", ""),
     ],
 )
-@given_by(play)
 async def test_what_create_table_refuses_is_refused(
-    session: Session, *, statement: str, sqlstate: str, message: str
+    session: Session, statement: str, sqlstate: str, message: str
 ) -> None:
     before = table_of(session, "t"), table_of(session, "bare")
     with pytest.raises(DatabaseError) as caught:
@@ -157,7 +146,7 @@ async def test_what_create_table_refuses_is_refused(
     assert (table_of(session, "t"), table_of(session, "bare")) == before
 
 
-async def limited(session: Session) -> None:
+async def test_a_limit_counts_the_rows_of_one_table_where_several_share_a_span(session: Session) -> None:
     for name in ("orders", "items"):
         columns = "(tenant int, id int, PRIMARY KEY (tenant, id))"
         await run(session, f"CREATE TABLE {name} {columns} WITH (shard_key = 'tenant')")
@@ -166,7 +155,3 @@ async def limited(session: Session) -> None:
         for limit in (1, 15, 40, 50):
             found = await run(session, f"SELECT id FROM {name} LIMIT {limit}")
             assert len(found) == min(limit, 40), (name, limit)
-
-
-def test_a_limit_counts_the_rows_of_one_table_where_several_share_a_span() -> None:
-    play(limited)

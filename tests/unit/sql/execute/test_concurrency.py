@@ -14,6 +14,7 @@ from tests.asynchronous import given_by
 from tests.inprocess import failure, run, run_each, running_node, session_of
 from tests.locks import begin_waiting, until_blocked
 from tests.peers import until
+from tests.refusals import fails_with
 
 Scenario = Callable[[Session, Session], Awaitable[None]]
 
@@ -91,9 +92,8 @@ async def test_two_inserts_of_one_key_leave_one_row(a: Session, b: Session) -> N
     await run(a, "insert into acc values (10, 0, 1)")
     waiting = await begin_waiting(b, "insert into acc values (10, 0, 2)")
     await run(a, "commit")
-    with pytest.raises(DatabaseError) as caught:
+    with fails_with("23505"):
         await waiting
-    assert caught.value.sqlstate == "23505"
 
 
 @given_by(play, *ACCOUNTS)
@@ -212,9 +212,8 @@ async def test_a_child_is_not_inserted_under_a_parent_that_is_being_deleted(a: S
     await run(a, "delete from parent where id = 1")
     waiting = await begin_waiting(b, "insert into child values (1, 1)")
     await run(a, "commit")
-    with pytest.raises(DatabaseError) as caught:
+    with fails_with("23503"):
         await waiting
-    assert caught.value.sqlstate == "23503"
 
 
 @given_by(play, *FAMILY)

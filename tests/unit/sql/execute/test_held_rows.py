@@ -1,6 +1,5 @@
 """Cursors, loops and functions that return sets keep to the work memory, and answer as they do without a limit."""
 
-import asyncio
 import random
 import tracemalloc
 
@@ -8,8 +7,8 @@ import pytest
 
 from shardforge.sql.execute.spilling.row_files import BLOCK_BYTES, RowFile
 from shardforge.storage.spill import SpillSpace
-from tests.asynchronous import given_by
-from tests.inprocess import failure, run, running_node, session_of
+from tests.asynchronous import async_fixture
+from tests.inprocess import failure, run, running_node
 from tests.three_nodes import until
 from tests.wire import SYNC, Wire, bind, execute, parse, query
 
@@ -19,15 +18,11 @@ ALL = [(number, str(number) * 100) for number in range(1, ROWS + 1)]
 PAIRS = "TABLE (a int, b text)"
 
 
-def with_little_memory(test):
-    async def whole():
-        async with running_node() as node:
-            session = session_of(node)
-            session.context().work_memory = 100_000
-            await test(session, node.instance.spill)
-            await until(lambda: node.instance.spill.used == 0)  # a thread has the file until it takes its next job
-
-    asyncio.run(whole())
+@async_fixture
+async def spill(node, session):
+    session.context().work_memory = 100_000
+    yield node.instance.spill
+    await until(lambda: node.instance.spill.used == 0)  # a thread has the file until it takes its next job
 
 
 def test_blocks_follow_the_sizes_of_their_rows():
@@ -41,7 +36,6 @@ def test_blocks_follow_the_sizes_of_their_rows():
     assert len(blocks) < 60
 
 
-@given_by(with_little_memory)
 async def test_a_cursor_scrolls_over_a_file(session, spill):
     await run(session, "BEGIN")
     await run(session, f"DECLARE c SCROLL CURSOR FOR {QUERY}")
@@ -65,8 +59,7 @@ async def test_a_cursor_scrolls_over_a_file(session, spill):
 
 
 @pytest.mark.parametrize("end", ["CLOSE c", "CLOSE ALL", "DISCARD ALL", "FETCH ALL FROM c", "the session"])
-@given_by(with_little_memory)
-async def test_a_held_cursor_has_a_file_until_it_ends(session, spill, *, end):
+async def test_a_held_cursor_has_a_file_until_it_ends(session, spill, end):
     await run(session, f"DECLARE c NO SCROLL CURSOR WITH HOLD FOR {QUERY}")
     cursor = session.cursors["c"]  # so it is not as garbage that the file goes
     assert await run(session, "FETCH 1200 FROM c") == ALL[:1200]
@@ -76,7 +69,6 @@ async def test_a_held_cursor_has_a_file_until_it_ends(session, spill, *, end):
     assert cursor.hold
 
 
-@given_by(with_little_memory)
 async def test_the_current_row_is_the_last_of_a_long_fetch(session, spill):
     await run(session, "CREATE TABLE t (id int PRIMARY KEY, text text)")
     await run(session, f"INSERT INTO t {QUERY}")
@@ -99,7 +91,6 @@ async def test_the_rows_of_a_fetch_outlast_their_cursor():
         assert await client.ask(execute("p") + SYNC) == [*rest, "C FETCH 3000", "Z T"]
 
 
-@given_by(with_little_memory)
 async def test_few_rows_and_rows_that_nobody_reads_need_no_file(session, spill):
     await run(session, "DECLARE few CURSOR WITH HOLD FOR SELECT generate_series(1, 100)")
     await run(session, f"DO $$ BEGIN PERFORM * FROM ({QUERY}) q; ASSERT FOUND; END $$")
@@ -131,8 +122,7 @@ FUNCTIONS = {
 
 
 @pytest.mark.parametrize("name", FUNCTIONS)
-@given_by(with_little_memory)
-async def test_a_function_returns_its_rows_from_a_file(session, spill, *, name):
+async def test_a_function_returns_its_rows_from_a_file(session, spill, name):
     await run(session, "CREATE DOMAIN positive AS int CHECK (VALUE > 0)")
     await run(session, f"CREATE FUNCTION f() {FUNCTIONS[name]}")
     call = "f() AS f(a int, b text)" if name == "records" else "f()"
@@ -144,7 +134,6 @@ async def test_a_function_returns_its_rows_from_a_file(session, spill, *, name):
     assert error.sqlstate == "22012"
 
 
-@given_by(with_little_memory)
 async def test_a_loop_over_a_file_outlives_a_commit_and_ends_with_an_error(session, spill):
     loop = f"FOR r IN {QUERY} LOOP IF r.g = 9 THEN COMMIT; END IF; ASSERT r.g < 2000, r.g::text; END LOOP"
     error = await failure(session, f"DO $$ DECLARE r record; BEGIN {loop}; END $$")
@@ -153,7 +142,6 @@ async def test_a_loop_over_a_file_outlives_a_commit_and_ends_with_an_error(sessi
     assert error.message == "2000"
 
 
-@given_by(with_little_memory)
 async def test_rows_that_a_full_disk_has_lost_are_an_error_also_behind_a_handler(session, spill):
     body = f"FOR a IN 1..{ROWS} LOOP b := repeat(a::text, 100); RETURN NEXT; END LOOP"
     await run(session, f"CREATE FUNCTION f() {plpgsql(f'BEGIN {body}; EXCEPTION WHEN OTHERS THEN END')}")
@@ -161,7 +149,6 @@ async def test_rows_that_a_full_disk_has_lost_are_an_error_also_behind_a_handler
     assert (await failure(session, "SELECT count(*) FROM f()")).sqlstate == "58030"
 
 
-@given_by(with_little_memory)
 async def test_memory_does_not_grow_with_the_rows(session, spill):
     wide = "SELECT g, repeat(g::text, 400) FROM generate_series(10001, 22000) g"  # 24 MB
     await run(session, f"CREATE FUNCTION f() {plpgsql(f'RETURN QUERY {wide}')}")

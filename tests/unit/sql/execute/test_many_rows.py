@@ -3,37 +3,32 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator
 
 from shardforge.sql.execute.context import BATCH_ROWS
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
-from tests.inprocess import run, running_node, session_of
+from tests.asynchronous import async_fixture
+from tests.inprocess import run
 from tests.peers import until
 
 ROWS = 3 * BATCH_ROWS
 
 
-def on_table(test: Callable[[Session, Session], Awaitable[None]]) -> None:
-    async def work() -> None:
-        async with running_node() as node:
-            one, other = session_of(node), session_of(node)
-            await run(one, "CREATE TABLE t (a int PRIMARY KEY, b int, c text)")
-            await run(one, f"INSERT INTO t SELECT g, g, 'x' FROM generate_series(1, {ROWS}) g")
-            await asyncio.wait_for(test(one, other), 60)
-
-    asyncio.run(work())
+@async_fixture
+async def one(session: Session) -> AsyncIterator[Session]:
+    await run(session, "CREATE TABLE t (a int PRIMARY KEY, b int, c text)")
+    await run(session, f"INSERT INTO t SELECT g, g, 'x' FROM generate_series(1, {ROWS}) g")
+    async with asyncio.timeout(60):
+        yield session
 
 
-@given_by(on_table)
-async def test_an_update_sees_what_was_before_it(one: Session, _: Session) -> None:
+async def test_an_update_sees_what_was_before_it(one: Session) -> None:
     await run(one, "UPDATE t SET b = (SELECT max(b) FROM t) + a, c = c || a % 2")
     assert await run(one, "SELECT min(b - a), max(b - a), count(*) FROM t") == [(ROWS, ROWS, ROWS)]
     await run(one, "UPDATE t SET b = 0 WHERE b > (SELECT avg(b) FROM t) AND c = 'x1'")
     assert await run(one, "SELECT count(*) FROM t WHERE b = 0") == [(ROWS // 4,)]
 
 
-@given_by(on_table)
 async def test_an_update_after_others_in_its_transaction(one: Session, other: Session) -> None:
     await run(one, "BEGIN")
     await run(one, "DELETE FROM t WHERE a % 3 = 0")
@@ -46,7 +41,6 @@ async def test_an_update_after_others_in_its_transaction(one: Session, other: Se
     assert await run(other, "SELECT count(*), sum(b - a) FROM t") == [(left, left + left // 2 + 1)]
 
 
-@given_by(on_table)
 async def test_rows_that_change_meanwhile_are_met_as_they_became(one: Session, other: Session) -> None:
     await run(other, "BEGIN")
     await run(other, f"UPDATE t SET b = -1 WHERE a = {ROWS}")
@@ -60,8 +54,7 @@ async def test_rows_that_change_meanwhile_are_met_as_they_became(one: Session, o
     assert await run(other, f"SELECT b FROM t WHERE a = {ROWS}") == [(-10,)]
 
 
-@given_by(on_table)
-async def test_a_delete_takes_the_index_entries_with_it(one: Session, _: Session) -> None:
+async def test_a_delete_takes_the_index_entries_with_it(one: Session) -> None:
     await run(one, "CREATE UNIQUE INDEX ON t (b)")
     await run(one, "CREATE INDEX ON t (c)")
     await run(one, f"DELETE FROM t WHERE a > {BATCH_ROWS // 2}")

@@ -13,8 +13,9 @@ from shardforge.sql.execute.spilling.row_files import RowFile
 from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.types.values import Array, Interval, Jsonb, Record
 from shardforge.storage.spill import SpillSpace
-from tests.asynchronous import given_by
-from tests.inprocess import run, running_node, session_of
+from tests.fixtures import session_after
+from tests.inprocess import run
+from tests.refusals import fails_with
 from tests.three_nodes import until
 
 ROWS = 3000
@@ -22,25 +23,14 @@ MEMORY = 100_000
 """Of a statement: less than a thousand rows."""
 
 
-def on_tables(test):
-    async def whole():
-        async with running_node() as node:
-            session = session_of(node)
-            await run(session, "SET shardforge.columnar = off")
-            await run(session, "CREATE TABLE big (id int PRIMARY KEY, part int, text text, amount numeric, note text)")
-            await run(session, "CREATE TABLE other (id int PRIMARY KEY, part int, text text)")
-            await run(
-                session,
-                "INSERT INTO big SELECT g, nullif(g * 7919 % 97, 5), 'text ' || g * 7919 % 3001, g % 13 / 4.0,"
-                f" CASE WHEN g % 5 > 0 THEN repeat('x', g % 40) END FROM generate_series(1, {ROWS}) g",
-            )
-            await run(
-                session,
-                f"INSERT INTO other SELECT g * 2, g % 50, 'text ' || g % 4000 FROM generate_series(1, {ROWS}) g",
-            )
-            await test(node, session)
-
-    asyncio.run(whole())
+session = session_after(
+    "SET shardforge.columnar = off",
+    "CREATE TABLE big (id int PRIMARY KEY, part int, text text, amount numeric, note text)",
+    "CREATE TABLE other (id int PRIMARY KEY, part int, text text)",
+    "INSERT INTO big SELECT g, nullif(g * 7919 % 97, 5), 'text ' || g * 7919 % 3001, g % 13 / 4.0,"
+    f" CASE WHEN g % 5 > 0 THEN repeat('x', g % 40) END FROM generate_series(1, {ROWS}) g",
+    f"INSERT INTO other SELECT g * 2, g % 50, 'text ' || g % 4000 FROM generate_series(1, {ROWS}) g",
+)
 
 
 def open_files():
@@ -96,7 +86,6 @@ UNORDERED = [
 ]
 
 
-@given_by(on_tables)
 async def test_results_are_those_of_memory(node, session):
     context, spill = session.context(), node.instance.spill
     for query in ORDERED + UNORDERED:
@@ -112,7 +101,6 @@ async def test_results_are_those_of_memory(node, session):
         await until(lambda: spill.used == 0)  # a thread has the file until it takes its next job
 
 
-@given_by(on_tables)
 async def test_files_are_gone_after_an_error_and_a_cancellation(node, session):
     context, spill = session.context(), node.instance.spill
     context.work_memory = MEMORY
@@ -133,18 +121,15 @@ async def test_files_are_gone_after_an_error_and_a_cancellation(node, session):
     assert open_files() <= before
 
 
-@given_by(on_tables)
 async def test_the_disk_space_has_a_limit(node, session):
     session.context().work_memory = MEMORY
     node.instance.spill.size_max = 10_000
-    with pytest.raises(DatabaseError, match="exceeds columns") as raised:
+    with fails_with("53400", match="exceeds columns"):
         await run(session, "SELECT * FROM big ORDER BY text")
-    assert raised.value.sqlstate == "53400"
     node.instance.spill.size_max = 1 << 40
     node.instance.spill.lacks_space = lambda: True
-    with pytest.raises(DatabaseError, match="the disk is too full") as raised:
+    with fails_with("53100", match="the disk is too full"):
         await run(session, "SELECT * FROM big ORDER BY note")
-    assert raised.value.sqlstate == "53100"
     node.instance.spill.lacks_space = lambda: False
     await until(lambda: node.instance.spill.used == 0)
 

@@ -9,20 +9,10 @@ import pytest
 from shardforge.sql.functions.arrays import basic as arrays
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.values import Array
-from tests.golden.calls import Settings, call, cases, check, type_oid
+from tests.golden.calls import Settings, assert_recorded, function, through_text, type_oid
 
 SETTINGS = Settings()
 INTEGERS = type_oid("int[]")
-
-
-def through_text(case: dict[str, Any]) -> str:
-    oid = type_oid(case["type"])
-    return types.output_function(oid, SETTINGS)(types.input_function(oid, SETTINGS)(case["text"]))
-
-
-def function(case: dict[str, Any]) -> Any:
-    args = [tuple(arg) for arg in case["args"]]
-    return call(case["fn"], args, SETTINGS, case.get("ret"), case.get("decl"))
 
 
 def read(text: str | None) -> Array | None:
@@ -58,8 +48,7 @@ def subscripts(case: dict[str, Any]) -> str | None:
     ids=["input", "functions", "subscripts"],
 )
 def test_answers_are_postgresqls(file: str, compute: Any) -> None:
-    wrong = [d for case in cases(file) if (d := check(case, lambda case=case: compute(case)))]
-    assert not wrong, f"{len(wrong)} differ, first:\n" + "\n".join(wrong[:5])
+    assert_recorded(file, compute)
 
 
 def test_nested_constructor_needs_equal_shapes() -> None:

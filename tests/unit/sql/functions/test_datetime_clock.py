@@ -15,6 +15,7 @@ from shardforge.sql.types.datetime.timezone import timezone_setting
 from tests.golden.calls import Settings, call, context
 from tests.inprocess import run
 from tests.paths import ROOT
+from tests.refusals import fails_with
 
 NOON = 760_017_600_000_000  # 2024-01-31 12:00 UTC
 
@@ -59,9 +60,8 @@ async def test_current_values_follow_the_session_zone(session: Session, zone: st
 def test_words_for_the_moment_need_a_clock(oid: int, word: str, expected: str) -> None:
     settings = WithClock()
     assert text(oid, types.input_function(oid, settings)(word), settings) == expected
-    with pytest.raises(QueryError) as refused:
+    with fails_with("0A000", QueryError):
         types.input_function(oid, Settings())(word)
-    assert refused.value.sqlstate == "0A000"
 
 
 def test_age_of_one_argument_counts_from_midnight() -> None:
@@ -72,9 +72,8 @@ def test_time_zone_settings_read_as_set_time_zone_does() -> None:
     assert timezone_setting("europe/paris") == "Europe/Paris"
     assert timezone_setting("+3") == "<+03>-03"
     assert timezone_setting("-3.5") == "<-03:30>+03:30"
-    with pytest.raises(QueryError) as unknown:
+    with fails_with("22023", QueryError):
         timezone_setting("nowhere")
-    assert unknown.value.sqlstate == "22023"
 
 
 def test_series_cross_daylight_saving_by_the_calendar() -> None:

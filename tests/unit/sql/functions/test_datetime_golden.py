@@ -6,19 +6,8 @@ from typing import Any
 
 import pytest
 
-from shardforge.sql.types import registry as types
 from shardforge.sql.types.datetime import interval_text
-from tests.golden.calls import Settings, call, cases, check, type_oid
-
-
-def settings_of(case: dict[str, Any]) -> Settings:
-    return Settings(case.get("tz", "UTC"), case.get("ds", "ISO, MDY"))
-
-
-def through_text(case: dict[str, Any]) -> str:
-    settings, oid = settings_of(case), type_oid(case["type"])
-    value = types.input_function(oid, settings)(case["text"])
-    return types.output_function(oid, settings)(value)
+from tests.golden.calls import assert_recorded, function, through_text
 
 
 def interval(case: dict[str, Any]) -> str:
@@ -29,11 +18,6 @@ def interval(case: dict[str, Any]) -> str:
     fields = typmod >> 16 & interval_text.FULL_RANGE
     value = interval_text.parse_interval(case["text"], fields)
     return interval_text.format_interval(interval_text.apply_interval_typmod(typmod, value))
-
-
-def function(case: dict[str, Any]) -> Any:
-    args = [tuple(arg) for arg in case["args"]]
-    return call(case["fn"], args, settings_of(case), case.get("ret"), case.get("decl"))
 
 
 @pytest.mark.parametrize(
@@ -47,5 +31,4 @@ def function(case: dict[str, Any]) -> Any:
     ids=["input", "interval", "functions", "format"],
 )
 def test_answers_are_postgresqls(file: str, compute: Any) -> None:
-    wrong = [d for case in cases(file) if (d := check(case, lambda case=case: compute(case)))]
-    assert not wrong, f"{len(wrong)} differ, first:\n" + "\n".join(wrong[:5])
+    assert_recorded(file, compute)

@@ -6,22 +6,9 @@ from typing import Any
 
 import pytest
 
-from shardforge.sql.types import registry as types
-from tests.golden.calls import Settings, call, cases, check, type_oid
+from tests.golden.calls import assert_recorded, function, through_text
 
 pytestmark = pytest.mark.both_builds
-
-SETTINGS = Settings()
-
-
-def through_text(case: dict[str, Any]) -> str:
-    oid = type_oid(case["type"])
-    return types.output_function(oid, SETTINGS)(types.input_function(oid, SETTINGS)(case["text"]))
-
-
-def function(case: dict[str, Any]) -> Any:
-    args = [tuple(arg) for arg in case["args"]]
-    return call(case["fn"], args, SETTINGS, case.get("ret"), case.get("decl"))
 
 
 @pytest.mark.parametrize(
@@ -34,5 +21,4 @@ def function(case: dict[str, Any]) -> Any:
     ids=["input", "functions", "jsonpath"],
 )
 def test_answers_are_postgresqls(file: str, compute: Any) -> None:
-    wrong = [d for case in cases(file) if (d := check(case, lambda case=case: compute(case)))]
-    assert not wrong, f"{len(wrong)} differ, first:\n" + "\n".join(wrong[:5])
+    assert_recorded(file, compute)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 
 import asyncpg
 import pytest
@@ -11,9 +10,9 @@ import pytest
 from shardforge.node import Node
 from shardforge.sql.functions.system.sleep import SLEEP_SECONDS_MAX
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
+from tests.asynchronous import async_fixture
 from tests.inprocess import run as run_sql
-from tests.inprocess import running_node, session_of
+from tests.inprocess import run_each, session_of
 from tests.peers import until
 from tests.wire import connect
 
@@ -35,19 +34,12 @@ class Timeless:
         self.slept.append(round(seconds, 3))
 
 
-def on_session(test: Callable[[Session, Timeless], Awaitable[None]]) -> None:
-    async def body() -> None:
-        async with running_node() as node:
-            session, clock = session_of(node), Timeless()
-            await run_sql(session, "CREATE TABLE t (a int)")
-            await run_sql(session, "INSERT INTO t VALUES (1), (2), (3)")
-            await run_sql(session, "CREATE TABLE k (id int PRIMARY KEY)")
-            await run_sql(session, "INSERT INTO k VALUES (1)")
-            session.context().eval.clock = clock
-            await test(session, clock)
-            await session.close()
-
-    asyncio.run(body())
+@async_fixture
+async def clock(session: Session) -> Timeless:
+    await run_each(session, "CREATE TABLE t (a int)", "INSERT INTO t VALUES (1), (2), (3)")
+    await run_each(session, "CREATE TABLE k (id int PRIMARY KEY)", "INSERT INTO k VALUES (1)")
+    clock = session.context().eval.clock = Timeless()
+    return clock
 
 
 @pytest.mark.parametrize(
@@ -75,9 +67,8 @@ def on_session(test: Callable[[Session, Timeless], Awaitable[None]]) -> None:
         ("SELECT generate_series(1, 2), pg_sleep(1)", [(1, ""), (2, "")], [1, 1]),
     ],
 )
-@given_by(on_session)
 async def test_each_sleep_of_a_statement_is_slept_once(
-    session: Session, clock: Timeless, *, sql: str, rows: list[tuple[object, ...]], slept: list[float]
+    session: Session, clock: Timeless, sql: str, rows: list[tuple[object, ...]], slept: list[float]
 ) -> None:
     assert await run_sql(session, sql) == rows
     assert sorted(clock.slept) == pytest.approx(sorted(slept), abs=0.01)
@@ -92,9 +83,8 @@ async def test_each_sleep_of_a_statement_is_slept_once(
         ("DELETE FROM t WHERE nextval('s') = 0", []),
     ],
 )
-@given_by(on_session)
 async def test_a_sequence_with_nothing_in_memory_is_waited_for(
-    session: Session, _clock: Timeless, *, sql: str, rows: list[tuple[object, ...]]
+    session: Session, clock: Timeless, sql: str, rows: list[tuple[object, ...]]
 ) -> None:
     await run_sql(session, "CREATE SEQUENCE s")
     assert await run_sql(session, sql) == rows

@@ -2,34 +2,26 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
-
 import pytest
 
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
-from tests.inprocess import run, running_node, session_of
+from tests.fixtures import session_after
+from tests.inprocess import run
 
 ROWS = 3000
 
 
-def on_node(scenario: Callable[[Session], Awaitable[None]]) -> None:
-    async def main() -> None:
-        async with running_node() as node:
-            session = session_of(node)
-            await run(session, "CREATE TABLE post (id int PRIMARY KEY, place int, at int)")
-            await run(session, "CREATE TABLE author (id int PRIMARY KEY, name text)")
-            await run(session, "CREATE TABLE note (id int PRIMARY KEY, post int, at int)")
-            await run(session, f"INSERT INTO post SELECT i, i % 2, i FROM generate_series(1, {ROWS}) i")
-            await run(session, f"INSERT INTO author SELECT i, 'a' FROM generate_series(1, {ROWS}) i")
-            await run(session, f"INSERT INTO note SELECT i, i, i FROM generate_series(1, {ROWS}) i")
-            await run(session, "CREATE INDEX ON post (place, at)")
-            await run(session, "CREATE INDEX ON note (post, at)")
-            await run(session, "ANALYZE")
-            await scenario(session)
-
-    asyncio.run(main())
+session = session_after(
+    "CREATE TABLE post (id int PRIMARY KEY, place int, at int)",
+    "CREATE TABLE author (id int PRIMARY KEY, name text)",
+    "CREATE TABLE note (id int PRIMARY KEY, post int, at int)",
+    f"INSERT INTO post SELECT i, i % 2, i FROM generate_series(1, {ROWS}) i",
+    f"INSERT INTO author SELECT i, 'a' FROM generate_series(1, {ROWS}) i",
+    f"INSERT INTO note SELECT i, i, i FROM generate_series(1, {ROWS}) i",
+    "CREATE INDEX ON post (place, at)",
+    "CREATE INDEX ON note (post, at)",
+    "ANALYZE",
+)
 
 
 QUERIES = (
@@ -45,26 +37,18 @@ QUERIES = (
 
 
 @pytest.mark.parametrize("query", QUERIES)
-def test_the_first_rows_by_an_index_are_joined_alone(query: str) -> None:
-    @given_by(on_node)
-    async def scenario(session: Session) -> None:
-        counted = "SELECT sum(seq_tup_read + idx_tup_fetch) FROM pg_stat_user_tables"
-        [[before]] = await run(session, counted)
-        assert len(await run(session, query)) == 3
-        [[after]] = await run(session, counted)
-        assert after - before < ROWS / 10
-
-    scenario()
+async def test_the_first_rows_by_an_index_are_joined_alone(session: Session, query: str) -> None:
+    counted = "SELECT sum(seq_tup_read + idx_tup_fetch) FROM pg_stat_user_tables"
+    [[before]] = await run(session, counted)
+    assert len(await run(session, query)) == 3
+    [[after]] = await run(session, counted)
+    assert after - before < ROWS / 10
 
 
-def test_a_subquery_reads_nothing_for_an_outer_row_that_fails_its_condition() -> None:
-    @given_by(on_node)
-    async def scenario(session: Session) -> None:
-        counted = "SELECT sum(seq_tup_read + idx_tup_fetch) FROM pg_stat_user_tables"
-        rival = "SELECT FROM author a WHERE post.at IS NULL AND a.name = post.place::text"
-        [[before]] = await run(session, counted)
-        assert len(await run(session, f"SELECT id, EXISTS ({rival} AND a.id > post.id) FROM post WHERE id < 4")) == 3
-        [[after]] = await run(session, counted)
-        assert after - before < ROWS / 10
-
-    scenario()
+async def test_a_subquery_reads_nothing_for_an_outer_row_that_fails_its_condition(session: Session) -> None:
+    counted = "SELECT sum(seq_tup_read + idx_tup_fetch) FROM pg_stat_user_tables"
+    rival = "SELECT FROM author a WHERE post.at IS NULL AND a.name = post.place::text"
+    [[before]] = await run(session, counted)
+    assert len(await run(session, f"SELECT id, EXISTS ({rival} AND a.id > post.id) FROM post WHERE id < 4")) == 3
+    [[after]] = await run(session, counted)
+    assert after - before < ROWS / 10

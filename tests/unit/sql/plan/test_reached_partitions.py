@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, run_script, session_of
 from tests.locks import begin_waiting
+from tests.refusals import fails_with
 from tests.unit.sql.plan.test_chosen_partitions import LOCKED, TREE
 from tests.unit.sql.test_linear_statements import calls
 
@@ -60,9 +60,8 @@ async def test_a_running_copy_never_passes_over_what_ddl_has_added(
     session: Session, other: Session, ddl: str, sqlstate: str
 ) -> None:
     await run_script(session, TREE)
-    with pytest.raises(DatabaseError) as caught:
+    with fails_with(sqlstate):
         await _copy(session, "t", "12\tx\t7\n55\tx\t1\n", (other, ddl))
-    assert caught.value.sqlstate == sqlstate
 
 
 async def test_an_insert_that_has_waited_for_a_partition_plans_it_again(session: Session, other: Session) -> None:

@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.shard.leader.leader import Leader
 from shardforge.sql.session.session import Session
@@ -21,6 +20,7 @@ from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.feeds import change_watcher
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, failure, open_feeds, run, running_node, session_of
+from tests.refusals import fails_with
 
 Scenario = Callable[[Node, Session], Awaitable[None]]
 
@@ -255,6 +255,5 @@ async def test_refusals(_: Node, session: Session, *, sql: str, sqlstate: str) -
 async def test_a_cursor_from_before_a_new_definition_is_refused(node: Node, session: Session) -> None:
     since = await now(node)
     await run(session, "ALTER TABLE t ADD COLUMN w int")
-    with pytest.raises(DatabaseError) as refused:
+    with fails_with("0A000"):
         await everything(node, since)
-    assert refused.value.sqlstate == "0A000"

@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from shardforge.txn.commit_keys import RETENTION_US, CommitKeyCollector
 from tests.asynchronous import async_fixture
 from tests.inprocess import failure, run, run_each, session_of
+from tests.refusals import fails_with
 
 KEY = "SET LOCAL shardforge.commit_key = 'a'"
 ADD = "UPDATE t SET v = v + 1 WHERE id = 1"
@@ -116,9 +116,8 @@ async def test_without_writes_nothing_is_recorded(session: Session) -> None:
 
 async def test_another_transaction_may_not_use_the_key(node: Node, session: Session) -> None:
     await block(session, KEY, ADD)
-    with pytest.raises(DatabaseError) as refused:
+    with fails_with("22023"):
         await block(session, KEY, ADD, "INSERT INTO other VALUES (1)")
-    assert refused.value.sqlstate == "22023"
     assert session.status == "I"
     assert await run(session, "SELECT * FROM other") == []
     assert node.instance is not None, "running"

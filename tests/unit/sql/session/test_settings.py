@@ -14,6 +14,7 @@ from shardforge.sql.session.settings.search_path import names_in
 from shardforge.sql.session.settings.values import Settings
 from shardforge.storage.wal.log import SEGMENT_SIZE
 from tests.inprocess import run
+from tests.refusals import fails_with
 
 
 def test_local_ends_with_the_transaction_and_session_values_stay() -> None:
@@ -102,9 +103,8 @@ def test_what_is_no_time_zone(value: str, detail: str) -> None:
     ],
 )
 def test_bad_values_are_refused(name: str, value: str, sqlstate: str) -> None:
-    with pytest.raises(QueryError) as caught:
+    with fails_with(sqlstate, QueryError):
         Settings().set(name, value)
-    assert caught.value.sqlstate == sqlstate
 
 
 @pytest.mark.parametrize(
@@ -171,9 +171,8 @@ def test_a_long_value_means_what_it_says(name: str, value: str, kept: str) -> No
 
 @pytest.mark.parametrize("digits", [400, 300_000])
 def test_a_time_of_many_digits_is_refused(digits: int) -> None:
-    with pytest.raises(QueryError) as caught:
+    with fails_with("22023", QueryError):
         Settings().set("statement_timeout", "9" * digits)
-    assert caught.value.sqlstate == "22023"
 
 
 async def test_a_table_is_found_at_the_end_of_a_long_search_path(session) -> None:

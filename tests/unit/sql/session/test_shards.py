@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 
 import pytest
 
@@ -13,10 +12,10 @@ from shardforge.ids import ShardId
 from shardforge.sql.session.commands.shard_view import printed
 from shardforge.txn.shards.shardmap import load_rows, sticky_of
 from shardforge.txn.store import Store
-from tests.inprocess import MEMORY, run, running_node, session_of
+from tests.inprocess import hashed, run, running_node, session_of
 from tests.three_nodes import until
 
-FOUR_SHARDS = replace(MEMORY, sharding=replace(MEMORY.sharding, strategy="hash", initial_shard_count=4))
+FOUR_SHARDS = hashed(4)
 
 
 @pytest.mark.parametrize(

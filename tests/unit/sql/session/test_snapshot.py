@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 
 import pytest
 
 from shardforge.sql.session.session import Session
-from tests.asynchronous import given_by
-from tests.inprocess import failure, run, running_node, session_of
+from tests.fixtures import session_after
+from tests.inprocess import failure, run
 from tests.locks import until_blocked
-
-Scenario = Callable[[Session, Session], Awaitable[None]]
 
 ITEMS = (
     "create table items (id int primary key, n int, code int)",
@@ -23,17 +20,7 @@ LEVELS = ("repeatable read", "serializable")
 CREATE = "create index items_n on items (n)"
 
 
-def play(scenario: Scenario, *setup: str) -> None:
-    """Run a scenario of two sessions after some statements."""
-
-    async def main() -> None:
-        async with running_node() as node:
-            first, second = session_of(node), session_of(node)
-            for sql in setup:
-                await run(first, sql)
-            await scenario(first, second)
-
-    asyncio.run(main())
+reader, writer, ddl = session_after(), session_after(), session_after(*ITEMS)
 
 
 async def begin(session: Session, level: str, sql: str = "select * from other") -> None:
@@ -48,9 +35,8 @@ async def plan(session: Session, sql: str) -> str:
 
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("first", ["select * from other", "select count(*) from items"])
-@given_by(play, *ITEMS)
 async def test_an_index_newer_than_the_snapshot_is_not_read(
-    reader: Session, ddl: Session, *, level: str, first: str
+    reader: Session, ddl: Session, level: str, first: str
 ) -> None:
     await begin(reader, level, first)
     await run(ddl, CREATE)
@@ -62,7 +48,6 @@ async def test_an_index_newer_than_the_snapshot_is_not_read(
     assert "items_n" in await plan(reader, "select * from items where n = 2")
 
 
-@given_by(play, *ITEMS)
 async def test_a_statement_prepared_by_somebody_else_is_shared_without_its_index(reader: Session, ddl: Session) -> None:
     count = "select count(*) from items where n = 2"
     await begin(reader, "repeatable read")
@@ -79,7 +64,6 @@ async def test_a_statement_prepared_by_somebody_else_is_shared_without_its_index
     assert await run(reader, "execute counted(2)") == [(23,)]
 
 
-@given_by(play, *ITEMS)
 async def test_changes_find_their_rows_without_the_index_and_keep_it_up(writer: Session, ddl: Session) -> None:
     await begin(writer, "repeatable read")
     await run(ddl, CREATE)
@@ -92,7 +76,6 @@ async def test_changes_find_their_rows_without_the_index_and_keep_it_up(writer: 
             assert found == [(expected,)]
 
 
-@given_by(play, *ITEMS)
 async def test_a_unique_index_newer_than_the_snapshot_is_kept_up_and_checked(writer: Session, ddl: Session) -> None:
     await begin(writer, "repeatable read")
     await run(ddl, "create unique index items_code on items (code)")
@@ -108,7 +91,6 @@ async def test_a_unique_index_newer_than_the_snapshot_is_kept_up_and_checked(wri
     assert (await failure(ddl, "insert into items values (2001, 0, 7)")).sqlstate == "23505"
 
 
-@given_by(play, *ITEMS)
 async def test_a_foreign_key_newer_than_the_snapshot_is_checked(writer: Session, ddl: Session) -> None:
     await run(ddl, "create table child (id int primary key, item int)")
     await run(ddl, "insert into child select g, g from generate_series(1, 20) g")
@@ -143,9 +125,8 @@ async def test_a_foreign_key_newer_than_the_snapshot_is_checked(writer: Session,
         "delete from items where id = 3",
     ],
 )
-@given_by(play, *ITEMS)
 async def test_rows_that_were_rewritten_after_the_snapshot_are_not_taken_for_none(
-    reader: Session, ddl: Session, *, level: str, change: str, use: str
+    reader: Session, ddl: Session, level: str, change: str, use: str
 ) -> None:
     await begin(reader, level)
     await run(ddl, change)
@@ -157,7 +138,6 @@ async def test_rows_that_were_rewritten_after_the_snapshot_are_not_taken_for_non
     assert await run(reader, "select count(*) from items") == [(expected,)]
 
 
-@given_by(play, *ITEMS)
 async def test_read_committed_uses_the_new_index_in_its_next_statement(reader: Session, ddl: Session) -> None:
     await begin(reader, "read committed", "select count(*) from items")
     await run(ddl, CREATE)
@@ -167,7 +147,6 @@ async def test_read_committed_uses_the_new_index_in_its_next_statement(reader: S
     await run(reader, "commit")
 
 
-@given_by(play, *ITEMS)
 async def test_an_index_that_the_transaction_made_itself_is_read(writer: Session, ddl: Session) -> None:
     await run(writer, "begin isolation level repeatable read")
     await run(writer, CREATE)
@@ -177,7 +156,6 @@ async def test_an_index_that_the_transaction_made_itself_is_read(writer: Session
     await run(writer, "commit")
 
 
-@given_by(play, *ITEMS)
 async def test_a_table_newer_than_the_snapshot_is_empty_there(reader: Session, ddl: Session) -> None:
     await begin(reader, "repeatable read")
     await run(ddl, "create table third as select 1 as id")
@@ -189,9 +167,8 @@ async def test_a_table_newer_than_the_snapshot_is_empty_there(reader: Session, d
 
 
 @pytest.mark.parametrize("use", ["explain analyze insert into items values (3000, 2, 0)", "copy"])
-@given_by(play, *ITEMS)
 async def test_whatever_changes_rows_keeps_an_index_from_being_made_meanwhile(
-    writer: Session, ddl: Session, *, use: str
+    writer: Session, ddl: Session, use: str
 ) -> None:
     await run(writer, "begin")
     if use == "copy":
@@ -214,7 +191,6 @@ async def test_whatever_changes_rows_keeps_an_index_from_being_made_meanwhile(
         assert found == [(23,)]
 
 
-@given_by(play, *ITEMS)
 async def test_a_descriptor_dates_only_the_storage_and_the_indexes_that_it_has(reader: Session, ddl: Session) -> None:
     await run(ddl, CREATE)
     await run(ddl, "truncate items")
@@ -226,9 +202,8 @@ async def test_a_descriptor_dates_only_the_storage_and_the_indexes_that_it_has(r
 
 
 @pytest.mark.parametrize("level", ["read committed", *LEVELS])
-@given_by(play, *ITEMS)
 async def test_what_the_transaction_itself_wrote_in_batches_is_not_taken_for_none(
-    writer: Session, ddl: Session, *, level: str
+    writer: Session, ddl: Session, level: str
 ) -> None:
     await run(ddl, "insert into items select g, 9, g from generate_series(1000, 4000) g")
     await run(writer, f"begin isolation level {level}")
@@ -258,9 +233,8 @@ async def test_what_the_transaction_itself_wrote_in_batches_is_not_taken_for_non
         ("alter code set not null", "23502"),
     ],
 )
-@given_by(play, *ITEMS)
 async def test_a_constraint_is_verified_for_rows_that_the_snapshot_does_not_see(
-    ddl: Session, writer: Session, *, level: str, change: str, broken: str
+    ddl: Session, writer: Session, level: str, change: str, broken: str
 ) -> None:
     await run(ddl, "create table fresh (id int primary key, n int, code int)")
     await run(ddl, "create table third (id int primary key)")

@@ -24,7 +24,7 @@ from shardforge.sql.types.contrib.vector_metrics import METRICS
 from shardforge.sql.vectors import changes, entries, graph
 from shardforge.sql.vectors.indexes import VectorIndexes
 from shardforge.testing.cluster import cluster
-from tests.inprocess import MEMORY, failure, run, running_node, session_of
+from tests.inprocess import MEMORY, failure, hashed, run, running_node, session_of
 from tests.peers import until
 
 ROWS = 1200
@@ -33,7 +33,7 @@ NUMBERS = "array[sin(i * 1.1), sin(i * 2.3), cos(i * 0.7), sin(i * 3.9)]"
 FILL = f"insert into t select i, i % 10, {NUMBERS} from generate_series(1, {ROWS}) i"
 AROUND = "'[0.3,-0.2,0.5,0.1]'"
 NEAREST = f"select id from t order by v <-> {AROUND} limit 5"
-FOUR_SHARDS = replace(MEMORY, sharding=replace(MEMORY.sharding, strategy="hash", initial_shard_count=4))
+FOUR_SHARDS = hashed(4)
 
 
 @pytest.fixture(autouse=True)
