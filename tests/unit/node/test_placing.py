@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from copy import deepcopy
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -222,10 +223,6 @@ async def test_nothing_is_split_or_moved_to_a_node_without_room_for_files(
     await until(lambda: any(f"node {follower} has no room" in str(one["event"]) for one in controller.events))
 
 
-async def nothing() -> None:
-    """A round in which nothing is done."""
-
-
 async def test_a_member_is_not_dropped_because_an_old_report_knows_nothing_of_it(
     four: Four, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -238,7 +235,8 @@ async def test_a_member_is_not_dropped_because_an_old_report_knows_nothing_of_it
     host = four.nodes[target].host
     assert host is not None
     await until(lambda: host.find(shard) is None)  # the round that settled it drops it last
-    monkeypatch.setattr(controller, "_round", nothing)
+    monkeypatch.setattr(controller, "_round", idle := AsyncMock())
+    await until(lambda: idle.called)  # a round under way would take the new replica for a spare one
     await controller._keeper._create(before.descriptor, target)
     learns = ConfChange((Change(ChangeKind.ADD_LEARNER, target),))
     assert await controller._keeper._leaders.change(before.leader, shard, before.members, learns)
