@@ -55,6 +55,7 @@ from shardforge.sql.stored.numbers import Numbers
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.internal import transact
+from shardforge.txn.numbers.history import continue_numbers
 from shardforge.txn.store import Store
 
 if TYPE_CHECKING:
@@ -195,6 +196,7 @@ class LocalCluster:
                 plan = await preemptible(Planner(self._catalog, contents).plan(wanted))
                 self._plans[name] = _planned(state.attempt, plan)  # raises for what cannot be restored
                 await put_locked(transaction, {_plan_key(name): _encode(plan), _state_key(name): _encode(state)})
+                await continue_numbers(transaction, contents.counter, is_promotion=False)
             planned = await self._plan(name, state)
             return Landing(planned.keys.spans, state.position, planned.plan.notices, takes_blocks=True)
 

@@ -25,8 +25,11 @@ from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.stored.numbers import Numbers, lasting, renumber
 from shardforge.sql.stored.references import ROLES, Kind, Reference, rewritten
+from shardforge.txn.numbers.counter import COUNTER_KEY
 
-CATALOG_SPANS: Final = tuple((start, prefix_end(start)) for start in (codec.CATALOG_PREFIX, codec.SEQUENCE_PREFIX))
+CATALOG_SPANS: Final = tuple(
+    (start, prefix_end(start)) for start in (codec.CATALOG_PREFIX, COUNTER_KEY, codec.SEQUENCE_PREFIX)
+)
 """Where the rows are that a plan is made from."""
 PLANS_PREFIX: Final = meta_key("restore", "plan")
 """Where the plans of unfinished restores are."""
@@ -67,8 +70,13 @@ class Contents:
         self.databases: dict[int, Database] = {}
         self.objects: dict[int, list[Object]] = {}
         self.positions: dict[int, bytes] = {}
+        self.counter: bytes | None = None
+        """The counter of transactions' numbers."""
         for key, value in rows:
             yield_point()
+            if key == COUNTER_KEY:
+                self.counter = value
+                continue
             if key.startswith(codec.SEQUENCE_PREFIX):
                 self.positions[int.from_bytes(key[-8:], "big") - (1 << 63)] = value
                 continue

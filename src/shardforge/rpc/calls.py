@@ -94,6 +94,8 @@ class Calls(Caller):
     async def to(self, node: NodeId, method: Method[A, R], argument: A) -> R:
         """Call a node once, and return its answer. Raises DatabaseError."""
         if node == self._node:
+            if method.name not in self._handlers:
+                raise ConsensusError("this node does not serve yet", hint="Try again in a moment.")
             return cast("R", await self._handlers[method.name](argument))
         answer = await self._network.call(node, method.name, packed(argument), method.seconds)
         return unpacked(answer, method.gives)

@@ -64,7 +64,7 @@ class ShardServices:
         network.on_broken(self.client.repeat_calls)
         self.authority = authority = Authority(host, clock)
         self.oracle = Oracle(authority, self.client, self._tasks)
-        calls = Calls(host.node, network, lambda: self.controller)
+        calls = self.calls = Calls(host.node, network, lambda: self.controller)
         calls.answer(LOCK_RECLAIM, self._on_reclaim)
         calls.answer(LIVING, self._on_living)
         self.timekeeper = Timekeeper(host, authority, calls, nodes, clock, self._tasks)

@@ -44,6 +44,8 @@ def share(instance: Instance, store: Store) -> None:
     store.start(instance.advisory.job(store))
     keep_settings_current(instance, membership)
     store.start(slots_job(instance))
+    for job in store.number_service.jobs():
+        store.start(job)
     routed_plans, leaders = RoutedPlans(instance), store.services.leaders
     leaders.sql.compute, leaders.sql.query = routed_plans.change, routed_plans.query
     others = RELOAD, PAUSE, EXPORTER, *statistics.QUESTIONS

@@ -277,6 +277,8 @@ class Coordinator:
 
     def commit(self, transaction: Transaction, reply: Callable[[DatabaseError | None], None]) -> CommitProcess:
         """Commit what a transaction has written. `reply` gets the error for its client or None, maybe at once."""
+        if transaction.is_counted:
+            transaction.record_number()
         transaction.become(TxnState.COMMITTING)
         process = CommitProcess(self, transaction, reply)
         process.begin()

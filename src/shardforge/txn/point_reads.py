@@ -36,7 +36,13 @@ def try_version(shard: Shard, key: bytes, timestamp: Timestamp) -> Entry | None:
 
 async def values_at(coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp) -> list[bytes | None]:
     """The committed values of keys at a timestamp, in their order."""
-    found: list[bytes | None] = []
+    versions = await versions_at(coordinator, keys, timestamp)
+    return [entry[1] for entry in versions]
+
+
+async def versions_at(coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp) -> list[Entry]:
+    """As `values_at`, with the timestamp of each value."""
+    found: list[Entry] = []
     left: list[int] = []
     for key in keys:
         if len(found) % ROWS == ROWS - 1:
@@ -45,14 +51,14 @@ async def values_at(coordinator: Coordinator, keys: Sequence[bytes], timestamp: 
         if entry is None:
             takes_long()
             left.append(len(found))
-        found.append(None if entry is None else entry[1])
+        found.append((0, None) if entry is None else entry)
     for first in range(0, len(left), KEYS_A_CALL):
         await _ask_for(coordinator, keys, timestamp, found, left[first : first + KEYS_A_CALL])
     return found
 
 
 async def _ask_for(
-    coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp, found: list[bytes | None], left: list[int]
+    coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp, found: list[Entry], left: list[int]
 ) -> None:
     """Fill in the values at these places. Copies get their read indexes while the other shards are called."""
     may_prepare = True
@@ -73,7 +79,7 @@ async def _ask_for(
         for places, answer in zip(wanted.values(), answers, strict=True):
             versions = () if answer is None else answer.versions
             for place, version in zip(places, versions, strict=False):
-                found[place] = version[1]
+                found[place] = version
             left += places[len(versions) :]
         for shard, prepared, places in preparing:
             await prepared.wait()
@@ -82,7 +88,7 @@ async def _ask_for(
                 if entry is None:
                     left.append(place)
                 else:
-                    found[place] = entry[1]
+                    found[place] = entry
 
 
 async def get_many(transaction: Transaction, keys: Sequence[bytes]) -> list[bytes | None]:

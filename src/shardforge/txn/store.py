@@ -17,6 +17,8 @@ from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.feeds.history import History
 from shardforge.txn.feeds.protected_timestamps import ProtectedTimestamps
 from shardforge.txn.membership import Membership, join
+from shardforge.txn.numbers.client import NumberClient
+from shardforge.txn.numbers.service import NumberService
 from shardforge.txn.reclaim import ReclaimedLocks
 from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.writes import WriteMemory
@@ -54,6 +56,8 @@ class Store:
         coordinator.watches = services.watches
         self.protected_timestamps = ProtectedTimestamps(coordinator)
         self.history = History(coordinator, self.protected_timestamps)
+        self.numbers = NumberClient(coordinator, services.calls, services.clock)
+        self.number_service = NumberService(coordinator, services.calls, services.clock)
         self._tasks = Tasks()
         self._changed = Signal()
         services.claimant = ReclaimedLocks(membership.incarnation, coordinator.live, coordinator.lone)

@@ -39,6 +39,7 @@ from shardforge.txn.escalation import escalate
 from shardforge.txn.lock_batches import lock_portion
 from shardforge.txn.locking import may_write, note_lock, set_back, try_lock_row
 from shardforge.txn.many_rows import lock_run
+from shardforge.txn.numbers.counter import PRESENT, committed_key
 from shardforge.txn.point_reads import get_many, try_version, values_at
 from shardforge.txn.read_views import PresentView, ReadView
 from shardforge.txn.reader import Reader
@@ -107,6 +108,10 @@ class Transaction(Reader):
         self.state = TxnState.OPEN
         self.timestamp = Timestamp(0)
         """The commit timestamp, or 0 as long as there is none."""
+        self.number = 0
+        """Its number in SQL, or 0 as long as nobody has asked for one (`numbers`)."""
+        self.is_counted = False
+        """Whether the cluster's counter has given that number, so that the commit has to record itself."""
         self.on_end: Callable[[bool], None] | None = None
         """A callback for a commit that its client has stopped waiting for. It is told whether the commit happened."""
         self.savepoints: Savepoints | None = None
@@ -142,7 +147,7 @@ class Transaction(Reader):
     @property
     def is_private(self) -> bool:
         """Whether it is open and no leader knows of it, so that `Coordinator.forget` is all that its end needs."""
-        return self.is_open and not self.has_written and not self.row_locks.shards
+        return self.is_open and not self.has_written and not self.row_locks.shards and not self.is_counted
 
     def has_changed(self, key: bytes) -> bool:
         """Whether the transaction may have written or deleted the key. The answer is exact until its locks escalate."""
@@ -513,6 +518,12 @@ class Transaction(Reader):
                 return lost
         return error
 
+    def record_number(self) -> None:
+        """Add the row that tells its number's outcome. It is too small to be refused for lack of memory."""
+        if not self.has_written:  # a mere reader is neither validated, nor stopped by a cluster that is read only
+            self.reads, self.passes_gate = None, False
+        self.writes.values[committed_key(self.number)] = PRESENT
+
     async def commit(self) -> None:
         """Make the writes durable and visible, all or none.
 
@@ -521,7 +532,7 @@ class Transaction(Reader):
         unknown.
         """
         assert self.is_open, "the transaction has ended"
-        if self.has_written:
+        if self.has_written or self.is_counted:
             await self.coordinator.await_commit(self)
         elif self.row_locks.shards:
             await self.coordinator.finish(self, checked=self.row_locks.holds_any)

@@ -31,6 +31,7 @@ from shardforge.backup.standby.definitions import (
     plan_of,
     put_aside,
     tables_in,
+    take_numbers,
     take_oids,
     unreadable_tables,
     without_unfinished,
@@ -232,6 +233,7 @@ class Applier:
             if await locked_record(transaction) != before:
                 raise _overtaken()
             await end_record(transaction, replace(before, error=error))
+            await take_numbers(transaction)
             return changes
 
         await self._publish(write)

@@ -2,7 +2,7 @@
 
 Descriptors, sequences and the oid counter are taken over. Some rows name stored data that no reader of the standby may
 see: temporary objects, the markers of DDL that fills or has dropped a storage, and the plans of restores. The standby
-keeps these rows aside, where the purge does not look.
+keeps these rows aside, where the purge does not look. The counter of transactions' numbers waits there too.
 
     s standby aside <the first cluster's key>
 
@@ -33,11 +33,13 @@ from shardforge.sql.catalog.stored_rows import names_of, put_locked, stored_rows
 from shardforge.sql.stored.copied_pairs import Places
 from shardforge.sql.stored.references import Kind, MissingError, own_oids, pruned
 from shardforge.txn.coordinator import Transaction
+from shardforge.txn.numbers.counter import COUNTER_KEY
+from shardforge.txn.numbers.history import continue_numbers
 from shardforge.versions import NEWEST
 
 _ASIDE: Final = meta_key("standby", "aside")
 _PREFIXES: Final = (codec.CATALOG_PREFIX, codec.OID_COUNTER, codec.DROPPED_PREFIX, PLANS_PREFIX, codec.SEQUENCE_PREFIX)
-SPANS: Final[list[Bounds]] = sorted((prefix, prefix_end(prefix)) for prefix in _PREFIXES)
+SPANS: Final[list[Bounds]] = sorted((prefix, prefix_end(prefix)) for prefix in (*_PREFIXES, COUNTER_KEY))
 """Where the rows of the meta shard are that a standby reads. All others belong to their cluster."""
 LANDED: Final = PLANS_PREFIX
 """The standby's own row among those that are aside: a plan with the tables whose rows go ahead of a step."""
@@ -99,6 +101,12 @@ async def note_landed(transaction: Transaction, tables: list[Table]) -> None:
 async def landed_row(catalog: CatalogStore) -> bytes | None:
     """The row that `note_landed` has written."""
     return await catalog.coordinator.read_latest(_ASIDE + LANDED)
+
+
+async def take_numbers(transaction: Transaction) -> None:
+    """Go on above the first cluster's numbers of transactions, in the transaction that promotes the standby."""
+    counter = await transaction.coordinator.read_latest(_ASIDE + COUNTER_KEY)
+    await continue_numbers(transaction, counter, is_promotion=True)
 
 
 def plan_of(tables: Iterable[Table]) -> Plan:

@@ -24,6 +24,7 @@ from shardforge.sim.workloads.imports import Imports
 from shardforge.sim.workloads.ledger import Ledger
 from shardforge.sim.workloads.loads import Loads
 from shardforge.sim.workloads.moments import Moments
+from shardforge.sim.workloads.numbered import Outbox, Warehouse
 from shardforge.sim.workloads.operator import Operator
 from shardforge.sim.workloads.replicated import SlotReader, Subscriber
 from shardforge.sim.workloads.scheduled import Scheduled
@@ -479,6 +480,8 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "moments": Moments,
     "definitions": Definitions,
     "bookings": constraints.bookings,
+    "outbox": Outbox,
+    "warehouse": Warehouse,
 }
 """The workloads that suit a cluster of any version and kind."""
 ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {

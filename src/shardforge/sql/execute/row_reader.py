@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Any, Final
 
 from shardforge.errors import unsupported
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.context import Row
-from shardforge.sql.execute.dml.rowwriter import picker, row_facts, stored_positions
+from shardforge.sql.execute.dml.rowwriter import ctid_function, picker, stored_positions
+from shardforge.sql.execute.rows import XMIN
 from shardforge.sql.plan.stored_rows import STORED_ROW, covers
 from shardforge.sql.plan.table_forms import codec_of
 from shardforge.storage.rows.fields import KEY, ROW, FieldReader
@@ -20,7 +21,7 @@ ROW_KEY: Final = 0
 """The column number that stands for a row's key."""
 TABLE_OID: Final = -6
 CTID: Final = -1
-_FACTS: Final = (CTID, -2, -3, -4, -5)
+_FACTS: Final = (CTID, XMIN, -3, -4, -5)
 """ctid, xmin, cmin, xmax, cmax."""
 _SPECIAL: Final = (ROW_KEY, STORED_ROW, TABLE_OID, *_FACTS)
 _FIELDS: Final = {ROW_KEY: KEY, STORED_ROW: ROW}
@@ -44,17 +45,25 @@ class RowReader:
             self._fields = codec.reader([position[attnum] if attnum > 0 else _FIELDS[attnum] for attnum in attnums])
         self.decode = codec.decoder([position[attnum] for attnum in stored])
         self._plain = not special
-        self._facts = None if set(special).isdisjoint(_FACTS) else row_facts(table)
+        self._ctid = ctid_function(table) if CTID in special else None
+        self.has_xmin = XMIN in special
         self._key_last = special == [ROW_KEY] and attnums[-1] == ROW_KEY
-        self._table_oid = table.id
+        self._table = table
         places = {attnum: offset for offset, attnum in enumerate([*stored, *_SPECIAL])}
         self._pick = picker([places[attnum] for attnum in attnums])
         self._trim: Callable[[bytes], bytes] | None = None
         if carried and not covers(table, carried):
             self._trim = Trimmer(codec, [position[attnum] for attnum in carried]).trimmed
 
+    def read(self, pairs: Pairs, ctx: Any, *, are_locked: bool = False) -> list[Row]:
+        """The rows of pairs that a statement has just read at its snapshot, or under their locks. It may wait."""
+        if not self.has_xmin or not pairs:
+            return self.rows(pairs)
+        xmins: list[int] = ctx.eval.session.numbers.xmins(self._table, pairs, are_locked=are_locked)
+        return [self._with_facts(pair[0], pair[1], xmin) for pair, xmin in zip(pairs, xmins, strict=True)]
+
     def rows(self, pairs: Pairs) -> list[Row]:
-        """The rows of some pairs."""
+        """The rows of some pairs, unless it `has_xmin`."""
         if self._fields is not None and self._trim is None:
             return self._fields.rows(pairs)
         if self._plain:
@@ -63,7 +72,7 @@ class RowReader:
         return [self.row(key, value) for key, value in pairs]
 
     def row(self, key: bytes, value: bytes) -> Row:
-        """The row of one pair."""
+        """The row of one pair, unless it `has_xmin`."""
         if len(value) > _CARRIED_BYTES and self._trim is not None:
             value = self._trim(value)
         if self._fields is not None:
@@ -72,5 +81,9 @@ class RowReader:
             return self.decode(value)
         if self._key_last:
             return (*self.decode(value), key)
-        facts = () if self._facts is None else self._facts(key, value)
-        return tuple(self._pick((*self.decode(value), key, value, self._table_oid, *facts)))
+        assert not self.has_xmin, "only `read` can tell an xmin"
+        return self._with_facts(key, value, 0)
+
+    def _with_facts(self, key: bytes, value: bytes, xmin: int) -> Row:
+        ctid = None if self._ctid is None else self._ctid(key, value)
+        return tuple(self._pick((*self.decode(value), key, value, self._table.id, ctid, xmin, 0, 0, 0)))

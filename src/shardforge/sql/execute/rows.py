@@ -15,26 +15,39 @@ from shardforge.sql.execute.expressions import Function, Layout, compile_conditi
 from shardforge.sql.execute.expressions.core import offset_of
 from shardforge.sql.plan.comparisons import is_discreet
 from shardforge.sql.plan.lazy import LazyColumn
+from shardforge.sql.plan.nodes import TableScan
 from shardforge.sql.plan.paths.partitions import MayHold
 from shardforge.sql.plan.traces import is_noticed
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.values import Order, comparable
 from shardforge.sql.types.registry import find_type, sort_key
 
+XMIN: Final = -2
+"""The number of that system column."""
+
 RowsFunction: TypeAlias = Callable[[list[Row], Any], list[Row]]
 
 
 _NUMBERING = ("txid_current", "txid_current_if_assigned", "pg_current_xact_id", "pg_current_xact_id_if_assigned")
-"""These functions are stable, but may ask the controller for a timestamp."""
+_SNAPSHOTS = ("txid_current_snapshot", "pg_current_snapshot")
+"""These functions are stable, but may ask the controller. So may the `age` of an xid."""
 _VALIDATING = ("pg_input_is_valid", "pg_input_error_info", "jsonb_populate_record_valid")
 """These check domains, whose rules may call functions of users."""
-_WAITING = (*_NUMBERING, *_VALIDATING, "has_largeobject_privilege")
+_WAITING = (*_NUMBERING, *_SNAPSHOTS, *_VALIDATING, "has_largeobject_privilege")
 
 
 def may_wait(values: Any) -> bool:
-    """Whether evaluating may wait: in volatile functions, and in all that are written in SQL or PL/pgSQL."""
-    calls = (node for node in walk.nodes(values) if isinstance(node, tree.Call))
-    return any(call.volatile == "v" or call.proc >= FIRST_USER_OID or call.name in _WAITING for call in calls)
+    """Whether evaluating may wait: in volatile functions, in all that users have written, and for an `xmin`."""
+    return any(_waits(node) for node in walk.nodes(values))
+
+
+def _waits(node: object) -> bool:
+    if isinstance(node, tree.Call):
+        is_age = node.name == "age" and node.type == oids.INT4
+        return node.volatile == "v" or node.proc >= FIRST_USER_OID or node.name in _WAITING or is_age
+    if isinstance(node, tree.RowFact):
+        return node.fact == "xmin"
+    return isinstance(node, TableScan) and XMIN in node.attnums
 
 
 _ACTING: Final = frozenset({"pg_logical_emit_message", "pg_logical_slot_get_binary_changes"})

@@ -137,7 +137,7 @@ class ScanCondition:
             return
         named = walk.references(rest)
         columns = tuple([column for column in scan.columns if column in named])
-        if len(scan.columns) - len(columns) >= _SPARED_MIN:
+        if len(scan.columns) - len(columns) >= _SPARED_MIN and not self.reader.has_xmin:
             reader = RowReader(scan.table, [attnums[column] for column in columns])
             self._early = reader, compile_condition(rest, layout_of(columns))
         else:
@@ -157,12 +157,12 @@ class ScanCondition:
 
     def rows(self, pairs: Pairs, ctx: Any) -> list[Row]:
         """The rows that pass."""
-        return _kept(self.reader.rows(self._narrowed(pairs, ctx)), self._late, ctx)
+        return _kept(self.reader.read(self._narrowed(pairs, ctx), ctx), self._late, ctx)
 
     def aligned_rows(self, pairs: Pairs, ctx: Any) -> list[Row | None]:
         """The row of each pair; None where it does not pass."""
         narrowed, late = self._narrowed(pairs, ctx), self._late
-        rows: list[Any] = self.reader.rows(narrowed)
+        rows: list[Any] = self.reader.read(narrowed, ctx)
         if late is not None:
             rows = [row if late(row, ctx) else None for part in parts(rows) for row in part]
         if len(narrowed) == len(pairs):

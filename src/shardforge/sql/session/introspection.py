@@ -35,7 +35,6 @@ from shardforge.sql.catalog.replication.positions import (
 from shardforge.sql.catalog.replication.slots import Sending, Slot, all_slots
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.functions.system.system_columns import numbered
 from shardforge.sql.session.cluster.activity import DETAILS, DOING, PROGRESSING, RECEIVING, SENDING
 from shardforge.sql.session.cluster.lock_view import LockView
 from shardforge.sql.session.cluster.statistics import Reading, all_others, counted_oids
@@ -121,7 +120,7 @@ class Introspection:
     def number_of(self, activity: Activity) -> int:
         """The number of a session's transaction. The reader's own is allocated now, if it was never asked for."""
         if activity.pid == self.session.process_id and activity.xact_start is not None:
-            return numbered(self.session.function_host, activity.xact_start)
+            return self.session.function_host.numbers.own()
         return activity.number or 0
 
     def progress(self) -> Iterator[tuple[int, Progress]]:

@@ -81,8 +81,6 @@ class Process:
         settings.transaction_us = now_us - UNIX_EPOCH_TO_2000_US
         self.keeps_time = False
         """Whether the transaction has its time, although it may not have begun: its statements come one by one."""
-        self.numbered_us = self.number = 0
-        """The beginning of the last transaction that was asked for its number, and that number."""
         self.lock_owner = LockOwner(process_id)
         """The transaction's table locks."""
         self.advisory_holds: dict[bytes, AdvisoryHold] = {}

@@ -54,6 +54,7 @@ from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.transaction import shared_snapshots
 from shardforge.sql.session.transaction.admission import Replanner, admit
 from shardforge.sql.session.transaction.control import TransactionControl, check_failed_block
+from shardforge.sql.session.transaction.numbers import SessionNumbers
 from shardforge.sql.session.transaction.read_only import refusal
 from shardforge.sql.session.transaction.repetition import repeated
 
@@ -79,6 +80,7 @@ class Session(TransactionControl):
         super().__init__(instance, user, database, secret, origin, settings)
         self.runner = self.function_host = self.exec_host = self
         self.routines = Routines(self, instance.bodies, cursor_over)
+        self.numbers = SessionNumbers(self)
         self.slots = instance.features.slots(self)
         self.replication_functions = instance.features.replication_functions(self)
         instance.add(self)

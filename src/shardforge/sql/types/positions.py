@@ -51,7 +51,9 @@ def snapshot_parts(text: str) -> tuple[int, int, Sequence[int]]:
 
 def _snapshot(first: int, end: int, running: Sequence[int]) -> str | None:
     """The value; None for numbers that make no snapshot."""
-    if not 0 < first <= end < 1 << 64 or (running and any(starmap(gt, pairwise(chain([first], running, [end - 1]))))):
+    if not first % 2**32 or not end % 2**32:  # no epoch has the xid 0
+        return None
+    if not first <= end < 1 << 64 or (running and any(starmap(gt, pairwise(chain([first], running, [end - 1]))))):
         return None
     return sliced.enclosed(f"{first}:{end}:", frozen(str(number) for number, _ in groupby(running)), ",", "")
 

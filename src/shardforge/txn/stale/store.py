@@ -15,6 +15,7 @@ from shardforge.shard.replica.reader import ShardReader
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.numbers.client import NumberClient
 from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.stale.closed import ClosedTimestamps
 from shardforge.txn.stale.reader import Replicas
@@ -48,6 +49,7 @@ class StaleStore:
             services.client, services.oracle, services.copies, None, Snapshots(), LockWaits()
         )
         self.coordinator.stale = self._replicas
+        self.numbers = NumberClient(self.coordinator, services.calls, services.clock)
         host.reshape_listeners.append(self._on_reshaping)
         self.advance()
 

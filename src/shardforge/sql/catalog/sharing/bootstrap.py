@@ -34,6 +34,7 @@ from shardforge.sql.catalog.snapshot import (
 from shardforge.sql.catalog.stored_rows import put_locked, stored_rows, write_changes
 from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.internal import transact
+from shardforge.txn.numbers.history import begin_numbers
 from shardforge.versions import NEWEST
 
 log = logging.getLogger("shardforge.catalog")
@@ -74,6 +75,7 @@ async def prepare(coordinator: Coordinator, locale: str) -> None:
         await put_locked(transaction, rows)
         if counter is None:
             transaction.put(codec.OID_COUNTER, codec.encode(FIRST_USER_OID + 1))
+            await begin_numbers(transaction)
         return old
 
     old = await transact(coordinator, write) if any(await _missing(coordinator, locale)) else []

@@ -233,6 +233,8 @@ class Conflict:
         self, rows: Sequence[Row], sources: Sequence[Row], run: Run, locks: InsertLocks | None
     ) -> list[tuple[Row, Row]]:
         """(stored row, what is `_beside` it) of every proposed row that was inserted or has updated another."""
+        if isinstance(self._target, PartitionedTarget):  # the xmin of an existing row is found in its partition
+            run.memo[PartitionedTarget, self._target.table.id] = self._target
         found = [self._arbiters_of(row, run) for row in rows]
         wanted = [arbiters.proposal(row, run) for arbiters, row in zip(found, rows, strict=True)]
         transaction = run.transaction

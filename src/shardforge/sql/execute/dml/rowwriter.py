@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
-from zlib import crc32
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import WIDE_ROW, yield_point
@@ -84,21 +83,13 @@ def picker(offsets: Sequence[int]) -> Callable[[Sequence[Any]], Sequence[Any]]:
     return itemgetter(*offsets)
 
 
-def row_facts(table: Table) -> Callable[[bytes, bytes], tuple[Tid, int, int, int, int]]:
-    """(a row's key, its stored value) -> ctid, xmin, cmin, xmax, cmax.
-
-    `xmin` is a digest of the row, so it changes whenever the row does, and a client that gives back the one that it has
-    read changes only the row that it knows.
-    """
+def ctid_function(table: Table) -> Callable[[bytes, bytes], Tid]:
+    """(a row's key, its stored value) -> its ctid."""
     parts = table.indexes[0].columns
     last = next(column for column in table.columns if column.id == parts[-1].column_id)
     numbered = last.id == ROWID_COLUMN or (len(parts) == 1 and last.type_oid in (20, 21, 23))
     number_of = row_codec(table).decoder([stored_positions(table)[last.id]]) if numbered else None
-    return lambda key, value: _facts(key, value, None if number_of is None else number_of(value)[0])
-
-
-def _facts(key: bytes, value: bytes, number: int | None) -> tuple[Tid, int, int, int, int]:
-    return tid_of(key, number), crc32(value) | 1, 0, 0, 0
+    return lambda key, value: tid_of(key, None if number_of is None else number_of(value)[0])
 
 
 class IndexWriter:

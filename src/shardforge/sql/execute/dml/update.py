@@ -231,12 +231,11 @@ class LockedSource:
             return kept
         if narrowing is not None:
             return narrowing.rows(kept)
-        row_of = self._table.reader.row
         values = await locked_values(run.transaction, keys)
         if values is not None:
-            return [(key, row_of(key, value)) for key, value in zip(keys, values, strict=True)]
+            return _locked_rows(self._table, list(zip(keys, values, strict=True)), run)
         held = await run.transaction.lock(keys, self._strength, WaitPolicy.BLOCK)
-        return [(lock.key, row_of(lock.key, lock.value)) for lock in held if lock.value is not None]
+        return _locked_rows(self._table, [(lock.key, lock.value) for lock in held if lock.value is not None], run)
 
     async def _locked(self, rows: Sequence[Row], run: Run) -> dict[bytes, Row]:
         """Lock the rows and return those that exist, the first of each key. Raises: Restart."""
@@ -277,29 +276,33 @@ class LockedSource:
         passed: dict[bytes, bytes] = {}
         if scan.filter is not None:
             seen = zip(each(keys), await transaction.get_many(keys), strict=True)
-            passed = {
-                key: value
-                for key, value in seen
-                if value is not None and scan.passing([scan.reader.row(key, value)], run)
-            }
+            there = [(key, value) for key, value in seen if value is not None]
+            rows = zip(each(there), scan.reader.read(there, run), strict=True)
+            passed = dict(pair for pair, row in rows if scan.passing([row], run))
             keys = list(passed)
         note_first_locks(keys, run)
         alone = transaction.try_lock(keys[0], strength, WaitPolicy.EXISTING) if len(keys) == 1 else None
         held = [alone] if alone else await transaction.lock(keys, strength, WaitPolicy.EXISTING)
         transaction.row_locks.last_by_key = None  # the lock is this statement's, even if it writes nothing
-        found: list[tuple[bytes, Row]] = []
+        found: list[tuple[bytes, bytes]] = []
         hidden = transaction.writes.hidden
         for part in parts(held):
             for lock in part:
                 stored = lock.value
                 if hidden and lock.key in hidden:  # the statement sees the row as it was before its triggers fired
                     [stored] = await transaction.get_many([lock.key])
-                if stored is None:
-                    continue
-                row = scan.reader.row(lock.key, stored)
-                if scan.filter is None or passed[lock.key] == stored or scan.passing([row], run):
-                    found.append((lock.key, row))
-        return found
+                if stored is not None:
+                    found.append((lock.key, stored))
+        locked = _locked_rows(scan, found, run)
+        if scan.filter is None:
+            return locked
+        # A newer version may have the same bytes, but it has another xmin.
+        same = set() if scan.reader.has_xmin else {key for key, value in found if passed[key] == value}
+        return [(key, row) for key, row in each(locked) if key in same or scan.passing([row], run)]
+
+
+def _locked_rows(scan: TableScanOperator, pairs: list[tuple[bytes, bytes]], run: Run) -> list[tuple[bytes, Row]]:
+    return [(pair[0], row) for pair, row in zip(pairs, scan.reader.read(pairs, run, are_locked=True), strict=True)]
 
 
 class Update(TableOperator):

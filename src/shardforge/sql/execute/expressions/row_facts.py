@@ -10,14 +10,22 @@ from shardforge.sql.execute.expressions.core import Function, Layout, compile_ex
 
 @compiles(tree.RowFact)
 def _row_fact(expression: tree.RowFact, layout: Layout) -> Function:
-    from shardforge.sql.execute.dml.rowwriter import RowWriter, row_facts
+    from shardforge.sql.execute.dml.partitions import PartitionedTarget
+    from shardforge.sql.execute.dml.rowwriter import RowWriter, ctid_function
 
     columns = [compile_expression(arg, layout) for arg in expression.args]
-    writer, facts = RowWriter(expression.table), row_facts(expression.table)
-    place = ("ctid", "xmin").index(expression.fact)
+    named, ctid_of = RowWriter(expression.table), ctid_function(expression.table)
 
-    def fact(row: Any, ctx: Any) -> Any:
+    def ctid(row: Any, ctx: Any) -> Any:
         stored = tuple([column(row, ctx) for column in columns])
-        return facts(writer.row_key(stored), writer.encode(stored))[place]
+        return ctid_of(named.row_key(stored), named.encode(stored))
 
-    return fact
+    def xmin(row: Any, ctx: Any) -> Any:
+        table, writer, stored = expression.table, named, tuple([column(row, ctx) for column in columns])
+        upserted = None if table.partitioning is None else ctx.memo.get((PartitionedTarget, table.id))
+        if upserted is not None:
+            partition = upserted.of_row(stored, ctx)
+            table, writer, stored = partition.target.table, partition.target.writer, partition.down(stored)
+        return ctx.eval.session.numbers.xmin_at_hand(table, writer.row_key(stored), writer.encode(stored))
+
+    return ctid if expression.fact == "ctid" else xmin

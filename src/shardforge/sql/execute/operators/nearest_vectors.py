@@ -61,7 +61,7 @@ class VectorRows(Operator):
         stored = await run.reader.get_many(keys)
         found = [(key, value) for key, value in zip(keys, stored, strict=True) if value is not None]
         run.exec.usage.of(self._index).rows_read += len(found)
-        rows = self._reader.rows(found)
+        rows = self._reader.read(found, run)
         return rows if self._filter is None else self._filter(rows, run)
 
 

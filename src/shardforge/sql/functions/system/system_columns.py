@@ -6,21 +6,13 @@ Source: PostgreSQL 15, src/backend/utils/adt/{xid8funcs,tid,xid}.c.
 from __future__ import annotations
 
 import operator
-from typing import Final
 
-from shardforge.errors import unsupported
+from shardforge.errors import QueryError, unsupported
 from shardforge.sql.functions.context import EvalContext
-from shardforge.sql.functions.host import FunctionHost
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.tid import Tid
-
-_SESSIONS: Final = 10
-"""Bits of a transaction's number that tell sessions apart which began one in the same microsecond."""
-
-
-def transaction_number(transaction_us: int, process_id: int) -> int:
-    """A number that no other transaction has; a later one has a higher number."""
-    return transaction_us << _SESSIONS | process_id & (1 << _SESSIONS) - 1
+from shardforge.txn.numbers.calls import Status
+from shardforge.txn.numbers.counter import LEAST
 
 
 def xid_of(number: int) -> int:
@@ -31,24 +23,43 @@ def xid_of(number: int) -> int:
 @implements("pg_current_xact_id", context=True)
 def current_transaction(context: EvalContext) -> int:
     """The number of the transaction that the statement is in. As in PostgreSQL, it is allocated at its first use."""
-    return numbered(context.session, context.transaction_us)
-
-
-def numbered(session: FunctionHost, transaction_us: int) -> int:
-    """The number of the session's transaction that began then. It gets one if it has none."""
-    if session.numbered_us != transaction_us:
-        session.number = transaction_number(session.unique_us(), session.process_id)
-        session.numbered_us = transaction_us
-    return session.number
+    return context.session.numbers.own()
 
 
 @implements("pg_current_xact_id_if_assigned", context=True)
 def current_transaction_if_assigned(context: EvalContext) -> int | None:
     """The transaction's number if it has written, locked a row or been asked for its number; else NULL."""
-    session = context.session
-    transaction = session.open_transaction
-    wrote = transaction is not None and (transaction.has_written or transaction.row_locks.holds_any)
-    return current_transaction(context) if wrote or session.numbered_us == context.transaction_us else None
+    transaction = context.session.open_transaction
+    if transaction is None or not (transaction.number or transaction.has_written or transaction.row_locks.holds_any):
+        return None
+    return current_transaction(context)
+
+
+@implements("pg_current_snapshot", context=True)
+def current_snapshot(context: EvalContext) -> str:
+    """The numbers whose transactions had ended when the statement took its snapshot."""
+    return context.session.numbers.snapshot()
+
+
+@implements("pg_xact_status", context=True)
+def transaction_status(context: EvalContext, number: int) -> str | None:
+    """What has become of a transaction; NULL if that is not known any more. Raises: 22023."""
+    number %= 2**64  # the older function takes a bigint
+    if xid_of(number) < LEAST:
+        return Status.COMMITTED.value if xid_of(number) else None
+    status = context.session.numbers.status(number)
+    if status is Status.FUTURE:
+        raise QueryError(f"transaction ID {number} is in the future", "22023")
+    return None if status is Status.FORGOTTEN else status.value
+
+
+@implements("xid_age", context=True)
+def age(context: EvalContext, xid: int) -> int:
+    """How many numbers were given since an xid. The catalog's xids are 0, and their age must alarm no monitor."""
+    if xid < LEAST:
+        return 2**31 - 1 if xid else 0
+    newest = context.session.numbers.newest()
+    return xid_of(newest - xid + 2**31) - 2**31 if newest else 0
 
 
 def _check_bound(low: Tid, high: Tid) -> None:
@@ -76,7 +87,7 @@ def tid_at_most(low: Tid, high: Tid) -> bool:
     return not high < low
 
 
-implements("xid_age", "mxid_age")(lambda xid: 0)
+implements("mxid_age")(lambda xid: 0)
 implements("xideqint4(xid,integer)")(lambda xid, number: xid == number % 2**32)
 implements("xidneqint4(xid,integer)")(lambda xid, number: xid != number % 2**32)
 implements("tideq")(operator.eq)

@@ -12,7 +12,6 @@ from shardforge.sql.catalog.progress import CopyProgress, IndexProgress
 from shardforge.sql.catalog.relations import Activity, Details
 from shardforge.sql.catalog.replication.positions import Receiving
 from shardforge.sql.catalog.replication.slots import Sending
-from shardforge.sql.functions.system.system_columns import transaction_number
 from shardforge.sql.parse.lexemes import without_comments
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
@@ -51,8 +50,8 @@ class Progressing(NamedTuple):
 
 
 def _number(session: Process) -> int:
-    began = session.transaction_us - UNIX_EPOCH_TO_2000_US
-    return session.number if session.numbered_us == began else transaction_number(began, session.process_id)
+    """It is 0 for a transaction that has not asked for one."""
+    return 0 if session.open_transaction is None else session.open_transaction.number
 
 
 def _activity(session: Process, user: str, txn: int | None, characters_max: int | None) -> Activity:

@@ -65,7 +65,7 @@ def _has_no_effect(session: TransactionControl, node: Node) -> bool:
 async def _drop_unused_transaction(session: TransactionControl) -> bool:
     """After COMMIT in a body the next transaction is there already. Have it give way to one with other modes."""
     begun = session.open_transaction if session.routines.running else None
-    if begun is None or begun.has_read or begun.snapshot or begun.locks or begun.has_written:
+    if begun is None or begun.has_read or begun.snapshot or begun.locks or begun.has_written or begun.number:
         return False
     await begun.rollback()
     session.take_back(None)

@@ -180,7 +180,6 @@ class TransactionControl(SessionState):
         self.status = "I"
         self.overlay = None
         self.routines.bound = None
-        self.numbered_us = 0
         self.keeps_time = False
         self.savepoints.clear()
         if self.exported:

@@ -1,0 +1,150 @@
+"""Readers that go on from the xmin of their last snapshot. Neither may miss a committed row."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from shardforge.sim.clients import LEVELS, Client, ends_well, execute_all, rows_of
+from shardforge.sql.session.session import Session
+
+THINKING_SECONDS: Final = 0.15
+ROWS: Final = 5
+PROGRESS_SECONDS: Final = 30
+MARK: Final = "SELECT txid_snapshot_xmin(txid_current_snapshot())"
+POLL: Final = f"SELECT upto, id FROM ({MARK}) mark (upto) LEFT JOIN outbox ON tx >= $1::bigint AND tx < upto"
+CHANGED: Final = "SELECT id, n, xmin::text::bigint >= $1::bigint AND age(xmin) <= age($1::bigint::text::xid) FROM stock"
+
+
+async def _read_anywhere(client: Client, read: Callable[[Session], Awaitable[None]]) -> None:
+    """Read at any node, or at a follower. Snapshots are refused until an upgrade is over."""
+    if client.random.random() < 0.25:  # a follower may not have the table yet
+        await client.read_at_follower(lambda session: ends_well(read(session), "55000", "42P01"), "eventual")
+    else:
+        await client.attempt(lambda session: ends_well(read(session), "55000"))
+
+
+class Outbox:
+    """Messages carry their transactions' numbers. A relay takes those below its snapshot's xmin."""
+
+    def __init__(self) -> None:
+        self._sent = 0
+        self._numbers: dict[int, int] = {}
+        """The number that each message's client was told."""
+        self._position = 0
+        self._polls: list[tuple[int, int, set[int]]] = []
+        self._statuses: list[tuple[int, str | None]] = []
+
+    async def prepare(self, session: Session) -> None:
+        """An empty outbox."""
+        await session.execute(
+            "CREATE TABLE IF NOT EXISTS outbox (id int PRIMARY KEY, tx bigint DEFAULT txid_current())"
+        )
+
+    async def step(self, client: Client) -> None:
+        """Send a message, relay some, or ask what has become of a recent one."""
+        chance = client.random.random()
+        if chance < 0.5 or not self._numbers:
+            self._sent += 1
+            await client.attempt(partial(self._send, client, self._sent))
+        elif chance < 0.85:
+            await _read_anywhere(client, self._poll)
+        else:
+            await _read_anywhere(client, partial(self._ask, client.random.choice(list(self._numbers)[-8:])))
+
+    async def _send(self, client: Client, message: int, session: Session) -> None:
+        await session.execute(f"BEGIN ISOLATION LEVEL {client.random.choice(LEVELS)}")
+        [(self._numbers[message],)] = await rows_of(session, "INSERT INTO outbox VALUES ($1) RETURNING tx", message)
+        await asyncio.sleep(client.random.uniform(0, THINKING_SECONDS))
+        await session.execute("COMMIT" if client.random.random() < 0.8 else "ROLLBACK")
+
+    async def _poll(self, session: Session) -> None:
+        position = self._position
+        rows = await rows_of(session, POLL, position)
+        self._polls.append((position, rows[0][0], {message for _, message in rows}))
+        self._position = max(self._position, rows[0][0])
+
+    async def _ask(self, message: int, session: Session) -> None:
+        [(status,)] = await rows_of(session, "SELECT txid_status($1)", self._numbers[message])
+        self._statuses.append((message, status))
+
+    async def judge(self, session: Session) -> list[str]:
+        """Each poll has had all messages of its range, each status was true, and the relay comes to the end."""
+        wrong = []
+        for _ in range(PROGRESS_SECONDS):
+            await ends_well(self._poll(session), "55000")
+            if self._position > max(self._numbers.values(), default=0):
+                break
+            await asyncio.sleep(1)
+        else:
+            wrong.append(f"the relay is stuck at {self._position}")
+        stored = dict(await rows_of(session, "SELECT id, tx FROM outbox"))
+        for first, end, relayed in self._polls:
+            if missed := {message for message, number in stored.items() if first <= number < end} - relayed:
+                wrong.append(f"the relay has missed the messages {sorted(missed)}")
+        for message, status in self._statuses:
+            if status == ("aborted" if message in stored else "committed"):
+                wrong.append(f"message {message} was wrongly called {status}")
+        if len(set(self._numbers.values())) < len(self._numbers):
+            wrong.append("two transactions had the same number")
+        return wrong
+
+
+class Warehouse:
+    """Rows count their changes. A copy takes them by their xmin, and editors lock optimistically by it."""
+
+    def __init__(self) -> None:
+        self._mark = 0
+        self._copy: dict[int, int] = {}
+        self._wrong: list[str] = []
+
+    async def prepare(self, session: Session) -> None:
+        """Rows without changes."""
+        await session.execute("CREATE TABLE IF NOT EXISTS stock (id int PRIMARY KEY, n int DEFAULT 0)")
+        await session.execute(f"INSERT INTO stock SELECT generate_series(1, {ROWS}) ON CONFLICT DO NOTHING")
+
+    async def step(self, client: Client) -> None:
+        """Copy, edit, change rows without asking for any number, or rewrite the table."""
+        chance, row = client.random.random(), client.random.randint(1, ROWS)
+        if chance < 0.3:
+            await _read_anywhere(client, self._synchronize)
+        elif chance < 0.6:
+            await client.attempt(partial(self._edit, client, row))
+        elif chance < 0.98:
+            await client.attempt(lambda session: rows_of(session, "UPDATE stock SET n = n + 1 WHERE id = $1", row))
+        else:
+            await client.attempt(partial(execute_all, ["ALTER TABLE stock ALTER n TYPE int USING n + 1"]))
+
+    async def _synchronize(self, session: Session) -> None:
+        since, copy = self._mark, self._copy
+        [(mark,)] = await rows_of(session, MARK)
+        rows = await rows_of(session, CHANGED, since % 2**32)
+        if since and (missed := [row for row, n, is_taken in rows if n > copy.get(row, -1) and not is_taken]):
+            self._wrong.append(f"the copy from {since} on has missed the rows {missed}")
+        self._mark, self._copy = mark, {row: n for row, n, _ in rows}
+
+    async def _edit(self, client: Client, row: int, session: Session) -> None:
+        """Read a row at an aging snapshot, and change it twice, each time by the xmin that was last heard."""
+        think = partial(client.random.uniform, 0, THINKING_SECONDS)
+        await execute_all(["BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT count(*) FROM stock"], session)
+        await asyncio.sleep(think())
+        [(n, xmin)] = await rows_of(session, "SELECT n, xmin::text FROM stock WHERE id = $1", row)
+        await session.execute("COMMIT")
+        for _ in range(2):
+            await session.execute("BEGIN")
+            sql = "UPDATE stock SET n = n + 1 WHERE id = $1 AND xmin = $2::text::xid RETURNING n, xmin::text"
+            changed = await rows_of(session, sql, row, xmin)
+            await asyncio.sleep(think())
+            await session.execute("COMMIT")
+            if not changed:
+                return
+            if changed[0][0] != n + 1:
+                self._wrong.append(f"row {row} was changed, and still had the xmin {xmin}")
+            [(n, xmin)] = changed
+
+    async def judge(self, session: Session) -> list[str]:
+        """One more copy."""
+        await ends_well(self._synchronize(session), "55000")
+        return self._wrong

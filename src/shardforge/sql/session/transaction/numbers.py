@@ -1,0 +1,214 @@
+"""A session's view of transactions' numbers: its own, its snapshot, and the `xmin` of the rows that it reads.
+
+The methods are called amid expressions, and may wait there. So they decline every fast path.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+from zlib import crc32
+
+from shardforge.config.live import ClusterRole
+from shardforge.errors import ConsensusError, unsupported
+from shardforge.ids import Timestamp, TxnId
+from shardforge.scheduler.yielding import each, takes_long, wait_here
+from shardforge.sql.catalog.codec import descriptor_key
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.keyspace import storage_number
+from shardforge.sql.catalog.sharing.journal import POSITION_KEY
+from shardforge.sql.plan.table_forms import codec_of
+from shardforge.sql.session.state import SessionState
+from shardforge.txn.coordinator import LockStrength, Transaction
+from shardforge.txn.locking import may_write
+from shardforge.txn.numbers.calls import NEXT, SNAPSHOT, STATUS, Status
+from shardforge.txn.numbers.counter import EPOCH, Entry
+from shardforge.txn.numbers.history import SINCE
+from shardforge.txn.point_reads import versions_at
+from shardforge.versions import too_early
+
+INTERRUPTIBLE = False  # it works on what the process's transactions share
+
+_NO_TXN: Final = TxnId(-1)
+
+
+class SessionNumbers:
+    """The numbers of one session."""
+
+    def __init__(self, session: SessionState) -> None:
+        self._session = session
+        self._client = session.instance.store.numbers
+        self._snapshot = _NO_TXN, Timestamp(0), ""
+        self._newest = _NO_TXN, 0
+        """Both have the last answer, behind what it holds for."""
+
+    def _transaction(self) -> Transaction:
+        transaction = self._session.open_transaction
+        if transaction is None:
+            takes_long()
+        return transaction or self._session.transaction()
+
+    @property
+    def _is_standby(self) -> bool:
+        return self._session.instance.live.role is ClusterRole.STANDBY
+
+    # ---- transactions ----------------------------------------------------------------------------
+
+    def own(self) -> int:
+        """The number of the session's transaction. It gets one if it has none."""
+        transaction = self._transaction()
+        if not transaction.number:
+            takes_long()
+            wait_here(self._client.assign(transaction))
+        return transaction.number
+
+    def snapshot(self) -> str:
+        """The statement's snapshot, as a value of pg_snapshot."""
+        transaction = self._transaction()
+        if self._snapshot[:2] != (transaction.id, transaction.snapshot):
+            self._check_known("pg_current_snapshot")
+            timestamp = wait_here(transaction.read_timestamp())
+            end, running = wait_here(self._client.ask(SNAPSHOT, timestamp))
+            text = f"{min(running, default=end)}:{end}:{','.join(map(str, running))}"
+            self._snapshot = transaction.id, timestamp, text
+        return self._snapshot[2]
+
+    def status(self, number: int) -> Status:
+        """What has become of a number by now."""
+        self._check_known("pg_xact_status")
+        return wait_here(self._client.ask(STATUS, number))
+
+    def _check_known(self, function: str) -> None:
+        """Refuse where nobody knows which transactions run."""
+        takes_long()
+        if self._is_standby:
+            raise unsupported(f"{function} on a standby", hint="Ask the cluster that it follows.")
+        if not wait_here(self._client.has_counter()):
+            raise too_early(function, SINCE)
+
+    def newest(self) -> int:
+        """The number from which ages count during this transaction. It is 0 in a cluster of version 0.5."""
+        transaction = self._transaction()
+        if self._newest[0] != transaction.id:
+            takes_long()
+            self._newest = transaction.id, wait_here(self._find_newest(transaction))
+        return self._newest[1]
+
+    async def _find_newest(self, transaction: Transaction) -> int:
+        if transaction.is_counted:
+            return transaction.number
+        timestamp = await transaction.read_timestamp()
+        if not await self._client.has_counter():
+            return 0
+        try:
+            return await self._client.ask(NEXT, timestamp)
+        except ConsensusError:
+            if not self._session.instance.is_stale:
+                raise
+        return await self._client.next_seen() + 1
+
+    # ---- rows ------------------------------------------------------------------------------------
+
+    def xmins(self, table: Table, pairs: Sequence[tuple[bytes, bytes]], *, are_locked: bool) -> list[int]:
+        """The xmin of stored rows that the statement has just read at its snapshot, or under their locks."""
+        takes_long()
+        if not wait_here(self._client.has_counter()):
+            return [_digest(value) for _, value in each(pairs)]
+        own = wait_here(_own_among(self._transaction(), [key for key, _ in pairs]))
+        others = [key for key, _ in pairs if key not in own]
+        numbers = wait_here(self._committed(table, others, are_locked=are_locked))
+        return [numbers[key] % EPOCH if key in numbers else self._own_xmin(value) for key, value in each(pairs)]
+
+    def xmin_at_hand(self, table: Table, key: bytes, value: bytes) -> int:
+        """The xmin of a row that the statement writes or replaces."""
+        takes_long()
+        transaction, codec = self._transaction(), codec_of(table)
+        if not wait_here(self._client.has_counter()):
+            return _digest(value)
+        if may_write(transaction, key, LockStrength.NO_KEY_UPDATE) and wait_here(_written(transaction, key)) != value:
+            stored = wait_here(transaction.coordinator.read_latest(key))
+            if stored is not None and codec.encode(codec.decode(stored)) == value:
+                numbers = wait_here(self._committed(table, [key], are_locked=True))
+                if numbers:
+                    return numbers[key] % EPOCH
+        return self._own_xmin(value)
+
+    def _own_xmin(self, value: bytes) -> int:
+        number = self.own()
+        return number % EPOCH if self._transaction().is_counted else _digest(value)
+
+    async def _committed(self, table: Table, rows: Sequence[bytes], *, are_locked: bool) -> dict[bytes, int]:
+        """The numbers of stored rows. They have none yet if this transaction has made their storage."""
+        shown = await self._shown_at(table) if rows else None
+        if shown is None:
+            return {}
+        transaction, is_standby = self._transaction(), self._is_standby
+        versions = await (_locked_versions if are_locked else _seen_versions)(transaction, rows)
+        times = {key: Timestamp(max(at, shown)) for key, at in zip(rows, versions, strict=True)}
+        try:
+            known = await self._client.entries(times.values(), keeps=not is_standby)
+            entries = {key: known[timestamp] for key, timestamp in times.items()}
+            outdated = set(rows) if is_standby else set() if are_locked else await _replaced(transaction, entries)
+        except ConsensusError:
+            if not self._session.instance.is_stale:
+                raise
+            return dict.fromkeys(rows, await self._client.next_seen())
+        return {key: entry.number - (key in outdated) for key, entry in entries.items()}
+
+    async def _shown_at(self, table: Table) -> int | None:
+        """The commit that has shown the table's storage, if any has. A load stores its rows before that commit."""
+        catalog = self._session.catalog
+        shown = (catalog.table_by_id(table.id) or table).readable_from.get(storage_number(table))
+        if shown is None and self._session.overlay is None:  # the catalog of stale reads has only the stored times
+            [shown] = await _seen_versions(
+                self._transaction(), [descriptor_key("relation", catalog.database.id, table.id)]
+            )
+        return shown
+
+
+def _digest(value: bytes) -> int:
+    """The xmin in a cluster of version 0.5. It is odd, so it matches no current row after the upgrade."""
+    return crc32(value) | 1
+
+
+async def _written(transaction: Transaction, key: bytes) -> bytes | None:
+    values = transaction.writes.values
+    return values[key] if key in values else (await transaction.intents_on([key])).get(key)
+
+
+async def _own_among(transaction: Transaction, keys: Sequence[bytes]) -> set[bytes]:
+    """The keys under which the running statement sees a write of its own transaction."""
+    if not transaction.has_written:
+        return set()
+    seen = {key: transaction.writes.seen(key)[0] for key in each(keys)}
+    streamed = await transaction.intents_on([key for key, is_own in seen.items() if is_own is None])
+    return {key for key, is_own in seen.items() if is_own or key in streamed}
+
+
+async def _seen_versions(transaction: Transaction, keys: Sequence[bytes]) -> list[int]:
+    coordinator, timestamp = transaction.coordinator, await transaction.read_timestamp()
+    if coordinator.stale is not None:
+        return [(await coordinator.stale.version(key, timestamp))[0] for key in each(keys)]
+    return [at for at, _ in await versions_at(coordinator, keys, timestamp)]
+
+
+async def _locked_versions(transaction: Transaction, keys: Sequence[bytes]) -> list[int]:
+    coordinator, locks = transaction.coordinator, transaction.locks
+    if all(key in locks and locks[key].strength >= LockStrength.NO_KEY_UPDATE for key in keys):
+        return [locks[key].version for key in keys]
+    return [at for at, _ in await versions_at(coordinator, keys, await coordinator.oracle.next())]
+
+
+async def _replaced(transaction: Transaction, entries: Mapping[bytes, Entry]) -> set[bytes]:
+    """The rows that have changed between the snapshot and their cut. Their newer versions have the cut's number."""
+    coordinator, snapshot = transaction.coordinator, transaction.snapshot
+    keys = [key for key, entry in entries.items() if entry.timestamp > snapshot]
+    if not keys:
+        return set()
+    cut = max(entries[key].timestamp for key in keys)
+    coordinator.oracle.hear(cut)
+    # A stale reader holds no table lock, so DDL may have moved the rows to other keys.
+    if coordinator.stale is not None and (await versions_at(coordinator, [POSITION_KEY], cut))[0][0] > snapshot:
+        return set(keys)
+    later = await versions_at(coordinator, keys, cut)
+    return {key for key, (at, value) in zip(keys, later, strict=True) if at > snapshot or value is None}

@@ -1,0 +1,107 @@
+"""A process's way to the numbers of its transactions, and to those of row versions."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import partial
+from typing import Final
+
+from shardforge import limits
+from shardforge.errors import ConsensusError, DatabaseError, NetworkError
+from shardforge.ids import Timestamp, TxnId
+from shardforge.ports import Clock
+from shardforge.rpc.calls import A, Calls, Method, R
+from shardforge.rpc.processes import CONTROLLER_BACKOFF
+from shardforge.rpc.retry import is_unanswered, retry
+from shardforge.txn.coordinator import Coordinator, Transaction
+from shardforge.txn.numbers.calls import ASSIGN, ENTRIES, HAS_TIMED, RUNNING
+from shardforge.txn.numbers.counter import COUNTER_KEY, Entry, counter_of, timed_number
+from shardforge.txn.numbers.history import SINCE
+from shardforge.txn.states import TxnState
+
+TIMESTAMPS_A_CALL: Final = limits.declare(__name__, "TIMESTAMPS_A_CALL", 256, small=2)
+CACHED_MAX: Final = limits.declare(__name__, "CACHED_MAX", 20_000, small=3)
+CACHED_NS: Final = 10 * 1_000_000_000
+"""Entries change when the history is thinned, and all processes should soon agree again."""
+
+
+class NumberClient:
+    """The client of one store. Waiting raises 57P03 when there is no controller."""
+
+    def __init__(self, coordinator: Coordinator, calls: Calls, clock: Clock) -> None:
+        self._coordinator = coordinator
+        self._calls = calls
+        self._clock = clock
+        self._counted: dict[TxnId, Transaction] = {}
+        self._timed: dict[TxnId, Transaction] = {}
+        """Both have the transactions that have asked for a number, until somebody notices that they have ended."""
+        self._cached: dict[Timestamp, Entry] = {}
+        self._cached_until_ns = 0
+        if coordinator.stale is None:
+            coordinator.membership.calls.answer(RUNNING, self._running)
+            coordinator.membership.calls.answer(HAS_TIMED, self._has_timed)
+
+    async def _running(self, _sender: int, _nothing: None) -> list[TxnId]:
+        self._counted = _unended(self._counted)
+        return list(self._counted)
+
+    async def _has_timed(self, _sender: int, _nothing: None) -> bool:
+        self._timed = _unended(self._timed)
+        return bool(self._timed)
+
+    async def has_counter(self) -> bool:
+        """Whether the cluster has left version 0.5. The counter's row may tell that before this node has heard it."""
+        coordinator = self._coordinator
+        return coordinator.cluster_version >= SINCE or await coordinator.read_latest(COUNTER_KEY) is not None
+
+    async def ask(self, method: Method[A, R], question: A) -> R:
+        """Ask the controller. A store of stale reads tries only once."""
+        attempt = partial(self._calls.to_controller, method, question)
+        try:
+            return await retry(attempt, CONTROLLER_BACKOFF, self._clock, when=self._may_be_answered)
+        except NetworkError as error:
+            raise ConsensusError("the controller does not answer", hint="Try again in a moment.") from error
+
+    def _may_be_answered(self, error: DatabaseError) -> bool:
+        if self._coordinator.stale is not None or not is_unanswered(error):
+            return False
+        self._coordinator.membership.check_in_touch()
+        return True
+
+    async def assign(self, transaction: Transaction) -> None:
+        """Give a transaction its number. It is listed here first, so that the controller never takes it for ended."""
+        coordinator = self._coordinator
+        if coordinator.stale is not None:
+            transaction.number = await self.next_seen()
+            return
+        if coordinator.cluster_version < SINCE:
+            self._timed = _unended(self._timed) | {transaction.id: transaction}
+            now = await coordinator.oracle.next()
+            if not await self.has_counter():
+                transaction.number = timed_number(now)
+                return
+            del self._timed[transaction.id]
+        self._counted[transaction.id] = transaction
+        transaction.number = await self.ask(ASSIGN, transaction.id)
+        transaction.is_counted = True
+
+    async def next_seen(self) -> int:
+        """The next number, as far as a store of stale reads knows it without a call. No current row has it."""
+        counter = counter_of(await self._coordinator.read_latest(COUNTER_KEY))
+        return timed_number(self._clock.wall_us()) + 1 if counter is None else counter.next
+
+    async def entries(self, timestamps: Collection[Timestamp], *, keeps: bool) -> dict[Timestamp, Entry]:
+        """The entry that numbers the versions of each timestamp. With `keeps`, later callers may get the same."""
+        now_ns = self._clock.monotonic_ns()
+        if now_ns > self._cached_until_ns or len(self._cached) > CACHED_MAX:
+            self._cached, self._cached_until_ns = {}, now_ns + CACHED_NS
+        known = self._cached if keeps else {}
+        missing = sorted({timestamp for timestamp in timestamps if timestamp not in known})
+        for first in range(0, len(missing), TIMESTAMPS_A_CALL):
+            some = missing[first : first + TIMESTAMPS_A_CALL]
+            known.update(zip(some, await self.ask(ENTRIES, some), strict=True))
+        return known
+
+
+def _unended(transactions: dict[TxnId, Transaction]) -> dict[TxnId, Transaction]:
+    return {txn: one for txn, one in transactions.items() if not one.committed and one.state is not TxnState.ENDED}

@@ -1,0 +1,158 @@
+"""The counter of transactions' numbers, and its rows in the meta shard. PURE.
+
+    s numbers counter                 the `Counter`
+    s numbers committed <number>      written by that transaction's own commit, so its version has that timestamp
+    s numbers aborted <number>
+    s numbers history <timestamp> 0   the number of the transaction that has committed at that timestamp
+    s numbers history <timestamp> 1   a *cut*: the number of all other versions since the cut before
+
+Transactions and cuts get even numbers. The odd number below a cut's is for versions that must match no current row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from shardforge.encoding.keys import meta_key
+from shardforge.ids import Timestamp, TxnId
+
+COUNTER_KEY: Final = meta_key("numbers", "counter")
+HISTORY: Final = meta_key("numbers", "history")
+PRESENT: Final = b"\x01"
+"""The value of a row whose key says everything."""
+EPOCH: Final = 1 << 32
+LEAST: Final = 3
+"""Lower xids have special meanings, in every epoch."""
+FIRST: Final = 1001
+LEAP: Final = 1 << 24
+"""A cluster may give this many numbers after its last backup, and its successor still repeats none."""
+_NEAR: Final = 1 << 30
+"""A jump by less than this keeps the order of xids, which are compared in a circle."""
+_YEAR_2000_US: Final = 946_684_800_000_000
+_DAY_US: Final = 86_400_000_000
+
+
+class Counter(msgspec.Struct, frozen=True, array_like=True):
+    """Which numbers were given, and which of them may still run."""
+
+    origin: Timestamp
+    """When it was made. This tells a cluster's own backups from those of others."""
+    next: int = FIRST
+    """All numbers so far are lower. It is odd."""
+    oldest: int = FIRST
+    """The outcomes of lower numbers are not known."""
+    is_whole: bool = True
+    """False while transactions may run that have their numbers from `timed_number`."""
+    unsettled: dict[int, TxnId] = {}
+    """The transactions whose outcomes are not in the history yet, by their numbers."""
+    cut: Timestamp = Timestamp(0)
+    """The timestamp of the last cut."""
+    floor: Timestamp = Timestamp(0)
+    """Earlier versions count as written at this timestamp, at which a standby was promoted."""
+    thinned: Timestamp = Timestamp(0)
+    """The history is thin up to here."""
+
+
+class Entry(NamedTuple):
+    """A row of the history. Entries sort as their keys do."""
+
+    timestamp: Timestamp
+    is_cut: bool
+    number: int
+
+    @property
+    def key(self) -> bytes:
+        """Its key in the meta shard."""
+        return history_key(self.timestamp, is_cut=self.is_cut)
+
+
+class Snapshot(NamedTuple):
+    """All numbers below `end` have ended, except the running ones."""
+
+    end: int
+    running: list[int]
+
+
+NOTHING_ENDED: Final = Snapshot(LEAST, [])
+
+
+def history_key(timestamp: int, *, is_cut: bool = False) -> bytes:
+    """The key of an entry."""
+    return meta_key("numbers", "history", timestamp, int(is_cut))
+
+
+def committed_key(number: int) -> bytes:
+    """The key that a transaction with this number writes when it commits."""
+    return meta_key("numbers", "committed", number)
+
+
+def aborted_key(number: int) -> bytes:
+    """The key that exists if this number has ended without a commit."""
+    return meta_key("numbers", "aborted", number)
+
+
+def counter_of(row: bytes | None) -> Counter | None:
+    """Decode the counter. A cluster of version 0.5 has none."""
+    return None if row is None else msgspec.msgpack.decode(row, type=Counter)
+
+
+def timed_number(timestamp: int) -> int:
+    """The number of a transaction in a cluster of version 0.5."""
+    return timestamp - _YEAR_2000_US << 10
+
+
+def above_timed(now: Timestamp) -> Counter:
+    """The first counter of data that may hold timed numbers, also those of a clock that was a day ahead."""
+    first = timed_number(now + _DAY_US) // EPOCH * EPOCH + FIRST
+    return Counter(now, first, first, is_whole=False)
+
+
+def after(number: int) -> int:
+    """The counter's `next` once an even number is given."""
+    return _ordinary(number + 1)
+
+
+def _ordinary(odd: int) -> int:
+    """Skip the pairs of numbers in which one has a special xid."""
+    while (odd + 1) % EPOCH < LEAST:
+        odd += 2
+    return odd
+
+
+def advanced(counter: Counter, cuts: Iterable[Timestamp], txns: Iterable[TxnId]) -> tuple[Counter, list[Entry]]:
+    """Make those cuts that lie behind the last one, and then number the transactions that have no number yet."""
+    following, last, made = counter.next, counter.cut, []
+    for timestamp in sorted(cuts):
+        if timestamp > last:
+            made.append(Entry(timestamp, True, following + 1))
+            following, last = after(following + 1), timestamp
+    unsettled = dict(counter.unsettled)
+    for txn in sorted(set(txns).difference(unsettled.values())):
+        unsettled[following + 1] = txn
+        following = after(following + 1)
+    return replace(counter, next=following, cut=last, unsettled=unsettled), made
+
+
+def snapshot_of(counter: Counter, timestamp: Timestamp, next_cut: Entry, ended: Collection[int]) -> Snapshot:
+    """The snapshot of a reader at `timestamp`, who sees this counter. `next_cut` is the first that was made later."""
+    is_seen = next_cut.timestamp <= timestamp and next_cut.number == counter.next + 1
+    end = after(next_cut.number) if is_seen else counter.next
+    return Snapshot(end, sorted(number for number in counter.unsettled if number not in ended))
+
+
+def continued(ours: Counter, theirs: Counter, *, replaces: bool) -> Counter:
+    """Our counter once we have another cluster's rows, which may hold its numbers.
+
+    A far jump can keep the order of only one cluster's xids. Those are theirs if this cluster `replaces` that one.
+    """
+    if ours.origin == theirs.origin:
+        return ours
+    beyond = _ordinary(theirs.next + LEAP)
+    following = max(ours.next, beyond)
+    if abs(ours.next - beyond) >= _NEAR:
+        following += ((beyond if replaces else ours.next) - following) % EPOCH
+    return replace(ours, next=following, oldest=max(ours.oldest, beyond))

@@ -1,0 +1,253 @@
+"""Answers the questions about numbers, in the controller's process.
+
+It keeps nothing in memory that counts: each answer comes from a transaction on the meta shard. So a former controller
+answers rightly too. One process does the work only so that many questions share a commit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.ids import INFINITY, META_SHARD, Timestamp, TxnId, incarnation_of
+from shardforge.ports import Clock
+from shardforge.rpc.calls import A, Calls, R
+from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.txn.coordinator import Coordinator, Transaction
+from shardforge.txn.internal import transact
+from shardforge.txn.numbers import counter as rules
+from shardforge.txn.numbers import history
+from shardforge.txn.numbers.calls import ASSIGN, ENTRIES, HAS_TIMED, NEXT, RUNNING, SNAPSHOT, STATUS, Status
+from shardforge.txn.numbers.counter import COUNTER_KEY, Counter, Entry, Snapshot, counter_of
+
+SETTLE_SECONDS: Final = 0.25
+THIN_SECONDS: Final = 600.0
+KEPT_US: Final = 24 * 3600 * 1_000_000
+KEPT_NUMBERS: Final = 1_000_000
+"""The history stays exact for the last day, and for at least this many numbers."""
+THINNED_TOGETHER: Final = 400
+_MAY_PASS: Final = ("40001", "40003", "57P01")
+"""These errors are about this process, and not about the asker's transaction."""
+
+
+class _Batch:
+    """The questions that share one commit of the counter."""
+
+    def __init__(self) -> None:
+        self.cuts: list[Timestamp] = []
+        self.txns: list[TxnId] = []
+
+
+class NumberService:
+    """The service of one incarnation."""
+
+    def __init__(self, coordinator: Coordinator, calls: Calls, clock: Clock) -> None:
+        self._coordinator = coordinator
+        self._clock = clock
+        self._waiting: tuple[_Batch, asyncio.Task[Counter]] | None = None
+        self._writing = asyncio.Lock()
+        self._has_work = asyncio.Event()
+        calls.answer(ASSIGN, partial(self._answer, self._assign))
+        calls.answer(ENTRIES, partial(self._answer, self._entries))
+        calls.answer(NEXT, partial(self._answer, self._next))
+        calls.answer(SNAPSHOT, partial(self._answer, self._snapshot))
+        calls.answer(STATUS, partial(self._answer, self._status))
+
+    async def _answer(self, handler: Callable[[A], Awaitable[R]], question: A) -> R:
+        try:
+            self._coordinator.membership.check()
+            return await handler(question)
+        except DatabaseError as error:
+            if error.sqlstate not in _MAY_PASS:
+                raise
+            raise _interrupted() from error
+
+    async def _counter(self) -> Counter | None:
+        return counter_of(await self._coordinator.read_latest(COUNTER_KEY))
+
+    async def _made_counter(self) -> Counter:
+        return await self._counter() or await self._advance(Timestamp(0))
+
+    # ---- new numbers -----------------------------------------------------------------------------
+
+    async def _advance(self, cut: Timestamp, *txns: TxnId) -> Counter:
+        """Return the counter once it has a cut at or after a timestamp, and numbers for some transactions."""
+        if self._waiting is None:
+            batch = _Batch()
+            self._waiting = batch, self._coordinator.tasks.spawn(self._commit(batch))
+        batch, task = self._waiting
+        batch.cuts.append(cut)
+        batch.txns += txns
+        await asyncio.wait({task})
+        if task.cancelled():
+            raise _interrupted()
+        return task.result()
+
+    async def _commit(self, batch: _Batch) -> Counter:
+        async def write(transaction: Transaction) -> Counter:
+            before = await history.locked_counter(transaction)
+            cuts = sorted(cut for cut in batch.cuts if cut > before.cut)
+            counter, made = rules.advanced(before, cuts[:1] + cuts[-1:], batch.txns)
+            history.store(transaction, counter, made)
+            return counter
+
+        async with self._writing:
+            self._waiting = None
+            try:
+                return await transact(self._coordinator, write)
+            finally:
+                self._has_work.set()
+
+    async def _cut_behind(self, timestamp: Timestamp) -> Counter:
+        counter = await self._counter()
+        return counter if counter is not None and counter.cut >= timestamp else await self._advance(timestamp)
+
+    async def _assign(self, txn: TxnId) -> int:
+        """The cut puts the number above those of all rows that are committed by now."""
+        counter = await self._advance(await self._coordinator.oracle.next(), txn)
+        return next(number for number, owner in counter.unsettled.items() if owner == txn)
+
+    async def _entries(self, timestamps: list[Timestamp]) -> list[Entry]:
+        oracle = self._coordinator.oracle
+        if timestamps[-1] > oracle.last:  # a lock shows a load's rows before their reserved timestamp has come
+            await oracle.reach(timestamps[-1])
+        while (found := await transact(self._coordinator, partial(history.entries_for, timestamps))) is None:
+            await self._advance(await oracle.next())
+        return found
+
+    async def _next(self, timestamp: Timestamp) -> int:
+        return (await self._cut_behind(timestamp)).next
+
+    # ---- outcomes --------------------------------------------------------------------------------
+
+    async def _snapshot(self, timestamp: Timestamp) -> Snapshot:
+        async def read_then(reader: Transaction) -> tuple[Counter | None, Collection[int]]:
+            reader.snapshots.pin(timestamp)
+            reader.snapshot = timestamp
+            counter = counter_of(await reader.get(COUNTER_KEY))
+            return counter, () if counter is None else await history.commits_among(reader, counter.unsettled)
+
+        now = await self._cut_behind(timestamp)
+        then, committed = await transact(self._coordinator, read_then)
+        if then is None or not then.is_whole or then.floor != now.floor:
+            return rules.NOTHING_ENDED
+        statuses = await self._statuses({n: txn for n, txn in then.unsettled.items() if n not in committed})
+        aborted = [number for number, status in statuses.items() if status is Status.ABORTED]
+        later = await transact(self._coordinator, partial(history.up_to_cut, timestamp=then.cut + 1))
+        return rules.snapshot_of(then, timestamp, min(entry for entry in later if entry.is_cut), {*committed, *aborted})
+
+    async def _status(self, number: int) -> Status:
+        counter = await self._made_counter()
+        if number >= counter.next:
+            return Status.FUTURE
+        return (await self._statuses({number: counter.unsettled.get(number)}))[number]
+
+    async def _statuses(self, txns: Mapping[int, TxnId | None]) -> dict[int, Status]:
+        """The statuses of numbers that were given. Each comes with its transaction, unless it is settled."""
+
+        async def read(reader: Transaction) -> dict[int, Status]:
+            counter = counter_of(await reader.get(COUNTER_KEY))
+            assert counter is not None, "it has given the numbers"
+            commits, found = await history.commits_among(reader, txns), {}
+            for number, txn in txns.items():
+                if number in commits:
+                    found[number] = Status.COMMITTED
+                elif number in counter.unsettled:
+                    found[number] = Status.ABORTED if txn in ended else Status.RUNNING
+                elif await reader.get(rules.aborted_key(number)) is not None:
+                    found[number] = Status.ABORTED
+                else:
+                    found[number] = Status.FORGOTTEN if number < counter.oldest else Status.COMMITTED
+            return found
+
+        ended = await self._ended([txn for txn in txns.values() if txn is not None])
+        return await transact(self._coordinator, read) if txns else {}
+
+    async def _ended(self, txns: Collection[TxnId]) -> set[TxnId]:
+        """Those numbered transactions that will never commit, unless the next snapshot sees that they have.
+
+        A silent process may still commit. A dead one commits only what had its timestamp before (rule R8).
+        """
+        if not txns:
+            return set()
+        coordinator, membership = self._coordinator, self._coordinator.membership
+        await membership.refresh()
+        owners = sorted({incarnation_of(txn) for txn in txns})
+        running: dict[int, set[TxnId]] = {owner: set() for owner in owners if owner not in membership.roster}
+        if running:
+            await coordinator.oracle.reach(INFINITY)
+
+        async def ask(owner: int) -> None:
+            running[owner] = set(await membership.calls.to_process(owner, RUNNING, None))
+
+        if asked := [coordinator.tasks.spawn(ask(owner)) for owner in owners if owner not in running]:
+            await asyncio.wait(asked)
+        return {txn for txn in txns if incarnation_of(txn) in running and txn not in running[incarnation_of(txn)]}
+
+    # ---- jobs ------------------------------------------------------------------------------------
+
+    def jobs(self) -> list[Job]:
+        """The controller's jobs. Requires: the cluster has its catalog, with which a new one gets its counter."""
+        thin = partial(self.thin, KEPT_US, KEPT_NUMBERS, THINNED_TOGETHER)
+        return [
+            Job("transaction ids", Lifetime.CONTROLLER, self._settle, self._due, at_once=True),
+            Job("old transaction ids", Lifetime.CONTROLLER, thin, THIN_SECONDS),
+        ]
+
+    async def _due(self) -> None:
+        await self._has_work.wait()
+        await self._clock.sleep(SETTLE_SECONDS)
+
+    async def _settle(self) -> None:
+        async def read(reader: Transaction) -> tuple[dict[int, Timestamp], set[int]]:
+            seen = counter_of(await reader.get(COUNTER_KEY))
+            unsettled = {} if seen is None else seen.unsettled
+            commits = await history.commits_among(reader, unsettled)
+            return commits, {number for number, txn in unsettled.items() if txn in ended and number not in commits}
+
+        self._has_work.clear()
+        coordinator = self._coordinator
+        if META_SHARD in coordinator.frozen:
+            return
+        is_upgraded = coordinator.cluster_version >= history.SINCE
+        counter = await self._counter() if is_upgraded else None
+        if counter is None or not counter.is_whole:
+            self._has_work.set()
+            if is_upgraded:
+                await self._outlast_timed()
+        if counter is not None and counter.unsettled:
+            self._has_work.set()
+            ended = await self._ended(counter.unsettled.values())
+            commits, aborted = await transact(coordinator, read)
+            if commits or aborted:
+                await transact(coordinator, partial(history.settle, commits, aborted))
+
+    async def _outlast_timed(self) -> None:
+        """Note that the counter is whole, if no timed number runs. None is given once the counter is there."""
+
+        async def write(transaction: Transaction) -> None:
+            history.store(transaction, replace(await history.locked_counter(transaction), is_whole=True))
+
+        await self._made_counter()
+        membership = self._coordinator.membership
+        others = await membership.calls.everywhere(HAS_TIMED, None)
+        if not any(others.values()) and not await membership.calls.to_process(membership.incarnation, HAS_TIMED, None):
+            await self._coordinator.oracle.reach(INFINITY)
+            await transact(self._coordinator, write)
+
+    async def thin(self, kept_us: int, kept_numbers: int, together: int) -> None:
+        """Merge the entries that are older than an age and a count of numbers, `together` of them into one."""
+        counter = await self._counter()
+        if counter is not None and counter.next - counter.oldest > kept_numbers:
+            step = partial(history.thin, together, self._coordinator.oracle.ago(kept_us), counter.next - kept_numbers)
+            while await transact(self._coordinator, step):
+                continue
+
+
+def _interrupted() -> ConsensusError:
+    return ConsensusError("the controller was interrupted", hint="Try again in a moment.")
