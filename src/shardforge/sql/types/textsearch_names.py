@@ -43,7 +43,7 @@ TOKENS: Final = (
 )
 """The parser's kinds of tokens: number, alias, description."""
 PARSER: Final = 3722
-TEMPLATES: Final = {"simple": 3727, "synonym": 3730, "snowball": 13150, "unaccent": 15448}
+TEMPLATES: Final = {"simple": 3727, "synonym": 3730, "ispell": 3733, "snowball": 13150, "unaccent": 15448}
 """pg_ts_template: name -> oid. The last one is of the extension of that name."""
 UNACCENT: Final = 15449
 """The dictionary of extension unaccent."""

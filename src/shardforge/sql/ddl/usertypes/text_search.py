@@ -22,11 +22,11 @@ from shardforge.sql.types.textsearch_names import TEMPLATES, TOKENS
 _TOKENS: Final = {alias: number for number, alias, _ in TOKENS}
 FILE_BYTES_MAX: Final = 4 << 20
 """The largest size of a file for a dictionary: it is a part of the catalog."""
-_NOT_HERE: Final = ("ispell", "thesaurus")
+_NOT_HERE: Final = ("thesaurus",)
 """Templates that PostgreSQL has besides."""
 
 
-def _names(argument: Node) -> list[str]:
+def option_names(argument: Node) -> list[str]:
     """The parts of a name that stands for an option's value."""
     if "TypeName" in argument:
         return strings(argument["TypeName"]["names"])
@@ -73,7 +73,7 @@ async def create_configuration(ddl: Ddl, node: Node) -> str:
         if option["defname"] not in ("parser", "copy"):
             message = f'text search configuration parameter "{option["defname"]}" not recognized'
             raise QueryError(message, "42601")
-        given[option["defname"]] = _names(option["arg"])
+        given[option["defname"]] = option_names(option["arg"])
     if len(given) > 1:
         raise QueryError("cannot specify both PARSER and COPY options", "42601")
     if "parser" in given and given["parser"] not in (["default"], ["pg_catalog", "default"]):
@@ -149,7 +149,7 @@ async def create_dictionary(ddl: Ddl, node: Node) -> str:
     for item in node["definition"]:
         option: dict[str, Any] = item["DefElem"]
         if option["defname"] == "template":
-            template = _template(ddl, _names(option["arg"]))
+            template = _template(ddl, option_names(option["arg"]))
         else:
             options.append((option["defname"], option_text(option["arg"]) if "arg" in option else ""))
     if not template:

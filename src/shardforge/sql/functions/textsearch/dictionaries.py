@@ -18,6 +18,7 @@ from shardforge.encoding.letters import folded
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import on_thread
 from shardforge.sql.functions.contrib.fuzzystrmatch import unaccent
+from shardforge.sql.functions.textsearch.ispell import Reading, Spelling
 from shardforge.sql.pgdata import stop_words
 
 Options: TypeAlias = tuple[tuple[str, str], ...]
@@ -35,6 +36,14 @@ class Found(NamedTuple):
     """Whether a query means all words that begin so."""
     passed_on: bool = False
     """Whether the lexeme is passed on to the next dictionary."""
+    readings: tuple[Reading, ...] = ()
+    """All that the word can be made of, if the dictionary can find several lexemes. `lexeme` is the first of these."""
+
+    def lexemes(self) -> tuple[str, ...]:
+        """The lexemes of all readings; none for a stop word."""
+        if self.readings:
+            return tuple(lexeme for reading in self.readings for lexeme in reading)
+        return (self.lexeme,) if self.lexeme else ()
 
 
 Dictionary: TypeAlias = Callable[[str], "Found | None"]
@@ -44,7 +53,13 @@ _LEFT_OUT: Final = Found("")
 _STEMMED_MAX: Final = 1000
 """Bytes of a word: longer ones are no words of a language."""
 _FILE_NAME: Final = re.compile("[a-z0-9_]*")
-_ENDINGS: Final = {"stopwords": ".stop", "synonyms": ".syn", "rules": ".rules"}
+_ENDINGS: Final = {
+    "stopwords": ".stop",
+    "synonyms": ".syn",
+    "rules": ".rules",
+    "dictfile": ".dict",
+    "afffile": ".affix",
+}
 """The file name suffix for each option that names a file."""
 _SYNONYMS: Final = "postgres pgsql\npostgresql pgsql\npostgre pgsql\ngogle googl\nindices index*\n"
 """PostgreSQL's example: `synonym_sample`."""
@@ -160,6 +175,30 @@ def _synonym(options: Options, files: Files) -> Dictionary:
     return find
 
 
+def _own_file(files: Files, kind: str, name: str) -> str:
+    text = dict(files).get(name)
+    if text is None:
+        raise _missing_file(kind, name)
+    return text
+
+
+def _ispell(options: Options, files: Files) -> Dictionary:
+    given = _read(options, {"dictfile": "DictFile", "afffile": "AffFile", "stopwords": "StopWords"}, "Ispell")
+    for name in ("AffFile", "DictFile"):
+        if name.lower() not in given:
+            raise QueryError(f"missing {name} parameter", "22023")
+    stop = _stop_words(given["stopwords"], files) if "stopwords" in given else frozenset()
+    word_list = _own_file(files, "dictionary", f"{given['dictfile']}.dict")
+    spelling = Spelling(word_list, _own_file(files, "affix", f"{given['afffile']}.affix"))
+
+    def find(word: str) -> Found | None:
+        readings = spelling.readings(folded(word))
+        kept = tuple(filter(None, (tuple(stem for stem in reading if stem not in stop) for reading in readings)))
+        return Found(kept[0][0], readings=kept) if kept else _LEFT_OUT if readings else None
+
+    return find
+
+
 def _unaccent(options: Options, files: Files) -> Dictionary:
     given = _read(options, {"rules": "Rules"}, "Unaccent")
     if "rules" not in given:
@@ -190,7 +229,13 @@ def _replacing(rules: str) -> Callable[[str], str]:
     return lambda text: pattern.sub(lambda found: known[found[0]], text)
 
 
-_TEMPLATES: Final = {"simple": _simple, "snowball": _snowball, "synonym": _synonym, "unaccent": _unaccent}
+_TEMPLATES: Final = {
+    "ispell": _ispell,
+    "simple": _simple,
+    "snowball": _snowball,
+    "synonym": _synonym,
+    "unaccent": _unaccent,
+}
 
 
 @lru_cache(maxsize=256)

@@ -18,6 +18,7 @@ from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.comparison import by_sort_key, ordered
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.functions.textsearch.dictionaries import Found
 from shardforge.sql.functions.textsearch.joined import weighted
 from shardforge.sql.functions.textsearch.match import matches
 from shardforge.sql.functions.textsearch.words import Configuration, configuration, current, words
@@ -66,7 +67,15 @@ def with_configuration(name: str, make: Callable[..., Any], *variants: str) -> N
 
 def to_tsvector(config: Configuration, text: str) -> TsVector:
     """The lexemes of a text."""
-    return vector_of_positions((found.lexeme, at) for found, at in words(config, text) if found.lexeme)
+    return vector_of_positions(_lexemes(config, text))
+
+
+def _lexemes(config: Configuration, text: str) -> Iterator[tuple[str, int]]:
+    for found, at in words(config, text):
+        if found.readings:
+            yield from ((lexeme, at) for lexeme in found.lexemes())
+        elif found.lexeme:  # the usual case, without a call
+            yield found.lexeme, at
 
 
 _KINDS: Final = ("string", "numeric", "boolean", "key")
@@ -127,9 +136,9 @@ def _of_tree(config: Configuration, tree: Any, kinds: frozenset[str]) -> TsVecto
         for text in _texts(tree, kinds):
             place, any_found = 0, False
             for word, place in words(config, text):
-                if word.lexeme:
+                for lexeme in word.lexemes():
                     any_found = True
-                    yield word.lexeme, (min(at + place, POSITION_MAX) << 2,)
+                    yield lexeme, (min(at + place, POSITION_MAX) << 2,)
             at += place + any_found
 
     return vector_of(entries())
@@ -270,8 +279,17 @@ def _joined(parts: list[tuple[Query, int]], op: str) -> Query:
     return tree
 
 
+def _any_reading(found: Found, weights: int, prefix: bool) -> Query:
+    """The query for all lexemes of any reading of a word."""
+    alternatives = (
+        _joined([(Word(lexeme, weights, prefix), 0) for lexeme in reading], "&")
+        for reading in found.readings or ((found.lexeme,),)
+    )
+    return _joined([(one, 0) for one in alternatives], "|")
+
+
 def _words(config: Configuration, text: str, weights: int = 0, prefix: bool = False) -> list[tuple[Query, int]]:
-    found = ((Word(w.lexeme, weights, prefix or w.prefix), at) for w, at in words(config, text) if w.lexeme)
+    found = ((_any_reading(w, weights, prefix or w.prefix), at) for w, at in words(config, text) if w.lexeme)
     some: list[tuple[Query, int]] = list(islice(found, TOKENS_MAX // 2 + 1))
     check_query_size(2 * len(some) - 1)
     return some

@@ -90,8 +90,10 @@ def _pieces(config: Configuration, text: str, wanted: list[Word], *, whole: bool
             continue
         piece = _Piece(" " if kind in _TAG and not whole else written, position, kind, kind not in _BETWEEN)
         made.append(piece)
-        if known is not None and (lexeme := known.lexeme):
-            found = [w for w in wanted if (lexeme.startswith(w.lexeme) if w.prefix else lexeme == w.lexeme)]
+        if known is not None and (lexemes := known.lexemes()):
+            found = [
+                w for one in lexemes for w in wanted if (one.startswith(w.lexeme) if w.prefix else one == w.lexeme)
+            ]
             if found:
                 piece.found = frozenset(found)
             if len(found) > 1:

@@ -53,7 +53,7 @@ implements("ts_parse_byname")(lambda name, text: ts_parse(_parser_named(name), t
 def ts_lexize(context: EvalContext, dictionary: int, word: str) -> Array | None:
     """The lexemes of one word: none for one that is left out, NULL for one that the dictionary does not know."""
     found = dictionary_of(context, dictionary)(word)
-    return None if found is None else Array((found.lexeme,) if found.lexeme else ())
+    return None if found is None else Array(found.lexemes())
 
 
 @implements("unaccent(regdictionary,text)", context=True)

@@ -1,0 +1,150 @@
+"""Finds the stems of a word by a word list and rules for affixes, and takes compound words apart.
+
+Source: PostgreSQL 15, section 12.6.5 of the manual; src/backend/tsearch/spell.c for the order of the answers.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_right
+from collections.abc import Iterator
+from functools import cache
+from itertools import groupby
+from typing import Final, TypeAlias
+
+from shardforge.encoding.letters import folded
+from shardforge.scheduler.chunks import in_order
+from shardforge.scheduler.yielding import each, yield_point
+from shardforge.sql.functions.textsearch.affix_files import (
+    ANYWHERE,
+    FIRST,
+    FORBIDDEN,
+    LAST,
+    MIDDLE,
+    NEVER_ALONE,
+    Affix,
+    AffixFile,
+    lines_in,
+)
+
+Reading: TypeAlias = tuple[str, ...]
+"""The stems that make up a word. Only a compound has several."""
+
+_ENTRY: Final = re.compile(r"([^\s/]+)[^/]*/?([!-~]*)")
+_WORD_MAX: Final = 256
+_COMPOUND_MAX: Final = 100
+_SPLITS_MAX: Final = 256
+"""The ways to cut a word can double with each letter, so only the first are tried."""
+
+
+def _suits(affix: Affix, role: int) -> bool:
+    """Whether a part of a compound may have an affix. The role of a whole word is 0."""
+    if not role:
+        return not affix.roles & NEVER_ALONE
+    is_outside = role == LAST and affix.is_suffix
+    return not affix.roles & FORBIDDEN and (is_outside or bool(affix.roles & role))
+
+
+class Spelling:
+    """The words of a language. Raises: F0000, 2201B for what is wrong in its files."""
+
+    def __init__(self, word_list: str, affixes: str) -> None:
+        rules = AffixFile(affixes)
+        self._words: dict[str, tuple[frozenset[str], int]] = {}
+        """The flags of each stem, and its roles in compounds."""
+        used: set[str] = set()
+
+        @cache  # most words share their flags with many others
+        def entry_of(text: str) -> tuple[frozenset[str], int]:
+            used.update(flags := rules.flags(text))
+            roles = rules.roles_of(flags)
+            return flags, roles | ANYWHERE if roles & (NEVER_ALONE | ANYWHERE) == NEVER_ALONE else roles
+
+        for line in filter(None, map(_ENTRY.match, lines_in(word_list))):
+            word, entry = folded(line[1]), entry_of(line[2])
+            if (known := self._words.get(word)) is not None:
+                flags = known[0] | entry[0]
+                roles = rules.roles_of(flags) & ANYWHERE or (known[1] | entry[1]) & ANYWHERE
+                entry = flags, roles | known[1] & entry[1] & NEVER_ALONE
+            self._words[word] = entry
+        self._affixes: dict[tuple[bool, str], list[Affix]] = {}
+        joints: set[tuple[bool, str]] = set()
+        for affix in each(rules.affixes):
+            self._affixes.setdefault((affix.is_suffix, affix.added), []).append(affix)
+            if affix.roles & ANYWHERE and affix.added and affix.flag in used:
+                joints.add((affix.is_suffix, affix.added))
+        self._joints: list[tuple[bool, str]] = []
+        """The affixes at which a compound may be cut, but for those that end with another one."""
+        for is_suffix, text in sorted(joints, key=lambda one: (one[0], one[1][::-1] if one[0] else one[1])):
+            if not any(kind == is_suffix and text.endswith(last) for kind, last in self._joints[-1:]):
+                self._joints.append((is_suffix, text))
+        self._in_order: list[str] = list(in_order(self._words)) if rules.roles else []
+
+    def readings(self, word: str) -> tuple[Reading, ...]:
+        """All that a word in lower case can be made of; nothing if it is unknown."""
+        found: list[Reading] = [(stem,) for stem in self._stems(word, 0)] if len(word) <= _WORD_MAX else []
+        if self._in_order and len(word) <= _COMPOUND_MAX:
+            for *parts, rest in self._splits(word, 0, -1, {}):
+                found += [(*parts, stem) for stem in self._stems(rest, LAST)] if parts else ()
+        return tuple(found)
+
+    def _has(self, stem: str, flag: str, role: int) -> bool:
+        known = self._words.get(stem)
+        if known is None or (flag and flag not in known[0]):
+            return False
+        return bool(known[1] & role) if role else not known[1] & NEVER_ALONE
+
+    def _undone(self, word: str, role: int, *, is_suffix: bool) -> Iterator[tuple[str, Affix]]:
+        """The word before each affix that it may have got at one end, the shortest affix first."""
+        yield_point()
+        for size in range(len(word) + 1):
+            cut = len(word) - size if is_suffix else size
+            for affix in each(self._affixes.get((is_suffix, word[cut:] if is_suffix else word[:cut]), ())):
+                stem = word[:cut] + affix.removed if is_suffix else affix.removed + word[cut:]
+                if _suits(affix, role) and affix.condition.search(stem):
+                    yield stem, affix
+
+    def _stems(self, word: str, role: int) -> list[str]:
+        guesses = [(word, ""), *((stem, prefix.flag) for stem, prefix in self._undone(word, role, is_suffix=False))]
+        for shorter, suffix in self._undone(word, role, is_suffix=True):
+            guesses.append((shorter, suffix.flag))
+            for stem, prefix in self._undone(shorter, role, is_suffix=False):
+                if len(stem) > len(suffix.removed):  # PostgreSQL asks for no flag where both affixes combine
+                    guesses.append((stem, "" if prefix.combines and suffix.combines else prefix.flag))
+        return [stem for stem, _ in groupby(stem for stem, flag in guesses if self._has(stem, flag, role))]
+
+    def _goes_on(self, beginning: str) -> bool:
+        """Whether a longer stem begins so."""
+        at = bisect_right(self._in_order, beginning)
+        return at < len(self._in_order) and self._in_order[at].startswith(beginning)
+
+    def _joints_from(self, word: str, at: int, *, only_there: bool) -> Iterator[int]:
+        """The cuts that affixes allow: behind a suffix, and before a prefix."""
+        for is_suffix, text in self._joints:
+            found = word.find(text, at)
+            if at + len(text) < len(word) and (found == at if only_there else found >= 0):
+                yield found + len(text) if is_suffix else at
+
+    def _splits(self, word: str, start: int, beyond: int, known: dict[tuple[int, int], list[Reading]]) -> list[Reading]:
+        """The ways to cut a word from `start` on into stems and a rest. The first stem reaches past `beyond`.
+
+        The way with the shortest stems comes first.
+        """
+        if (start, beyond) in known:
+            return known[start, beyond]
+        ways: list[Reading] = [(word[start:],)]
+        cuts: set[int] = set()
+        for at in range(max(start, beyond), len(word)):
+            yield_point()
+            goes_on, stem = self._goes_on(word[start:at]), word[start : at + 1]
+            for cut in self._joints_from(word, at, only_there=goes_on) if at > start else ():
+                if cut not in cuts and (stems := self._stems(word[start:cut], MIDDLE)):
+                    cuts.add(cut)
+                    ways += [(*stems, *rest) for rest in self._splits(word, cut, cut, known)]
+            if not goes_on:
+                break
+            if beyond < at < len(word) - 1 and at + 1 not in cuts and self._has(stem, "", MIDDLE if start else FIRST):
+                shortest, *others = [(stem, *rest) for rest in self._splits(word, at + 1, -1, known)]
+                ways = [shortest, *ways[1:], *self._splits(word, start, at, known), *others]
+                break
+        return known.setdefault((start, beyond), ways[:_SPLITS_MAX])
