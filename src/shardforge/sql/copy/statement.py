@@ -313,6 +313,8 @@ async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> I
         _refuse_others(found, "to", "To enable copying to a view, provide an INSTEAD OF INSERT trigger.")
         table = session.catalog.table(relation.get("schemaname"), relation["relname"], session.search_path)
     if limited_by(session.catalog, table, session.settings.acting_role(session.catalog)) is not None:
+        if session.settings.get("row_security") == "off":
+            raise QueryError(f'query would be affected by row-level security policy for table "{table.name}"', "42501")
         message, hint = "COPY FROM not supported with row-level security", "Use INSERT statements instead."
         raise QueryError(message, "0A000", hint=hint)
     form = copy_format(node, session.settings.show("client_encoding"))

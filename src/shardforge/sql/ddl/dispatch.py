@@ -35,7 +35,7 @@ from shardforge.sql.ddl.privileges.policies import alter_policy, create_policy
 from shardforge.sql.ddl.privileges.roles import alter_role, create_role, drop_role
 from shardforge.sql.ddl.replication.publications import alter_publication, create_publication
 from shardforge.sql.ddl.routines.functions import alter_routine, create_routine
-from shardforge.sql.ddl.routines.operators import define
+from shardforge.sql.ddl.routines.operators import alter_operator, define
 from shardforge.sql.ddl.routines.triggers import create_trigger
 from shardforge.sql.ddl.schema_ddl import create_schema
 from shardforge.sql.ddl.sequence_ddl import alter_sequence, create_sequence
@@ -91,6 +91,7 @@ _STATEMENTS: Final[dict[str, Run]] = {
     "CreatePolicyStmt": create_policy,
     "AlterPolicyStmt": alter_policy,
     "DefineStmt": define,
+    "AlterOperatorStmt": alter_operator,
     "CreateCastStmt": create_cast,
     "CreateStatsStmt": create_statistics,
     "AlterStatsStmt": set_target,
@@ -130,7 +131,6 @@ _REFUSED: Final = {
     "AlterFdwStmt": "ALTER FOREIGN DATA WRAPPER",
     "AlterForeignServerStmt": "ALTER SERVER",
     "AlterObjectDependsStmt": "ALTER ... DEPENDS ON EXTENSION",
-    "AlterOperatorStmt": "ALTER OPERATOR ... SET",
     "AlterOpFamilyStmt": "ALTER OPERATOR FAMILY",
     "AlterTableSpaceOptionsStmt": "ALTER TABLESPACE",
     "AlterTypeStmt": "ALTER TYPE ... SET",

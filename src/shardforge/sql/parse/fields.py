@@ -159,6 +159,7 @@ _RELATIONS: Final = {
     "ATAlterConstraint": "conname alterDeferrability deferrable initdeferred alterEnforceability is_enforced"
     " alterInheritability noinherit",
     "AlterSeqStmt": "sequence:RangeVar options missing_ok",
+    "AlterOperatorStmt": "opername:ObjectWithArgs options",
     "AlterStatsStmt": "defnames stxstattarget missing_ok",
     "AlterTableCmd": f"subtype name num newowner:RoleSpec def missing_ok {_BEHAVIOR}",
     "AlterTableMoveAllStmt": "orig_tablespacename new_tablespacename objtype roles",

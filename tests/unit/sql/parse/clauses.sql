@@ -126,6 +126,7 @@ DO LANGUAGE plpgsql 'BEGIN END'
 CREATE AGGREGATE total (int) (sfunc = int4pl, stype = int)
 CREATE OR REPLACE AGGREGATE total (basetype = int, sfunc = int4pl, stype = int)
 CREATE OPERATOR === (leftarg = int, rightarg = int, function = int4eq)
+ALTER OPERATOR === (int, int) SET (restrict = eqsel)
 CREATE CAST (pair AS int) WITH FUNCTION first_of(pair) AS ASSIGNMENT
 CREATE CAST (varchar AS s.mood) WITH INOUT
 CREATE TRIGGER each_row AFTER UPDATE OF x ON typed FOR EACH ROW WHEN (new.x > 0) EXECUTE FUNCTION nothing('a')

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.xml import problem_of
-from tests.inprocess import failure, run
+from tests.inprocess import failure, run, run_each
 
 
 async def test_a_float_that_is_no_number_may_have_a_sign(session: Session) -> None:
@@ -18,3 +18,9 @@ def test_the_depth_of_xml_is_limited_wherever_its_pieces_end() -> None:
 
 async def test_the_query_of_a_copy_has_no_parameters(session: Session) -> None:
     assert (await failure(session, "COPY (SELECT $1) TO STDOUT")).sqlstate == "42P02"
+
+
+async def test_a_copy_past_policies_that_are_turned_off_lacks_a_right(session: Session) -> None:
+    await run_each(session, "CREATE TABLE t (i int)", "ALTER TABLE t ENABLE ROW LEVEL SECURITY", "CREATE ROLE r")
+    await run_each(session, "GRANT ALL ON t TO r", "SET ROLE r", "SET row_security = off")
+    assert (await failure(session, "COPY t FROM STDIN")).sqlstate == "42501"

@@ -25,8 +25,9 @@ from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.routines.aggregates import create_aggregate
 from shardforge.sql.ddl.types import require_usage, type_name
 from shardforge.sql.ddl.usertypes.collations import create_collation
-from shardforge.sql.ddl.usertypes.text_search import create_configuration, create_dictionary
+from shardforge.sql.ddl.usertypes.text_search import create_configuration, create_dictionary, option_names
 from shardforge.sql.parse.without_effect import ignored_options
+from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
 _OTHERS: Final = {
@@ -35,6 +36,11 @@ _OTHERS: Final = {
     "OBJECT_TSCONFIGURATION": create_configuration,
     "OBJECT_TSDICTIONARY": create_dictionary,
 }
+_ESTIMATORS: Final = {
+    "restrict": (oids.INTERNAL, oids.OID, oids.INTERNAL, oids.INT4),
+    "join": (oids.INTERNAL, oids.OID, oids.INTERNAL, oids.INT2, oids.INTERNAL),
+}
+"""The arguments of the functions that estimate how many rows an operator passes."""
 
 
 async def define(ddl: Ddl, node: Node) -> str:
@@ -159,6 +165,23 @@ def altered_operator(ddl: Ddl, target: Node) -> tuple[Known, Operator]:
     assert found is not None, "a missing one is an error"
     _require_owner(ddl, found[1])
     return found
+
+
+async def alter_operator(ddl: Ddl, node: Node) -> str:
+    """ALTER OPERATOR ... SET. Its attributes are hints to PostgreSQL's planner, so they are only checked."""
+    hints = ("commutator", "negator", "hashes", "merges")
+    changeable = (*_ESTIMATORS, *hints) if ddl.catalog.database.postgresql_version >= 17 else tuple(_ESTIMATORS)
+    given = {item["DefElem"]["defname"]: item["DefElem"].get("arg") for item in node["options"]}
+    for name in given:
+        if name not in changeable:
+            is_known = name in (*hints, "leftarg", "rightarg", "procedure", "function")
+            problem = "cannot be changed" if is_known else "not recognized"
+            raise QueryError(f'operator attribute "{name}" {problem}', "42601")
+    altered_operator(ddl, node["opername"])
+    for name, types in _ESTIMATORS.items():
+        if (function := given.get(name)) is not None:
+            _function(ddl, option_names(function), types)
+    return "ALTER OPERATOR"
 
 
 async def own_operator(ddl: Ddl, target: Node, owner: int) -> None:

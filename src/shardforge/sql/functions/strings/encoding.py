@@ -149,6 +149,12 @@ def convert_from(data: bytes, encoding: str) -> str:
     return encodings.decode(data, _encoding(encoding, "source"))
 
 
+@implements("pg_convert")
+def convert(data: bytes, source: str, destination: str) -> bytes:
+    """Bytes of one encoding in another."""
+    return convert_to(convert_from(data, source), destination)
+
+
 # ---------------------------------------------------------------- bytes and bits
 
 implements("byteaoctetlen")(len)

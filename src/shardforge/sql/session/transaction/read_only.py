@@ -49,6 +49,7 @@ _NAMES = {
     "CreateTableAsStmt": "CREATE TABLE AS",
     "CreateFunctionStmt": "CREATE FUNCTION",
     "AlterFunctionStmt": "ALTER FUNCTION",
+    "AlterOperatorStmt": "ALTER OPERATOR",
     "CreatePublicationStmt": "CREATE PUBLICATION",
     "AlterPublicationStmt": "ALTER PUBLICATION",
     "CreateSubscriptionStmt": "CREATE SUBSCRIPTION",
