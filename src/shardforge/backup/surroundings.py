@@ -209,6 +209,9 @@ class Surroundings:
             return known.id
         if isinstance(found, Table | View) and isinstance(known, Table | View) and oid == found.type_oid:
             return known.type_oid
+        if isinstance(found, Routine) and isinstance(known, Routine):
+            symbol = next((operator.name for operator in found.operators if operator.oid == oid), None)
+            return next((operator.oid for operator in known.operators if operator.name == symbol), None)
         if isinstance(found, Table) and isinstance(known, Table):
             name = next((index.name for index in found.indexes if index.id == oid), None)
             return next((index.id for index in known.indexes if index.name == name), None)

@@ -232,16 +232,17 @@ class _Family:
         return tuple(kept)
 
     def _query(self, query: View | None) -> View | None:
-        """The query of a policy over the copies. Their old names stay as aliases, as they do after a rename.
+        """The query of a policy over the copies. In a query without bindings, their old names stay as aliases.
 
         Raises: MissingError.
         """
         if query is None:
             return None
-        pruned(query, lambda reference: reference.oid in self._tables or self._around.has(reference))
+        follows = self._tables if query.bindings is None else self._own
+        pruned(query, lambda reference: reference.oid in follows or self._around.has(reference))
         tables = (self._tables[oid] for oid in query.depends_on if oid in self._tables)
         renamed = {(self._schemas[t.schema_id].name, t.name): t.id for t in tables if self._new_names[t.id] != t.name}
-        if not renamed:
+        if not renamed or query.bindings is not None:
             return query
         tree, aliases = deepcopy(parse_query(query.query)), set(query.former_names)
         for node in _nodes(tree, "ColumnRef"):

@@ -33,6 +33,7 @@ from shardforge.sql.columnar.keeper import Keeper
 from shardforge.sql.columnar.queries import ColumnarQueries
 from shardforge.sql.columnar.sharing import CopyService, SharedCopy
 from shardforge.sql.session.background.analysis import summarize
+from shardforge.sql.session.background.conversions import Conversions
 from shardforge.sql.session.background.library_checks import LibraryChecks
 from shardforge.sql.session.cluster.system_settings import read_settings
 from shardforge.sql.session.instance import Instance
@@ -135,6 +136,7 @@ class Incarnation:
         share(instance, store)
         look_after_orphans(instance, store, Session)
         store.start(subscriptions_job(instance))
+        store.start(Conversions(instance).job())
         saved = None if directory is None else directory / "vectors"
         instance.vectors = vectors = VectorIndexes(catalog, blocking, clock, config.vectors, saved, host.lacks_space)
         budget.users["transactions"] = lambda: store.coordinator.memory.used

@@ -15,6 +15,9 @@ from shardforge.sql.stored.references import FIELDS, Kind, Reference, pruned, re
 
 WITHOUT_OIDS = {
     "Aggregate": "initial",
+    "Binding": "sort written details value",
+    "Bindings": "routine",
+    "BoundRow": "columns",
     "Cast": "context method",
     "Check": "name",
     "Collation": "name provider locale ctype encoding library order version comment",

@@ -10,7 +10,7 @@ PURE, and so is every module of the package.
 from __future__ import annotations
 
 from shardforge.sql.bind.dml import current_of
-from shardforge.sql.bind.environment import BindEnvironment, NameUses
+from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.expressions import (
     aggregates,
     arrays,
@@ -47,7 +47,6 @@ _REGISTERED = (
 
 __all__ = [
     "BindEnvironment",
-    "NameUses",
     "bind_default",
     "bind_scalar",
     "bind_statement",

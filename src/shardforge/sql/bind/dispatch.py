@@ -11,6 +11,7 @@ from typing import TypeAlias
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind.definitions import BY_PATH, MARK, marked
 from shardforge.sql.bind.scope import FIRST_ROW_TYPE, Node, Scope
 from shardforge.sql.bind.tree import Expression
 
@@ -34,6 +35,9 @@ def bind(scope: Scope, node: Node) -> Expression:
     """The bound form of an expression node `{"A_Expr": {...}}`."""
     yield_point()
     for name, inner in node.items():
+        if inner.get(MARK, BY_PATH) is not scope.shared.definition:
+            with scope.shared.within(inner):
+                return bind(scope, node)
         handler = _handlers.get(name)
         if handler is None:
             raise unsupported(f"{_SHOWN.get(name, name)}", position=scope.shared.position(inner.get("location")))
@@ -61,7 +65,7 @@ def bind_instead(scope: Scope, node: Node, meant: Node) -> Expression:
     """Bind the expression that a node stands for. Definitions print that one in its place."""
     if scope.shared.env.meanings is not None:
         scope.shared.env.meanings.replacements[id(node)] = meant
-    return bind(scope, meant)
+    return bind(scope, marked(meant, scope.shared.definition))
 
 
 _SHOWN = {"CurrentOfExpr": "WHERE CURRENT OF"}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from shardforge.sql.bind.meanings import Meanings
 from shardforge.sql.bind.rights import Needs
@@ -21,57 +21,6 @@ if TYPE_CHECKING:
 
 UNNAMED_SUBQUERY: Final = "unnamed_subquery"
 """Messages and printed definitions give this name to a subquery in FROM that has no alias."""
-SUBQUERY_ALIAS: Final = "subquery_without_alias_"
-"""Stored text gives it this one and a number, so that its columns have qualified names."""
-USING_ALIAS: Final = "merged_by_using_"
-"""The prefix of the aliases that USING clauses get in stored text. The deparser does not quote them."""
-
-
-@dataclass(slots=True)
-class NameUses:
-    """The meanings of the names in a statement's tree, filled while it is bound.
-
-    Each dictionary is keyed by the id() of a node. A tuple begins with that node, which keeps the id valid.
-    """
-
-    relations: dict[int, tuple[Any, Any]] = field(default_factory=dict)
-    """The catalog object of each RangeVar. References to WITH queries are left out."""
-    stars: dict[int, tuple[Any, list[list[str]]]] = field(default_factory=dict)
-    """The qualified names of the columns that the `*` of a ColumnRef stands for."""
-    fields: dict[int, tuple[Any, list[str]]] = field(default_factory=dict)
-    """The fields that the `*` of an A_Indirection stands for."""
-    functions: dict[int, tuple[Any, int]] = field(default_factory=dict)
-    """The function's oid for each FuncCall that is not built in."""
-    operators: dict[int, tuple[Any, int]] = field(default_factory=dict)
-    """The oid of the operator's function for each A_Expr that an extension implements."""
-    steps: dict[int, tuple[Any, int, int]] = field(default_factory=dict)
-    """The relation and column that a step of an A_Indirection selects from a row."""
-    columns: dict[int, tuple[Any, list[str]]] = field(default_factory=dict)
-    """The qualified name of each ColumnRef that has no qualifier."""
-    literals: dict[int, tuple[Any, Any]] = field(default_factory=dict)
-    """The A_Const from which each bound constant came, keyed by that constant."""
-    objects: dict[int, tuple[Any, str, int]] = field(default_factory=dict)
-    """The name's type and the oid, for each A_Const that names an object of text search."""
-    moments: dict[int, tuple[Any, str]] = field(default_factory=dict)
-    """A text that means the same under any setting, for each A_Const with dates, times or intervals."""
-    collations: dict[int, tuple[Any, str]] = field(default_factory=dict)
-    """The collation's reference, for each CollateClause that names a user-defined one."""
-    row_functions: dict[int, tuple[Any, list[Any]]] = field(default_factory=dict)
-    """The tables whose rows the functions of a RangeFunction return."""
-    spellings: dict[int, tuple[Any, Any]] = field(default_factory=dict)
-    """For a call that may be SQL/JSON or a function of the user's, the node that can only be the one meant."""
-    own_aliases: set[str] = field(default_factory=set)
-    """Aliases in the tree that its author did not write."""
-    natural: dict[int, tuple[Any, list[str]]] = field(default_factory=dict)
-    """The columns that a NATURAL JoinExpr joins by."""
-    joins: dict[int, tuple[Any, Any]] = field(default_factory=dict)
-    """The FROM item of each JoinExpr that has an alias."""
-    merged: dict[int, tuple[Any, Any]] = field(default_factory=dict)
-    """The JoinExpr of each column that USING merges from both sides."""
-    subquery_aliases: dict[int, str] = field(default_factory=dict)
-    """The alias that a RangeSubselect without one gets in stored text."""
-    using_aliases: dict[int, str] = field(default_factory=dict)
-    """The alias that a JoinExpr's USING needs, so that a merged column has a qualified name."""
 
 
 class BindSettings(TypeSettings, Protocol):
@@ -130,8 +79,8 @@ class BindEnvironment:
     search_path: Sequence[str] = ("public",)
     settings: BindSettings = SESSIONLESS
     """The session's settings, which also say whose policies apply. Stored text is bound without a session."""
-    ignores_policies: bool = False
-    """Whether tables are bound without their row security. Only a definition that will not run may be bound so."""
+    defines: bool = False
+    """Whether the statement is a definition that will not run. No policies or rules apply to it."""
     parameter_types: list[int | None] = field(default_factory=list)
     parameter_domains: dict[int, int] = field(default_factory=dict)
     """The domains (or arrays over them) that clients are told instead of the types below, by the parameter from 0."""
@@ -144,8 +93,6 @@ class BindEnvironment:
     None for a list that it binds row by row."""
     keep_conversions: bool = False
     """Whether conversions of constants stay as written, for text that people read, instead of being done now."""
-    names: NameUses | None = None
-    """The binder records the meanings of names here, unless this is None."""
     meanings: Meanings | None = None
     """The binder records the meaning of each node here, unless this is None."""
     grouping_keys: set[int] | None = None
@@ -156,9 +103,9 @@ class BindEnvironment:
     secured: list[int] = field(default_factory=list)
     """The tables whose policies are being bound."""
 
-    def for_definition(self, names: NameUses) -> BindEnvironment:
+    def for_definition(self, meanings: Meanings | None = None) -> BindEnvironment:
         """A copy that binds a view, a rule, a policy or a body only to learn what its names mean.
 
         The result must not run: it has no policies. Those apply when a statement uses the definition.
         """
-        return replace(self, names=names, ignores_policies=True)
+        return replace(self, meanings=meanings, defines=True)

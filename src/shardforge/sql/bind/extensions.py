@@ -18,7 +18,7 @@ _STORED: Final = re.compile(rf"(?:{STORED_EXTENSION}|{STORED_NEWER})(\d+)".repla
 def sources(shared: Shared, name: Sequence[str]) -> frozenset[str]:
     """PostgreSQL's own ("") and the extensions in whose objects a possibly qualified name is looked up."""
     catalog: CatalogSnapshot | None = shared.catalog  # stored text is also read without one
-    if catalog is None or shared.silent:
+    if catalog is None or shared.is_stored:
         return STORED if len(name) == 1 or name[-2] == "pg_catalog" else EVERY
     if len(name) == 1:
         return pgdata.CORE | catalog.sources(shared.env.search_path)

@@ -6,7 +6,7 @@ Nodes and expressions are found by identity, so the caller must keep the parse t
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
     from shardforge.sql.bind.expressions.resolution import FunctionCandidate
@@ -34,6 +34,14 @@ class Meanings:
     """The referent of each ColumnRef that is not a variable."""
     stars: dict[int, list[Referent]] = field(default_factory=dict)
     """The columns that the `*` of a ColumnRef stands for."""
+    qualified: dict[int, list[list[str]]] = field(default_factory=dict)
+    """The qualified names for a bare name or a `*` of a new definition, where there are such."""
+    fields: dict[int, list[str]] = field(default_factory=dict)
+    """The fields that the `*` of an A_Indirection stands for."""
+    relations: dict[int, Any] = field(default_factory=dict)
+    """The catalog's object of each RangeVar that names no WITH query."""
+    using: dict[int, list[str]] = field(default_factory=dict)
+    """The columns that each JoinExpr merges."""
     functions: dict[int, FunctionCandidate] = field(default_factory=dict)
     """The function of each FuncCall, unless it is a cast or selects a field."""
     replacements: dict[int, Node] = field(default_factory=dict)

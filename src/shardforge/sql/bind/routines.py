@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from shardforge.sql import pgdata
+from shardforge.sql.bind.definitions import EXPRESSION
 from shardforge.sql.bind.expressions.coercion import can_coerce_all
 from shardforge.sql.bind.expressions.resolution import (
     AMBIGUOUS,
@@ -28,8 +29,10 @@ from shardforge.sql.bind.expressions.resolution import (
 from shardforge.sql.bind.extensions import sources, stored_name
 from shardforge.sql.bind.inheritance import ancestor_types
 from shardforge.sql.bind.scope import Scope, Shared
+from shardforge.sql.catalog.bindings import Binding, Sort
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.routines import STORED_ROUTINE, operator_row
-from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, real_schema_name
+from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot, real_schema_name
 
 _STORED: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_(\d+)")
 _NEWER: Final = frozenset({pgdata.NEWER})
@@ -62,6 +65,13 @@ def own_operators(scope: Scope, names: Sequence[str]) -> list[pgdata.OperatorRow
     return [operator_row(known, operator) for known, operator in found if operator.schema_id in schemas]
 
 
+def operator_by_oid(catalog: CatalogSnapshot, name: str, oid: int) -> pgdata.OperatorRow | None:
+    """An operator of that name, PostgreSQL's or the database's own."""
+    if (row := pgdata.operator_by_oid(oid)) is not None:
+        return row
+    return next((operator_row(*own) for own in catalog.routines.operators(name) if own[1].oid == oid), None)
+
+
 def _schemas(scope: Scope, name: Sequence[str]) -> list[str]:
     path = list(scope.shared.env.search_path)
     if len(name) > 1:
@@ -92,10 +102,55 @@ def resolve(
     scope: Scope, name: Sequence[str], actual: tuple[int, ...], names: tuple[str, ...], *, expand: bool
 ) -> FunctionCandidate | Ambiguous | Missing:
     """The function that a call means. The schema that `name` may begin with exists."""
-    found = _resolve_as_in_15(scope, name, actual, names, expand=expand)
+    if scope.shared.definition.is_fixed:
+        found = _recalled(scope.shared, name, actual, names, expand=expand)
+    else:
+        found = _resolve_as_in_15(scope, name, actual, names, expand=expand)
     if found is MISSING and (len(name) == 1 or name[-2] == "pg_catalog"):
         return resolve_function(name[-1], actual, names, expand, _NEWER)
     return found
+
+
+def record_call(
+    shared: Shared,
+    found: FunctionCandidate,
+    name: Sequence[str],
+    actual: tuple[int, ...],
+    names: tuple[str, ...],
+    *,
+    expand: bool,
+) -> None:
+    """Note the right that a call needs, and tell a new definition of its function."""
+    if found.row.oid >= FIRST_USER_OID:
+        shared.env.needs.routine(found.row.oid)
+    shared.definition.record(Binding(Sort.FUNCTION, tuple(name), actual, _details(names, expand), found.row.oid))
+
+
+def _details(names: tuple[str, ...], expand: bool) -> tuple[str, ...]:
+    return names if expand else (*names, "")
+
+
+def _recalled(
+    shared: Shared, name: Sequence[str], actual: tuple[int, ...], names: tuple[str, ...], *, expand: bool
+) -> FunctionCandidate | Ambiguous | Missing:
+    """The function that a call has meant. After ALTER TABLE has changed a type, it is one of the same name."""
+    known = shared.definition.recall(Sort.FUNCTION, name, actual, _details(names, expand))
+    if known is not None:
+        row = proc_row(shared, known.oid)
+        return (None if row is None else candidate(row, len(actual), names, expand=expand)) or MISSING
+    rows = {row.oid: row for oid in shared.definition.overloads(Sort.FUNCTION, name) for row in _siblings(shared, oid)}
+    if len(name) == 1 or name[-2] == "pg_catalog":
+        rows |= {row.oid: row for row in pgdata.procs_named(name[-1])}
+    usable = (candidate(row, len(actual), names, expand=expand) for row in rows.values())
+    return choose(actual, [one for one in usable if one is not None])
+
+
+def _siblings(shared: Shared, oid: int) -> Sequence[pgdata.ProcRow]:
+    """A function, and the others of its name in its schema or extension."""
+    own, row = shared.routine(oid), pgdata.proc_by_oid(oid)
+    if own is None:
+        return () if row is None else pgdata.procs_named(row.proname, frozenset({pgdata.source_of(oid)}))
+    return [known.row for known in shared.catalog.routines.named(own.name) if known.routine.schema_id == own.schema_id]
 
 
 def _resolve_as_in_15(
@@ -106,11 +161,13 @@ def _resolve_as_in_15(
     if stored_call is not None:
         return _stored(scope, int(stored_call[1]), int(stored_call[2]), actual)
     own = [] if catalog is None else catalog.routines.named(name[-1])
-    if not own:
+    if not own or scope.shared.definition is EXPRESSION:
         stored = pgdata.proc_by_oid(stored_name(name))
         wanted = name[-1] if stored is None else stored.proname
         among = sources(scope.shared, name) if stored is None else frozenset({pgdata.source_of(stored.oid)})
-        return resolve_function(wanted, actual, names, expand, among)
+        built_in = resolve_function(wanted, actual, names, expand, among)
+        if not own or (len(name) == 1 and built_in is not MISSING):  # 0.5.0 has stored some WHEN as it was typed
+            return built_in
     by_types: dict[tuple[int, ...], FunctionCandidate] = {}
     for schema_name in _schemas(scope, name):
         schema = catalog.schema_by_name(schema_name)

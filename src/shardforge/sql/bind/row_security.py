@@ -2,7 +2,7 @@
 
 What is read passes the USING of the policies for the command, before any condition of the statement's own. New rows
 are tested before they are stored. A view reads as its owner, and so by the policies for that role.
-It fails closed: only an environment that says `ignores_policies` gets the rows of such a table without asking for whom.
+It fails closed: only an environment that says `defines` gets the rows of such a table without asking for whom.
 Source: PostgreSQL 15, src/backend/rewrite/rowsecurity.c (get_row_security_policies).
 """
 
@@ -13,15 +13,16 @@ from contextlib import contextmanager
 from typing import Any
 
 from shardforge.errors import QueryError
+from shardforge.sql.bind.definitions import select_of
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.expressions.casts import coerce_boolean
-from shardforge.sql.bind.scope import NO_RIGHT, Node, RangeColumn, Scope, Visible
+from shardforge.sql.bind.known_columns import source_row
+from shardforge.sql.bind.scope import Scope, Visible
 from shardforge.sql.bind.tree import BoolOp, Const, Expression, RowTest
 from shardforge.sql.catalog.descriptors import Policy, Table, View
 from shardforge.sql.catalog.policies import limited_by, policies_for
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.functions.host import SESSIONLESS
-from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.types import oids
 
 
@@ -31,7 +32,7 @@ def limits(scope: Scope, table: Table) -> Access | None:
     Raises: 42501 when `row_security` is off and they do, or when the environment has no user and does not ignore them.
     """
     env = scope.shared.env
-    if not table.row_security or env.ignores_policies:
+    if not table.row_security or env.defines:
         return None
     if env.settings is SESSIONLESS:
         raise QueryError(f'table "{table.name}" has row-level security, and no user is known to apply it for', "42501")
@@ -125,31 +126,9 @@ def _bound(scope: Scope, table: Table, row: Visible, query: View | None) -> Expr
     """The condition of a policy over a row of its table; true where it has none."""
     if query is None:
         return Const(True, oids.BOOL)
-    select = parse_query(query.query)["SelectStmt"]
-    shared = scope.shared
-    namespace, path = scope.namespace, shared.env.search_path
-    scope.namespace = [_named(select["fromClause"][0]["RangeVar"], row)]
-    shared.env.search_path = query.search_path or path
-    shared.silent += 1
-    try:
-        with _once(scope, table):
-            return coerce_boolean(scope, bind_in(scope, select["whereClause"], "policy"), "POLICY", None)
-    finally:
-        scope.namespace, shared.env.search_path = namespace, path
-        shared.silent -= 1
-
-
-def _named(source: Node, row: Visible) -> Visible:
-    """The row as a policy knows it, by names that its table or columns may have lost."""
-    alias: dict[str, Any] = source.get("alias", {})
-    given: list[str] = [item["String"]["sval"] for item in alias.get("colnames", [])]
-    shown = [column for column in row.columns if not column.hidden]
-    names = [*given, *(column.name for column in shown[len(given) :])]
-    columns = [
-        RangeColumn(name, c.type, c.typmod, row.item, c.table, c.attnum, source=c, right=NO_RIGHT)
-        for name, c in zip(names, shown, strict=True)
-    ]
-    return Visible(alias.get("aliasname", source["relname"]), columns, row.item)
+    select = select_of(query)
+    with scope.inside(query, source_row(select, table, row)), _once(scope, table):
+        return coerce_boolean(scope, bind_in(scope, select["whereClause"], "policy"), "POLICY", None)
 
 
 @contextmanager

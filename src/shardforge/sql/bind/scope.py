@@ -9,12 +9,14 @@ Source: PostgreSQL 15, src/backend/parser/parse_relation.c (ParseNamespaceItem).
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError, too_deep
-from shardforge.sql.bind.environment import BindEnvironment
+from shardforge.sql.bind.definitions import BY_PATH, EXPRESSION, Definition, definition_of
+from shardforge.sql.bind.environment import BindEnvironment, Variables
 from shardforge.sql.bind.tree import (
     AggregateCall,
     Case,
@@ -29,7 +31,7 @@ from shardforge.sql.bind.tree import (
     WindowCall,
 )
 from shardforge.sql.catalog.collations import order_of
-from shardforge.sql.catalog.descriptors import Routine, Schema, fields_of
+from shardforge.sql.catalog.descriptors import Column, Routine, Schema, View, fields_of
 from shardforge.sql.catalog.routines import outputs
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import char_position
@@ -76,6 +78,28 @@ class Shared:
         """The row types whose fields were met."""
         self.silent = 0
         """A depth above 0 while stored text is bound, whose locations mean nothing to the client."""
+        self.definition = BY_PATH
+        """The definition of the node that is being bound."""
+
+    @property
+    def is_stored(self) -> bool:
+        """Whether the node that is being bound comes from the catalog."""
+        return bool(self.silent) or self.definition.is_fixed or self.definition is EXPRESSION
+
+    @property
+    def variables(self) -> Variables | None:
+        """The variables of the routine, unless the node belongs to a view or a rule that its statement uses."""
+        is_foreign = self.silent or (self.definition.has_bindings and not self.definition.routine)
+        return None if is_foreign else self.env.variables
+
+    @contextmanager
+    def within(self, node: Node) -> Iterator[None]:
+        """Look names up by the definition of a node meanwhile."""
+        before, self.definition = self.definition, definition_of(node)
+        try:
+            yield
+        finally:
+            self.definition = before
 
     def describe(self, value: Expression, domain: int) -> None:
         """Note the domain that tells a parameter's type, if `value` is one whose type nothing has told before."""
@@ -85,7 +109,7 @@ class Shared:
     def use_schema(self, name: Sequence[str]) -> Schema | None:
         """Note that a qualified name needs USAGE on its schema, and return that. Stored text needs none."""
         catalog: CatalogSnapshot | None = self.catalog  # stored text is also read without one
-        if len(name) < 2 or name[-2] in ("", "pg_catalog") or self.silent or catalog is None:
+        if len(name) < 2 or name[-2] in ("", "pg_catalog") or self.is_stored or catalog is None:
             return None
         schema = catalog.schema_by_name(name[-2])
         if schema is None or (schema.temporary_session and schema.name in self.session_path):
@@ -105,7 +129,7 @@ class Shared:
 
     def position(self, location: int | None) -> int:
         """The error position for a node's location."""
-        if location is None or self.silent or not self.env.text:
+        if location is None or self.is_stored or not self.env.text:
             return 0
         return char_position(self.env.text, location)
 
@@ -214,6 +238,16 @@ class RangeColumn:
     right: tuple[int, int] | None = None
     """(relation, attnum) of the column on which reading this one takes a right, if not the one that it is."""
     collation: str = ""
+    origin: tuple[int, Column] | None = None
+    """The table, view or composite type that a definition knows it from, and the column as it is today."""
+    is_aliased: bool = False
+
+    def record_use(self, definition: Definition) -> None:
+        """Tell a new definition that its text names this column."""
+        if self.origin is not None:
+            definition.record_use(self.origin[0], self.origin[1].id)
+        elif self.source is not None:
+            self.source.record_use(definition)
 
 
 NO_RIGHT: Final = (0, 0)
@@ -243,6 +277,7 @@ class CteEntry:
 
     number: int
     label: str
+    definition: Definition
     names: tuple[str, ...] = ()
     types: tuple[tuple[int, int], ...] = ()
     columns: tuple[ColumnId, ...] = ()
@@ -336,12 +371,26 @@ class Scope:
             scope = scope.parent
 
     def find_cte(self, name: str) -> CteEntry | None:
-        """The WITH query of that name in force here."""
+        """The WITH query of that name in force here. That of a statement does not hide a table from a rule."""
         for scope in self.levels():
             entry = scope.ctes.get(name)
-            if entry is not None:
+            if entry is not None and entry.definition is self.shared.definition:
                 return entry
         return None
+
+    @contextmanager
+    def inside(self, query: View, row: Visible) -> Iterator[None]:
+        """Bind parts of a view or a policy over one row meanwhile. They see no other name of the statement."""
+        shared = self.shared
+        before = self.parent, self.namespace, self.ctes, shared.env.search_path
+        self.parent, self.namespace, self.ctes = None, [row], {}
+        shared.env.search_path = query.search_path or shared.env.search_path
+        shared.silent += 1
+        try:
+            yield
+        finally:
+            self.parent, self.namespace, self.ctes, shared.env.search_path = before
+            shared.silent -= 1
 
     def if_present(self, row: Visible, home: Scope, value: Expression) -> Expression:
         """A value of a row in the namespace of `home`, or NULL where there is no such row."""

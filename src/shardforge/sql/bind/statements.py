@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
 from shardforge.errors import too_deep, unsupported
 from shardforge.sql.bind.dispatch import bind_in, location_of
+from shardforge.sql.bind.dml.current_names import with_current_names
 from shardforge.sql.bind.dml.insert import bind_insert
 from shardforge.sql.bind.dml.merge import bind_merge
 from shardforge.sql.bind.dml.update import bind_delete, bind_update
@@ -20,16 +22,18 @@ from shardforge.sql.catalog.typenames import naming_types
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.values import key_type
 
+_CHANGES: Final[dict[str, Callable[[Scope, Node], Change]]] = {
+    "InsertStmt": bind_insert,
+    "UpdateStmt": bind_update,
+    "DeleteStmt": bind_delete,
+    "MergeStmt": bind_merge,
+}
+
 
 def bind_change(scope: Scope, kind: str, node: Node) -> Change:
     """An INSERT, UPDATE, DELETE or MERGE node."""
-    if kind == "MergeStmt":
-        return bind_merge(scope, node)
-    if kind == "InsertStmt":
-        return bind_insert(scope, node)
-    if kind == "UpdateStmt":
-        return bind_update(scope, node)
-    return bind_delete(scope, node)
+    with scope.shared.within(node):
+        return _CHANGES[kind](scope, with_current_names(scope.shared.catalog, scope.shared.env.search_path, node))
 
 
 def bind_statement(node: Node, env: BindEnvironment) -> BoundStatement:
@@ -41,7 +45,7 @@ def bind_statement(node: Node, env: BindEnvironment) -> BoundStatement:
         try:
             if kind == "SelectStmt":
                 bound: BoundStatement = bind_query(scope, inner)
-            elif kind in ("InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt"):
+            elif kind in _CHANGES:
                 bound = bind_change(scope, kind, inner)
             else:
                 raise unsupported(kind)

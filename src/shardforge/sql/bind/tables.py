@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge.sql.bind.definitions import stored_expression
 from shardforge.sql.bind.dispatch import bind_in, binds
 from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.expressions.casts import (
@@ -37,7 +38,6 @@ from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import STORED_ROW, domain_default, has_whole_row
-from shardforge.sql.parse import parse_expression
 from shardforge.sql.types import oids
 
 NEXTVAL: Final = 1574
@@ -131,7 +131,7 @@ def bind_stored(shared: Shared, text: str, table: Table, ids: Mapping[int, Colum
     shared.silent += 1
     try:
         with shared.env.needs.none():
-            bound = bind_in(scope, parse_expression(text), clause)
+            bound = bind_in(scope, stored_expression(text), clause)
             return resolve_unknown(scope, bound, None)
     finally:
         shared.silent -= 1
@@ -246,7 +246,7 @@ def _bind_default(shared: Shared, expression: str | Node, column: Column) -> Exp
     stored = isinstance(expression, str)
     shared.silent += stored
     try:
-        bound = bind_in(scope, parse_expression(expression) if isinstance(expression, str) else expression, "default")
+        bound = bind_in(scope, stored_expression(expression) if isinstance(expression, str) else expression, "default")
         made = coerce_to_target(scope, bound, column.type_oid, column.typmod, ASSIGNMENT)
     finally:
         shared.silent -= stored
@@ -330,7 +330,7 @@ def bind_table_expression(
     scope.namespace.append(_as_known_to(expression, open_row(scope, table, table.name, ids), table, shared))
     stored = isinstance(expression, str)
     shared.silent += stored
-    node = parse_expression(expression) if isinstance(expression, str) else expression
+    node = stored_expression(expression) if isinstance(expression, str) else expression
     written = resolve_unknown(scope, bind_in(scope, node, clause), None)
     bound = ordered(written, shared, table)
     return written if as_text else bound

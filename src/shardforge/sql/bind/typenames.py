@@ -6,6 +6,7 @@ Source: PostgreSQL 15, src/backend/parser/parse_type.c.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from shardforge.errors import DatabaseError, QueryError, unsupported
@@ -13,6 +14,7 @@ from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.expressions.polymorphic import ROWS_OF_TABLES
 from shardforge.sql.bind.extensions import stored_name
 from shardforge.sql.bind.scope import Node, Shared
+from shardforge.sql.catalog.bindings import Binding, Sort
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types.registry import array_of, find_type, is_array, stored_type, type_by_oid, type_named, typmod_in
@@ -51,6 +53,7 @@ def written_type(shared: Shared, node: Node) -> WrittenType:
     if node.get("pct_type"):
         raise shared.unsupported("%TYPE", location)
     oid, name = lookup_type(shared, strings(node["names"]), location)
+    record_type(shared, strings(node["names"]), oid)
     if oid in DOMAIN_OIDS:
         if node.get("typmods"):
             raise shared.error(f'type modifier is not allowed for type "{name}"', "42601", location)
@@ -111,7 +114,7 @@ def lookup_type(shared: Shared, names: list[str], location: int | None) -> tuple
         domain = _STORED_DOMAIN.fullmatch(name) if schema else None
         if domain is not None and (catalog is None or catalog.domain_by_id(int(domain[1])) is not None):
             return int(domain[1]), name
-    oid = 0 if catalog is None else catalog.user_type(schema, name, shared.env.search_path)
+    oid = user_type(shared, names)
     if oid:
         shared.use_schema(names)
         return oid, name
@@ -119,6 +122,20 @@ def lookup_type(shared: Shared, names: list[str], location: int | None) -> tuple
         raise shared.error(f'schema "{schema}" does not exist', "3F000", location)
     shown = ".".join(names)
     raise shared.error(f'type "{shown}" does not exist', "42704", location)
+
+
+def user_type(shared: Shared, names: Sequence[str]) -> int:
+    """The oid of a type that is not built in, or 0."""
+    catalog: CatalogSnapshot | None = shared.catalog  # stored text is also read without one
+    if catalog is None or shared.definition.is_fixed:
+        known = shared.definition.recall(Sort.TYPE, names)
+        return 0 if known is None else known.oid
+    return catalog.user_type(names[-2] if len(names) > 1 else None, names[-1], shared.env.search_path)
+
+
+def record_type(shared: Shared, names: Sequence[str], oid: int) -> None:
+    """Tell a new definition that its text names a type."""
+    shared.definition.record(Binding(Sort.TYPE, tuple(names), oid=oid))
 
 
 def _typmod(shared: Shared, oid: int, name: str, items: list[Node], location: int | None) -> int:

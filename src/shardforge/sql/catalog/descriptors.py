@@ -13,6 +13,7 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 
 from shardforge.ids import TableId
+from shardforge.sql.catalog.bindings import StoredBindings
 from shardforge.sql.catalog.extensions import Extension as Extension
 from shardforge.sql.catalog.grants import AccessList, DefaultPrivileges, Grant, Membership
 from shardforge.sql.catalog.indexes import Index as Index
@@ -267,7 +268,7 @@ class Table(msgspec.Struct, frozen=True):
 
 
 class View(msgspec.Struct, frozen=True):
-    """A view: its query as SQL text, names fully resolved at creation."""
+    """A view: its query as SQL text, and the `bindings` of the names in that."""
 
     id: TableId
     name: str
@@ -299,7 +300,8 @@ class View(msgspec.Struct, frozen=True):
     extension: str = ""
     """The extension that it belongs to."""
     former_names: tuple[str, ...] = ()
-    """The aliases in `query` that only keep names from before a rename: `t` a relation's, `t()` its columns'."""
+    """The aliases by which 0.5.0 has kept names from before a rename: `t` a relation's, `t()` its columns'."""
+    bindings: StoredBindings = None
 
     def has_option(self, name: str) -> bool:
         """Whether an option is on, which may be written in any way that a boolean is."""
@@ -501,6 +503,7 @@ class Routine(msgspec.Struct, frozen=True):
     casts: tuple[Cast, ...] = ()
     library: str = ""
     """The file that a LANGUAGE c routine names. `source` is the name of a function in it."""
+    bindings: StoredBindings = None
 
 
 class Schema(msgspec.Struct, frozen=True):

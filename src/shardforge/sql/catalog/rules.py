@@ -10,12 +10,14 @@ from typing import Final
 
 import msgspec
 
+from shardforge.sql.catalog.bindings import StoredBindings
+
 INSERT, UPDATE, DELETE = "i", "u", "d"
 EVENTS: Final = {INSERT: "INSERT", UPDATE: "UPDATE", DELETE: "DELETE"}
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """A rule. Its texts speak of the statement's rows as `old` and `new`; other names are resolved."""
+    """A rule. Its texts speak of the statement's rows as `old` and `new`."""
 
     oid: int
     name: str
@@ -31,6 +33,7 @@ class Rule(msgspec.Struct, frozen=True):
     """The relations that the texts name."""
     depends_on_columns: tuple[tuple[int, int], ...] = ()
     depends_on_types: tuple[int, ...] = ()
+    bindings: StoredBindings = None
 
     @property
     def replaces(self) -> bool:

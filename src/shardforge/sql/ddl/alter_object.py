@@ -1,6 +1,6 @@
 """ALTER ... RENAME TO, SET SCHEMA and OWNER TO, of every kind of object.
 
-Stored expressions and the queries of views name columns and relations: a rename writes them again.
+Definitions name objects by identity, so a rename changes only its object. A table's own expressions name its columns.
 Source: PostgreSQL 15, src/backend/commands/{alter,tablecmds}.c.
 """
 
@@ -51,9 +51,7 @@ from shardforge.sql.ddl.usertypes.attribute_changes import values_follow
 from shardforge.sql.ddl.usertypes.common import move_type, own_type, rename_type
 from shardforge.sql.ddl.usertypes.composite_types import rename_attribute
 from shardforge.sql.ddl.usertypes.domains import rename_domain_constraint
-from shardforge.sql.ddl.views.query import DependentViews, stored_text
 from shardforge.sql.ddl.views.rules import rename_rule
-from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.stored.not_nulls import not_null_named
 
 Stored = Table | View | Sequence
@@ -165,9 +163,7 @@ async def rename(ddl: Ddl, node: Node) -> str:
 async def _rename_relation(ddl: Ddl, relation: Stored, name: str) -> None:
     locked: Any = await ddl.lock_exclusively(relation)
     ddl.ensure_free(schema_of(ddl, locked), name)
-    views = await DependentViews.of(ddl, locked.id)
     await ddl.revise(locked, name=name)
-    await views.renew(ddl)
 
 
 async def _rename_column(ddl: Ddl, node: Node, name: str) -> None:
@@ -203,19 +199,15 @@ async def _rename_column_of(ddl: Ddl, found: Table | View, old: str, name: str) 
         raise QueryError(f'column name "{name}" conflicts with a system column name', "42701")
     if any(c.name == name for c in live):
         raise QueryError(f'column "{name}" of relation "{relation.name}" already exists', "42701")
-    views = await DependentViews.of(ddl, relation.id, columns=(old, name))
     columns = tuple(replace(c, name=name) if c.id == column.id else c for c in relation.columns)
     changed = replace(relation, columns=columns, version=relation.version + 1)
     if isinstance(changed, Table):
         changed = retexted(ddl, relation, changed)
-    else:
-        changed = replace(changed, query=stored_text(parse_query(changed.query), [c.name for c in columns]))
     async with values_follow(ddl, relation, fields_of(changed)):
         await ddl.put(changed)
     if isinstance(changed, Table):
         await retext_statistics(ddl, relation, changed)
         await retext_row_filters(ddl, relation, changed)
-    await views.renew(ddl)
     for partition in partitions_of(ddl.catalog, changed) if isinstance(changed, Table) else ():
         await _rename_column_of(ddl, partition, old, name)
 
@@ -298,7 +290,6 @@ async def alter_schema(ddl: Ddl, node: Node) -> str:
         raise QueryError("cannot move objects into or out of temporary schemas", "0A000")
     if schema.id == relation.schema_id:
         return _TAG[kind]
-    views = await DependentViews.of(ddl, relation.id)
     moved = [relation, *ddl.catalog.sequences_of(relation)]
     names = [r.name for r in moved]
     if isinstance(relation, Table):
@@ -307,7 +298,6 @@ async def alter_schema(ddl: Ddl, node: Node) -> str:
         if ddl.catalog.relation_in(schema, name) is not None:
             raise QueryError(f'relation "{name}" already exists in schema "{schema.name}"', "42P07")
     await ddl.put(*(replace(r, schema_id=schema.id, version=r.version + 1) for r in moved))
-    await views.renew(ddl)
     return _TAG[kind]
 
 

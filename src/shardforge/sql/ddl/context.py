@@ -53,7 +53,9 @@ from shardforge.sql.ddl.object_locks import (
 )
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.extensions import members
+from shardforge.sql.stored.shown import Reader
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import StoredRelation
@@ -94,6 +96,9 @@ class Ddl:
         self.has_applied = False
         self.changed_columns: dict[int, set[str]] = {}
         """The columns that have got other values, by their tables. The statement ends with `verify_changed`."""
+        self.before = ctx.catalog
+        """The catalog just before the statement's first change."""
+        self.changes: list[Change] = []
         self._read = ctx.catalog
         """The catalog in which the statement has read the objects that it has not locked."""
         self._permitted = False
@@ -117,6 +122,16 @@ class Ddl:
     def search_path(self) -> tuple[str, ...]:
         """The session's path; with its temporary schema once there is one, made in this statement or not."""
         return self.ctx.catalog.session_path((*self.inside, *self.ctx.search_path), self.ctx.session_id)
+
+    @property
+    def stores_bindings(self) -> bool:
+        """Whether all nodes can read the bindings of definitions."""
+        return self.store.coordinator.cluster_version >= ClusterVersion.V0_6
+
+    @property
+    def reader(self) -> Reader:
+        """Prints definitions with the schemas of all their names."""
+        return Reader(self.catalog, (), self.ctx.settings)
 
     @property
     def owner(self) -> int:
@@ -357,6 +372,8 @@ class Ddl:
                 self.transaction.put(key, value)
             else:
                 self.transaction.delete(key)
+        self.before = self.before if self.changes else self.catalog
+        self.changes += changes
         self.ctx.catalog = self.catalog.with_changes(changes)
 
     async def _with_members(self, changes: tuple[Change, ...]) -> tuple[Change, ...]:

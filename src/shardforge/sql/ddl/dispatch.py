@@ -17,6 +17,7 @@ from shardforge.sql.ddl.alter_object import alter_owner, alter_schema, rename
 from shardforge.sql.ddl.backfill.verification import verify_changed
 from shardforge.sql.ddl.comment import comment
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
+from shardforge.sql.ddl.conversion import keep_meanings
 from shardforge.sql.ddl.databases import alter_database, create_database, drop_database, refresh_collation_version
 from shardforge.sql.ddl.drop.statements import drop
 from shardforge.sql.ddl.extensions.altering import alter_members
@@ -181,6 +182,7 @@ async def on_current_catalog(ctx: DdlContext, text: str, work: Callable[[Ddl], A
         with naming_types(ctx.catalog, ctx.search_path):
             try:
                 result = await work(ddl)
+                await keep_meanings(ddl)
                 await verify_changed(ddl)
                 return result
             except OutdatedError:

@@ -15,7 +15,6 @@ from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expression, tree, walk
 from shardforge.sql.bind.dispatch import bind_in, location_of
-from shardforge.sql.bind.environment import NameUses
 from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_boolean, coerce_to_target
 from shardforge.sql.bind.expressions.collation import ordered
 from shardforge.sql.bind.expressions.domains import in_domains
@@ -45,6 +44,12 @@ def environment(ddl: Ddl, *, keep_conversions: bool = False) -> BindEnvironment:
         text=ddl.text,
         keep_conversions=keep_conversions,
     )
+
+
+def require_schemas(ddl: Ddl, used: BindEnvironment) -> None:
+    """Raises: 42501 without USAGE on the schemas that a new definition names. Other rights count when it runs."""
+    if ddl.ctx.access is not None:
+        ddl.ctx.access.check(tuple(need for need in used.needs.listed() if need.kind == "n"))
 
 
 def column_names(table: Table) -> dict[int, str]:
@@ -245,7 +250,7 @@ def assigned(ddl: Ddl, table: Table, column: Column, node: Node) -> tree.Express
 
 def policy(ddl: Ddl, table: Table, node: Node) -> None:
     """Raises what is wrong with the condition of a policy."""
-    shared = Shared(environment(ddl).for_definition(NameUses()))  # other policies play no part yet
+    shared = Shared(environment(ddl).for_definition())  # other policies play no part yet
     scope = Scope(shared)
     scope.namespace.append(open_row(scope, table, table.name, {c.id: tree.ColumnId(c.id) for c in table.columns}))
     coerce_boolean(scope, bind_in(scope, node, "policy"), "POLICY", location_of(node))

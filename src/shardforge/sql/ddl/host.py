@@ -104,6 +104,10 @@ class DdlContext(Protocol):
         """Whether the statement is run by code inside `as_owner`."""
         ...
 
+    def labels_of(self, catalog: CatalogSnapshot) -> AbstractContextManager[None]:
+        """Let the settings read the labels of enums from another catalog meanwhile."""
+        ...
+
     def as_owner(self, table: Table) -> AbstractContextManager[None]:
         """Let the table's owner be the current user meanwhile, and keep the owner's code from changing the session."""
         ...

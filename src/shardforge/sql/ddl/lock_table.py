@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardforge.errors import QueryError, TransactionError
+from shardforge.sql.bind.definitions import relation_of, select_of
 from shardforge.sql.bind.inheritance import children_of
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Table, View
@@ -15,7 +16,6 @@ from shardforge.sql.catalog.privileges import Access, access_of
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, missing
-from shardforge.sql.parse.statements import parse_query
 
 
 async def lock_table(ddl: Ddl, node: Node) -> str:
@@ -64,8 +64,8 @@ class _Locking:
             if view.has_option("security_invoker")
             else access_of(ddl.catalog, ddl.catalog.role_by_id(view.owner))
         )
-        for node in _range_vars(parse_query(view.query)):
-            found = find(ddl, node) if "schemaname" in node else None  # a stored query names only WITH queries without
+        for node in _range_vars(select_of(view)):
+            found = relation_of(ddl.catalog, node, ddl.catalog.session_path((), ddl.ctx.session_id))
             if isinstance(found, View) or (isinstance(found, Table) and found.query is None):
                 await self.lock(found, access, below=bool(node.get("inh")))
 

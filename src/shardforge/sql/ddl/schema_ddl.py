@@ -14,10 +14,8 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import Schema
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.extensions.guards import check_reusable
 from shardforge.sql.ddl.names import checked_name
-from shardforge.sql.ddl.views.query import DependentViews
 
 RunElement = Callable[[Ddl, Node], Awaitable[str]]
 _ORDER: Final = ("CreateSeqStmt", "CreateStmt", "ViewStmt", "IndexStmt", "CreateTrigStmt", "GrantStmt")
@@ -96,10 +94,4 @@ async def rename_schema(ddl: Ddl, old: str, new: str) -> None:
     if ddl.catalog.schema_by_name(new) is not None:
         raise QueryError(f'schema "{new}" already exists', "42P06")
     _check_name(new)
-    inside = {relation.id for relation in ddl.catalog.relations_of_schema(schema.id)}
-    types = {known.id for known in ddl.catalog.user_types.of_schema(schema.id)}
-    if any(types.intersection(view.depends_on_types) for _, view in Mentions(ddl.catalog).queries(*types)):
-        raise unsupported(f'renaming schema "{old}" while views depend on its types')
-    views = await DependentViews.of(ddl, *inside, word=old)
     await ddl.put(replace(schema, name=new))
-    await views.renew(ddl)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import each
-from shardforge.sql.bind import BindEnvironment, NameUses
+from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.query.from_clause import bind_view
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.descriptors import Database
@@ -78,7 +78,7 @@ def _check_views(ddl: Ddl, database: Database) -> None:
     if database.id != ddl.database_id and (other := ddl.store.snapshot_of(database.id)) is not None:
         catalog = other.with_changes([ddl.change(database)])
     for relation, view in each(list(catalog.queries())):
-        environment = BindEnvironment(catalog, view.search_path, ddl.ctx.settings).for_definition(NameUses())
+        environment = BindEnvironment(catalog, view.search_path, ddl.ctx.settings).for_definition()
         try:
             outputs = bind_view(Scope(Shared(environment)), view).outputs
         except QueryError as error:

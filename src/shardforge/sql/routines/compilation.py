@@ -14,6 +14,7 @@ from shardforge.encoding.letters import BLANKS
 from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.bind import BindEnvironment, resolve_type_name
+from shardforge.sql.bind.definitions import stored_definition
 from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.typenames import WrittenType, array_type
@@ -166,7 +167,8 @@ def compiled(routine: Routine, arg_types: Sequence[int], result: int, environmen
     """The routine for arguments of these types. Raises: 42601 and its kin."""
     if routine.language in OF_SYMBOLS:
         routine = replace(routine, language="sql", source=call_of(routine))
-    names = Names(label=routine.name)
+    definition = stored_definition(routine.bindings)
+    names = Names(label=definition.routine or routine.name)
     variables, outputs = _declare(routine.parameters, arg_types, names)
     result, fields = _result(routine, result, variables, outputs, environment.catalog)
     body = Compiled(
@@ -188,7 +190,9 @@ def compiled(routine: Routine, arg_types: Sequence[int], result: int, environmen
     source = _source_of(routine, environment.settings)
     if routine.language == "sql":
         body.preferred = "column"
-        body.statements = [Fragment(s.text.strip(BLANKS), names, n) for n, s in enumerate(parse(source), 1)]
+        body.statements = [
+            Fragment(s.text.strip(BLANKS), names, n, definition=definition) for n, s in enumerate(parse(source), 1)
+        ]
     elif routine.language != PYTHON:
         named = [parameter.name for parameter in routine.parameters if parameter.name]
         if twice := [name for name in named if named.count(name) > 1]:

@@ -15,6 +15,7 @@ from typing import Any, Final
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.sql.bind import BindEnvironment, bind_value
+from shardforge.sql.bind.definitions import BARE_SELECT, marked
 from shardforge.sql.bind.dml.current_of import with_keys
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import OutputColumn
@@ -36,7 +37,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
 from shardforge.sql.types.values import Record
 
-_PLAIN_SELECT = {"targetList", "limitOption", "op"}
+_PLAIN_SELECT = BARE_SELECT | {"targetList"}
 ANY_TYPE = (0, -1)
 """For an expression whose own type is wanted."""
 ONLY_COUNTED: Final = -2
@@ -102,7 +103,7 @@ def meaning_of(frame: Frame, fragment: Fragment) -> Meaning:
 
 def _prepare_value(frame: Frame, fragment: Fragment, target: tuple[int, int]) -> Value | Query:
     statement = checked(parse(f"SELECT {fragment.text}")[0])
-    select = statement.node["SelectStmt"]
+    select = marked(statement.node, fragment.definition)["SelectStmt"]
     if select.keys() <= _PLAIN_SELECT and len(select["targetList"]) == 1:
         node = select["targetList"][0]["ResTarget"]["val"]
         value, dependencies = frame.host.recorded(partial(_bind_value, frame, fragment, node, target))
@@ -189,7 +190,7 @@ async def rows_of(frame: Frame, source: Fragment | Dynamic, most: int = 0) -> Ro
         return await _run_dynamic(frame, source, most)
     plan = source.plan
     if plan is None or not frame.host.holds(plan.dependencies) or not _fits(plan.shapes, frame.values):
-        statement = _single(source.text) if plan is None else plan.statement
+        statement = _single(source) if plan is None else plan.statement
         plan = _prepare_query(frame, source, statement)
         if source.keyed:
             host = frame.host
@@ -221,11 +222,13 @@ def with_places(
     return keyed
 
 
-def _single(text: str) -> Statement:
-    statements = parse(text)
+def _single(fragment: Fragment) -> Statement:
+    statements = parse(fragment.text)
     if len(statements) != 1:
         raise QueryError("cannot run several statements as one", "42601")
-    return checked(statements[0])
+    statement = checked(statements[0])
+    marked(statement.node, fragment.definition)
+    return statement
 
 
 async def _run(frame: Frame, fragment: Fragment, prepared: Any, params: Sequence[Any], most: int) -> Rows:

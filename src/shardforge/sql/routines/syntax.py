@@ -8,6 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from shardforge.sql.bind.definitions import BY_PATH, Definition
+
 if TYPE_CHECKING:
     from shardforge.sql.routines.variables import Names
 
@@ -26,6 +28,8 @@ class Fragment:
     """The whole assignment whose value it is, for the context of errors."""
     keyed: bool = False
     """Whether the keys of its rows are asked for too: see `bind.dml.current_of`."""
+    definition: Definition = BY_PATH
+    """What its names mean, if it was bound when it was stored."""
     plan: Any = None
     """How it is run, once that is known (`fragments`)."""
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import frozen
 from shardforge.sql.bind import BindEnvironment
+from shardforge.sql.bind.definitions import EXPRESSION
 from shardforge.sql.catalog.descriptors import Routine, Table, Trigger
 from shardforge.sql.execute.dml.triggers import Event
 from shardforge.sql.routines.compilation import Types, name_in_contexts, read
@@ -54,7 +55,9 @@ def trigger_body(
     body.routine = routine
     read(body, routine.source, names, Types(environment, variables), environment.settings)
     if trigger is not None and table is not None and trigger.condition is not None:
-        body.condition = Fragment(with_virtual_columns(environment, table, trigger.condition), names, 0)
+        body.condition = Fragment(
+            with_virtual_columns(environment, table, trigger.condition), names, 0, definition=EXPRESSION
+        )
     return body
 
 

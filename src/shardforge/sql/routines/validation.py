@@ -12,6 +12,7 @@ from typing import Final
 from shardforge.encoding.storedtypes import multirange_of
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment, bind_statement, bind_value
+from shardforge.sql.bind.definitions import marked
 from shardforge.sql.bind.expressions.coercion import Coercion, can_coerce
 from shardforge.sql.bind.expressions.polymorphic import TYPES as POLYMORPHIC
 from shardforge.sql.bind.tree import Expression, OutputColumn, Query
@@ -158,7 +159,7 @@ def only_expression(body: Compiled, environment: BindEnvironment) -> Expression 
         return None
     _declare(body, body.statements[0], environment)
     try:
-        checked(statement)
+        marked(checked(statement).node, body.statements[0].definition)
         found = bind_value(query["targetList"][0]["ResTarget"]["val"], environment)
     except QueryError:  # the call of the function tells what is wrong
         return None

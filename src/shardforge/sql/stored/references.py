@@ -21,6 +21,7 @@ from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog import descriptors as d
 from shardforge.sql.catalog import named_objects as named
+from shardforge.sql.catalog.bindings import Binding, Bindings, BoundRow
 from shardforge.sql.catalog.collations import own_oid, renumbered
 from shardforge.sql.catalog.extensions import STORED_EXTENSION, InitialPrivileges
 from shardforge.sql.catalog.grants import DefaultPrivileges, Grant, Membership
@@ -56,7 +57,7 @@ class Kind(enum.Enum):
     USE = enum.auto()
     """An object that this one needs, such as a type. A copy may use a living one."""
     NAMED = enum.auto()
-    """The same, but a stored query spells its name. So no object of another name can take its place."""
+    """The same, but for a stored query. In a copy of one table, only the living object of that name takes its place."""
     FORMER = enum.auto()
     """An object that only dropped columns and old rows have used. It may be gone."""
 
@@ -276,6 +277,7 @@ _QUERY: Final = {
     "depends_on": _every(_NAMED),
     "depends_on_columns": _every(_item(0, _NAMED)),
     "depends_on_types": _every(_NAMED),
+    "bindings": _PART,
 }
 
 FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
@@ -324,6 +326,9 @@ FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
     },
     d.Policy: {"oid": _OWN, "roles": _at_least_one(_ROLE), "using": _PART, "check": _PART},
     Rule: _QUERY | {"oid": _OWN, "condition": _text, "actions": _every(_text)},
+    Bindings: {"names": _every(_PART), "rows": _every(_PART)},
+    Binding: {"oid": _NAMED, "types": _every(_FORMER)},
+    BoundRow: {"oid": _NAMED},
     Partitioning: {"columns": _every(_PART)},
     PartitionColumn: _KEY_COLUMN,
     PartitionBound: {"parent": _LINK},
@@ -353,6 +358,7 @@ FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
         "result_domain": _USE,
         "aggregate": _PART,
         "uses": _PART,
+        "bindings": _PART,
         "operators": _some(_PART),
         "casts": _some(_PART),
     },

@@ -6,6 +6,7 @@ Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (pg_get_functiondef).
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Final
 
 from shardforge.encoding.letters import BLANKS
@@ -35,6 +36,11 @@ def has_block(routine: Routine) -> bool:
     return not routine.source or routine.source.endswith(";\n")
 
 
+def source_of(routine: Routine, texts: Sequence[str]) -> str:
+    """Such a body with these statements."""
+    return "".join(f"{text};\n" for text in texts) if has_block(routine) else texts[0]
+
+
 def standard_body(routine: Routine) -> str:
     """RETURN or BEGIN ATOMIC, as it is stored."""
     if not has_block(routine):
@@ -43,10 +49,15 @@ def standard_body(routine: Routine) -> str:
     return f"BEGIN ATOMIC\n{lines}END"
 
 
+def listed_names(value: str) -> list[str]:
+    """The names in the stored value of one of the `NAME_LISTS`."""
+    return [bare.strip(BLANKS) or quoted.replace('""', '"') for quoted, bare in _LISTED.findall(value)]
+
+
 def _setting(name: str, value: str) -> str:
     values = [value]
     if name in NAME_LISTS:
-        values = [bare.strip(BLANKS) or quoted.replace('""', '"') for quoted, bare in _LISTED.findall(value)] or [""]
+        values = listed_names(value) or [""]
     text = ", ".join(map(quote_literal, values))
     return f" SET {quote_identifier(name)} TO {text}\n"
 

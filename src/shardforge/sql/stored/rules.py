@@ -13,26 +13,33 @@ from itertools import chain
 from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
+from shardforge.sql.bind.definitions import (
+    BARE_SELECT,
+    MARK,
+    Definition,
+    definition_of,
+    relation_of,
+    select_of,
+    stored_expression,
+)
+from shardforge.sql.bind.dml.current_names import with_current_names
 from shardforge.sql.bind.dml.revealed import BELOW
 from shardforge.sql.bind.dml.view_columns import (
     Ruled,
     changed_relations,
     names_below,
-    select_of,
     shown_columns,
-    source_names,
     sources,
     with_view_defaults,
 )
+from shardforge.sql.bind.known_columns import source_names
 from shardforge.sql.bind.names import column_name
 from shardforge.sql.bind.tables import column_default
 from shardforge.sql.catalog.descriptors import Column, Table, View
-from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.catalog.rules import INSERT, Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.usertypes import named_types
-from shardforge.sql.parse import parse_expression, parse_type_name
-from shardforge.sql.stored.ruleutils import format_type
+from shardforge.sql.parse import parse_type_name
+from shardforge.sql.stored.ruleutils import type_or_domain
 from shardforge.sql.types.registry import STORED_COMPOSITE
 
 Node = dict[str, Any]
@@ -45,6 +52,8 @@ _SOURCE: Final = "*SOURCE*"
 _SIDES: Final = ("old", "new")
 _CUT: Final = frozenset({1042, 1043, 1560, 1562})
 """char, varchar, bit and varbit: an explicit cast would cut a value that is too long, instead of refusing it."""
+_NOT_RETURNED: Final[Node] = {"RETURNING a column that is newer than the rule": {}}
+"""The binder refuses a node that it does not know, by its name."""
 _NULL: Final[Node] = {"A_Const": {"isnull": True}}
 
 
@@ -84,17 +93,10 @@ def target(value: Node, name: str) -> Node:
     return {"ResTarget": {"name": name, "val": value}}
 
 
-def typed(catalog: CatalogSnapshot, value: Node, column: Column) -> Node:
-    """A value as one of a column's type."""
-    oid = column.domain or column.type_oid
-    text = format_type(oid, -1 if column.type_oid in _CUT else column.typmod)
-    found = catalog.type_by_id(oid)
-    for name, own in [] if found is None else named_types(found):
-        if found is not None and oid in (own, own + 1):  # the array over a type has the next oid
-            schema = catalog.schema_by_id(found.schema_id)
-            assert schema is not None, "a type's schema exists while the type does"
-            text = quote_qualified(schema.name, name) + "[]" * (oid - own)
-    return {"TypeCast": {"arg": value, "typeName": parse_type_name(text)}}
+def typed(value: Node, column: Column) -> Node:
+    """A value as one of a column's type. A literal is read by its own definition."""
+    text = type_or_domain(column.type_oid, -1 if column.type_oid in _CUT else column.typmod, column.domain)
+    return {"TypeCast": {"arg": value, "typeName": parse_type_name(text), MARK: definition_of(*value.values())}}
 
 
 # ---- the rows that a statement is about ----------------------------------------------------------
@@ -103,13 +105,13 @@ def typed(catalog: CatalogSnapshot, value: Node, column: Column) -> Node:
 def _value(catalog: CatalogSnapshot, value: Node | None, relation: Table | View, column: Column) -> Node:
     """A value for a column of a relation. None and DEFAULT give its default; a generated column has none yet."""
     if value is not None and "SetToDefault" not in value:
-        return typed(catalog, value, column)
+        return typed(value, column)
     if column.identity and column.default is None:
         sequence = catalog.identity_sequence(relation.id, column.id)
         assert sequence is not None, "an identity column has a sequence"
-        return typed(catalog, {"NextValueExpr": {"seqid": int(sequence.id)}}, column)
+        return typed({"NextValueExpr": {"seqid": int(sequence.id)}}, column)
     text = column_default(column, catalog)
-    return typed(catalog, _NULL if text is None or column.generated is not None else parse_expression(text), column)
+    return typed(_NULL if text is None or column.generated is not None else stored_expression(text), column)
 
 
 def _substituted(node: Any, alias: str, values: Mapping[str, Node]) -> Any:
@@ -136,6 +138,8 @@ class StatementRows:
         self.relation, self._views = ruled.relation, ruled.views
         self._named = ruled.views[0] if ruled.views else ruled.relation
         self.kind, self.node = next(iter(node.items()))
+        self._reveals = bool(self._views) or definition_of(self.node).has_bindings
+        """Whether the statement may lack today's names for the columns."""
         self.columns = [c for c in with_view_defaults(self._views, self.relation) if not c.dropped and not c.hidden]
         self._width = width
         self._alias = self.node["relation"].get("alias", {}).get("aliasname", self.node["relation"]["relname"])
@@ -146,7 +150,7 @@ class StatementRows:
     def range_var(self) -> Node:
         """The statement's relation, over which `value` can be used."""
         given: Node = self.node["relation"]
-        return {**given, "reveals": self.relation.id} if self._views else given
+        return {**given, "reveals": self.relation.id} if self._reveals else given
 
     def rows(self) -> Node:
         """The SELECT of them."""
@@ -179,7 +183,7 @@ class StatementRows:
             return self._computed(column, {c.name: self.value(side, c.name) for c in self.columns if not c.virtual})
         if side == "new" and name in self.assigned:
             return self.assigned[name]
-        return reference(BELOW if self._views else self._alias, name)
+        return reference(BELOW if self._reveals else self._alias, name)
 
     def writable(self) -> dict[str, str]:
         """The columns that an INSERT can give, by the statement's names for them."""
@@ -217,13 +221,17 @@ class StatementRows:
     def returned(self, wanted: list[Node], action: Node) -> list[Node]:
         """The entries of a RETURNING, over an action whose own RETURNING gives the relation's columns."""
         given = [item["ResTarget"]["val"] for item in action["returningClause"]["exprs"]]
-        values = {column.name: value for column, value in zip(self.columns, given, strict=True)}
+        pairs = zip(definition_of(action).columns(self.relation), given, strict=False)
+        by_number = {column.id: value for (_, column), value in pairs if column is not None}
+        row = [by_number.get(column.id, _NOT_RETURNED) for column in self.columns]
         for view, below in self._upwards():
             query = select_of(view)
-            alias, names = source_names(query, [column.name for column in shown_columns(below)])
-            known = dict(zip(names, values.values(), strict=True))
-            entries = zip(view.columns, query["targetList"], strict=True)
-            values = {column.name: _substituted(entry["ResTarget"]["val"], alias, known) for column, entry in entries}
+            alias, names = source_names(query, below)
+            known = dict(zip(names, row, strict=True))
+            row = [_substituted(entry["ResTarget"]["val"], alias, known) for entry in query["targetList"]]
+        values = {
+            name: one for name, one in zip(definition_of(self.node).names_of(self._named), row, strict=True) if name
+        }
         found: list[Node] = []
         for item in wanted:
             value = item["ResTarget"]["val"]
@@ -264,7 +272,7 @@ class StatementRows:
         source = self.node.get("selectStmt", {}).get("SelectStmt")
         if source is None:
             return [[]]
-        plain = source.keys() <= {"valuesLists", "limitOption", "op"}
+        plain = source.keys() <= BARE_SELECT | {"valuesLists"}
         if not plain or "valuesLists" not in source:
             return None
         return [item["List"]["items"] for item in source["valuesLists"]]
@@ -310,7 +318,7 @@ class StatementRows:
     def _computed(self, column: Column, row: Mapping[str, Node]) -> Node:
         """A virtual column of `new`, over the values of the others."""
         assert column.generated is not None, "it is virtual"
-        return typed(self._catalog, _substituted(parse_expression(column.generated), "", row), column)
+        return typed(_substituted(stored_expression(column.generated), "", row), column)
 
 
 def _part(value: Node) -> Node:
@@ -334,13 +342,23 @@ def _part(value: Node) -> Node:
 
 
 def replaced(
-    node: Any, relation: Table | View, value: Callable[[str, str], Node], sides: Sequence[str] = _SIDES
+    node: Any,
+    definition: Definition,
+    relation: Table | View,
+    value: Callable[[str, str], Node],
+    sides: Sequence[str] = _SIDES,
 ) -> Any:
     """The tree with `value(side, column)` for the columns of `old` and `new`.
 
     What has none of them stays the same object. Raises: 42703, and 42P17 for a side that the event has not.
     """
     names = [column.name for column in shown_columns(relation)]
+
+    def column_of(side: str, name: str) -> Node:
+        column = definition.column(relation, name)
+        if column is None:
+            raise QueryError(f"column {side}.{name} does not exist", "42703")
+        return value(side, column.name)
 
     def side_of(item: Any) -> tuple[str, list[Node]] | None:
         fields = item.get("ColumnRef", {}).get("fields", []) if isinstance(item, dict) else []
@@ -371,7 +389,7 @@ def replaced(
         found = side_of(inner)
         if found is None or "A_Star" not in found[1][0]:
             return [visit(item)]
-        values = [value(found[0], name) for name in names]
+        values = [column_of(found[0], name) for name, _ in definition.columns(relation)]
         return values if inner is item else [{"ResTarget": {"val": one}} for one in values]
 
     def visit(item: Any, kind: str = "") -> Any:
@@ -384,11 +402,8 @@ def replaced(
             side, (first, *rest) = found
             if "A_Star" in first:
                 return whole(side)
-            name = first["String"]["sval"]
-            if name not in names:
-                raise QueryError(f"column {side}.{name} does not exist", "42703")
-            column = value(side, name)
-            return {"A_Indirection": {"arg": column, "indirection": rest}} if rest else column
+            column = column_of(side, first["String"]["sval"])
+            return {"A_Indirection": {"arg": column, "indirection": rest, MARK: definition}} if rest else column
         changed = {key: inside(kind, key, inner) for key, inner in item.items()}
         return item if all(changed[key] is item[key] for key in item) else changed
 
@@ -440,11 +455,11 @@ def names_rows(node: Any) -> bool:
 
 def with_typed_values(catalog: CatalogSnapshot, path: Sequence[str], action: Node) -> Node:
     """An INSERT of several rows of VALUES that can be read as a subquery: with types, and with values for DEFAULT."""
-    node = action.get("InsertStmt", {})
+    node = with_current_names(catalog, path, action.get("InsertStmt", {}))
     inner = node.get("selectStmt", {}).get("SelectStmt", {})
     if len(inner.get("valuesLists", ())) < 2 or "cols" not in node:
         return action
-    named = catalog.relation(node["relation"].get("schemaname"), node["relation"]["relname"], path)
+    named = relation_of(catalog, node["relation"], path)
     entries = [item["ResTarget"] for item in node["cols"]]
     rows = [item["List"]["items"] for item in inner["valuesLists"]]
     if not isinstance(named, Table | View) or any(len(row) != len(entries) for row in rows):
@@ -486,7 +501,7 @@ def joined(action: Node, rows: Node | None, conditions: Sequence[Node] = ()) -> 
         return {kind: {**node, "cols": [], "selectStmt": {"SelectStmt": select([], source, conditions)}}}
     inner = node["selectStmt"]["SelectStmt"]
     lists = inner.get("valuesLists", [])
-    if "cols" in node and len(lists) == 1 and inner.keys() <= {"valuesLists", "limitOption", "op"}:
+    if "cols" in node and len(lists) == 1 and inner.keys() <= BARE_SELECT | {"valuesLists"}:
         pairs = list(zip(node["cols"], lists[0]["List"]["items"], strict=False))
         given = [(column, value) for column, value in pairs if "SetToDefault" not in value]
         made = select([{"ResTarget": {"val": value}} for _, value in given], source, conditions)

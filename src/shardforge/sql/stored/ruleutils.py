@@ -49,7 +49,8 @@ def format_type(oid: int, typmod: int = -1) -> str:
     return plain_format(oid, typmod)
 
 
-def _type_or_domain(oid: int, typmod: int, domain: int) -> str:
+def type_or_domain(oid: int, typmod: int, domain: int) -> str:
+    """The same for a type that may be a domain."""
     if domain % 2:  # the array over a domain has the next oid
         return f"{STORED_DOMAIN}{domain - 1}_{type_by_oid(oid).element}[]"
     return f"{STORED_DOMAIN}{domain}_{oid}" if domain else format_type(oid, typmod)
@@ -135,7 +136,7 @@ class _Printer:
             case tree.FieldChecks() | tree.ArrayCast(element=tree.FieldChecks()):
                 return self.show(e.arg)
             case tree.DomainCast(domain=domain) | tree.ArrayCast(element=tree.DomainCast(domain=domain)):
-                return f"({self.show(e.arg)})::{_type_or_domain(e.type, -1, domain + isinstance(e, tree.ArrayCast))}"
+                return f"({self.show(e.arg)})::{type_or_domain(e.type, -1, domain + isinstance(e, tree.ArrayCast))}"
             case tree.Relabel() | tree.IoCast() | tree.ArrayCast() | tree.LengthCoercion():
                 return self._cast(e)
             case tree.Placeholder():
@@ -186,7 +187,7 @@ class _Printer:
             case tree.XmlValue():
                 return self._xml(e)
             case _ if isinstance(e, JsonExpression):
-                return JsonSyntax(self.show, _type_or_domain).text(e)
+                return JsonSyntax(self.show, type_or_domain).text(e)
             case _:
                 raise unsupported("this kind of expression in a stored definition")
 
@@ -198,7 +199,8 @@ class _Printer:
 
     def _row(self, e: tree.RowExpr) -> str:
         if self._stays_whole(e):
-            return f"{STORED_ROW}.*"
+            names = [self._columns[arg.column] for arg in e.args[:1] if isinstance(arg, tree.ColumnRef)]
+            return f"{names[0][0] if names and isinstance(names[0], tuple) else STORED_ROW}.*"
         return self._fields(e.args) + (f"::{format_type(e.type)}" if e.type in COMPOSITE_OIDS else "")
 
     def _fields(self, items: tuple[tree.Expression, ...]) -> str:

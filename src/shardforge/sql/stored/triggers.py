@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from shardforge.sql.bind import BindEnvironment
+from shardforge.sql.bind.definitions import EXPRESSION, definition_of
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.scope import Scope, Shared
@@ -28,6 +29,7 @@ def bind_condition(
 ) -> tuple[Expression, dict[int, tuple[str, str]]]:
     """A WHEN over the rows `old` and `new`, and what its columns are called: (row, name in `named`)."""
     shared = Shared(environment)
+    shared.silent = definition_of(*node.values()) is EXPRESSION
     scope = Scope(shared)
     shown: dict[int, tuple[str, str]] = {}
     names = {column.id: column.name for column in named.columns}

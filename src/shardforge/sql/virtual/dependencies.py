@@ -201,8 +201,12 @@ def _uses(ctx: VirtualContext, classid: int, oid: int, uses: Uses) -> Iterator[R
             yield _depends(classid, oid, TABLES[type(named)], used, "n")
         elif ctx.snapshot.routines.get(used) is not None:
             yield _depends(classid, oid, PROC, used, "n")
-        elif ctx.snapshot.type_by_id(used) is not None:
+        elif ctx.snapshot.type_by_id(used) or ctx.snapshot.row_type(used):
             yield _depends(classid, oid, TYPE, used, "n")
+        elif used in ctx.snapshot.parts.constraints:
+            yield _depends(classid, oid, CONSTRAINT, used, "n")
+        elif any(operator.oid == used for _, operator in ctx.snapshot.routines.operators()):
+            yield _depends(classid, oid, OPERATOR, used, "n")
 
 
 def _calls(ctx: VirtualContext, classid: int, oid: int, text: str | None) -> Iterator[Record]:

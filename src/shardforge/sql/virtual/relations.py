@@ -7,8 +7,10 @@ from functools import cache
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
+from shardforge.errors import QueryError
 from shardforge.sql import pgdata
-from shardforge.sql.bind import BindEnvironment, NameUses
+from shardforge.sql.bind import BindEnvironment
+from shardforge.sql.bind.definitions import is_unbound
 from shardforge.sql.bind.inheritance import has_children
 from shardforge.sql.bind.query.from_clause import bind_view
 from shardforge.sql.bind.scope import Scope, Shared
@@ -466,11 +468,16 @@ def meaning(ctx: VirtualContext, oid: int, view: View) -> Meaning:
     keys: set[int] = set()
     # The query is bound as a definition: policies and unpopulated views below it raise no error.
     environment = BindEnvironment(snapshot, view.search_path, ctx.settings, grouping_keys=keys)
-    query = bind_view(Scope(Shared(environment.for_definition(NameUses()))), view)
+    try:
+        outputs = bind_view(Scope(Shared(environment.for_definition())), view).outputs
+    except QueryError as error:
+        if not is_unbound(error):
+            raise
+        outputs = ()  # it must not stop the dump of other objects
     entries = [
         f"{{TARGETENTRY :resno {number} :resname {output.name} :ressortgroupref 0 :resorigtbl {output.table}"
         f" :resorigcol {output.attnum} :resjunk false}}"
-        for number, output in enumerate(query.outputs, start=1)
+        for number, output in enumerate(outputs, start=1)
     ]
     targets = f"({{QUERY :commandType 1 :targetList ({' '.join(entries)}) :override 0}})"
     made = Meaning(targets, frozenset(keys))

@@ -6,7 +6,7 @@ import pytest
 
 from shardforge.errors import QueryError
 from shardforge.node import Node
-from shardforge.sql.bind import BindEnvironment, NameUses, bind_statement, tree, walk
+from shardforge.sql.bind import BindEnvironment, bind_statement, tree, walk
 from shardforge.sql.parse import parse
 from shardforge.sql.session.session import Session
 from tests.fixtures import session_after
@@ -94,6 +94,5 @@ async def test_policies_apply_unless_the_environment_says_otherwise(session: Ses
     await run(session, "set role reader")
     catalog, settings, query = session.catalog, session.settings, "select * from t"
     assert asks_tenant(query, BindEnvironment(catalog, settings=settings))
-    assert asks_tenant(query, BindEnvironment(catalog, settings=settings, names=NameUses()))
-    assert not asks_tenant(query, BindEnvironment(catalog, settings=settings).for_definition(NameUses()))
-    assert not asks_tenant(query, BindEnvironment(catalog, ignores_policies=True))
+    assert not asks_tenant(query, BindEnvironment(catalog, settings=settings).for_definition())
+    assert not asks_tenant(query, BindEnvironment(catalog, defines=True))

@@ -11,6 +11,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.dml.implication import implies
 from shardforge.sql.bind.expressions.casts import coerce_boolean, resolve_unknown
+from shardforge.sql.bind.expressions.literals import collation_of
 from shardforge.sql.bind.missing import missing_column
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tables import (
@@ -28,7 +29,6 @@ from shardforge.sql.bind.tree import (
 from shardforge.sql.bind.typenames import strings
 from shardforge.sql.bind.walk import conjuncts, field_names, references
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
-from shardforge.sql.catalog.object_names import collation_named
 from shardforge.sql.catalog.operator_classes import compares_as
 
 NO_ARBITER: Final = "there is no unique or exclusion constraint matching the ON CONFLICT specification"
@@ -86,8 +86,7 @@ def _element(scope: Scope, table: Table, node: Node, location: int) -> _Element:
         key = column.id
     else:
         key = resolve_unknown(scope, bind_in(scope, node["expr"], "index"), None)
-    catalog, path = scope.shared.catalog, scope.shared.env.search_path
-    collation = collation_named(catalog, strings(node["collation"]), path) if "collation" in node else None
+    collation = collation_of(scope.shared, {"collname": node["collation"]}, None) if "collation" in node else None
     return _Element(key, collation, strings(node["opclass"])[-1] if "opclass" in node else None)
 
 

@@ -239,6 +239,13 @@ def _check_width(
         raise scope.shared.error("INSERT has more target columns than expressions", "42601", sites[width])
 
 
+def _written(scope: Scope, table: Table, targets: list[Column]) -> list[Column]:
+    """Tell a new definition of the columns that get values. Without their list, it relies on their places."""
+    for column in targets:
+        scope.shared.definition.record_use(table.id, column.id)
+    return targets
+
+
 def _from_long_values(
     scope: Scope, table: Table, values: LongValues, node: Node, targets: list[Column], override: str
 ) -> tuple[Relation, tuple[ColumnId, ...], list[Column]] | None:
@@ -265,7 +272,7 @@ def _from_values(
     width = len(values.rows[0])
     extra = values.sites[0][len(targets)] if width > len(targets) else None
     _check_width(scope, width, targets, sites, extra, "cols" in node)
-    targets = targets[:width]
+    targets = _written(scope, table, targets[:width])
     for offset, item in enumerate(node.get("cols", [])):
         steps = item["ResTarget"].get("indirection")
         if steps and any(row[offset] is None for row in each(values.rows)):
@@ -367,7 +374,7 @@ def _from_query(
         query = bind_query(child, select)
         _check_width(scope, len(query.outputs), targets, sites, None, explicit)
         places = [None] * len(query.outputs)
-    targets = targets[: len(query.outputs)]
+    targets = _written(scope, table, targets[: len(query.outputs)])
     return _project(scope, query, targets, places, override)
 
 

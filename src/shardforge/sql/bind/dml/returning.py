@@ -26,7 +26,7 @@ def open_target(scope: Scope, node: Node, verb: str) -> ChangeTarget:
     """The relation that a statement changes."""
     name = node["relname"]
     location = node.get("location", 0)
-    variables = scope.shared.env.variables
+    variables = scope.shared.variables
     if variables is not None and "schemaname" not in node and variables.relation(name):
         raise scope.shared.error(f'relation "{name}" cannot be the target of a modifying statement', "0A000")
     found = lookup_relation(scope, node)  # never a WITH query, even one of that name
@@ -34,8 +34,7 @@ def open_target(scope: Scope, node: Node, verb: str) -> ChangeTarget:
         raise scope.shared.error(f'cannot change materialized view "{found.name}"', "42809")
     if isinstance(found, Table | View):
         env, event = scope.shared.env, verb[0].lower()
-        stored = env.names is not None
-        ruled = None if stored else rules_due(env.catalog, found, node, event, replica=env.settings.replica)
+        ruled = None if env.defines else rules_due(env.catalog, found, node, event, replica=env.settings.replica)
         if ruled is not None:
             raise _not_rewritten(scope, ruled.rules)
         return target_of(scope, found, node["alias"]["aliasname"] if "alias" in node else name, verb)
@@ -90,7 +89,7 @@ def row_aliases(scope: Scope, node: Node) -> dict[str, str]:
         if name in aliases.values() or find_relation(scope, None, name, at):
             raise scope.shared.error(f'table name "{name}" specified more than once', "42712", at)
         aliases[side.lower()] = name
-    variables = scope.shared.env.variables
+    variables = scope.shared.variables
     for side in ("old", "new"):
         meant = side not in (*aliases, *aliases.values()) and _mentions(node["exprs"], side)
         meant = meant and not find_relation(scope, None, side, None)

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from shardforge.sql.bind.dml.view_columns import select_of, written_below
+from shardforge.sql.bind.definitions import select_of
+from shardforge.sql.bind.dml.view_columns import written_below
 from shardforge.sql.bind.dml.view_targets import ViewCondition, shown_rows, through_views
 from shardforge.sql.bind.partitions import table_item
 from shardforge.sql.bind.query.from_clause import lookup_relation, open_view
@@ -44,7 +45,7 @@ def bind_revealed(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
     if isinstance(relation, View):
         item = open_view(scope, relation, alias)
     else:
-        item = table_item(scope, relation, alias, select_of(views[0])["fromClause"][0]["RangeVar"])
+        item = table_item(scope, relation, alias, select_of(views[0])["fromClause"][0]["RangeVar"] if views else node)
         with as_reader_of(scope, views):
             item.policies = visible_rows(scope, relation, Visible(alias, item.columns, item), "r")
     row = Visible(alias, item.columns, item)

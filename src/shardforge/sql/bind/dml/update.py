@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from shardforge.sql.bind.definitions import select_of
 from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.dml.returning import bind_returning, open_target
 from shardforge.sql.bind.dml.revealed import revealed
 from shardforge.sql.bind.dml.set_clause import bind_set_clause
-from shardforge.sql.bind.dml.view_columns import select_of
 from shardforge.sql.bind.dml.view_targets import ChangeTarget, ViewCondition, shown_rows
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.inheritance import has_children, whole_table

@@ -13,21 +13,17 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
+from shardforge.sql.bind.definitions import definition_of, relation_of, select_of
+from shardforge.sql.bind.known_columns import source_names
 from shardforge.sql.bind.scope import Node
+from shardforge.sql.catalog.bindings import Sort
 from shardforge.sql.catalog.descriptors import Column, Table, View
 from shardforge.sql.catalog.rules import Rule, enabled
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.parse.statements import parse_query
 
 _DOING: Final = {"INSERT": "insert into", "UPDATE": "update", "DELETE": "delete from"}
 _HINT_WORD: Final = {"INSERT": "inserting into", "UPDATE": "updating", "DELETE": "deleting from"}
 _ONE_RELATION: Final = "Views that do not select from a single table or view are not automatically updatable."
-
-
-def select_of(view: View) -> Node:
-    """The view's query."""
-    select: Node = parse_query(view.query)["SelectStmt"]
-    return select
 
 
 def shown_columns(relation: Table | View) -> list[Column]:
@@ -38,10 +34,9 @@ def shown_columns(relation: Table | View) -> list[Column]:
 def relation_below(catalog: CatalogSnapshot, view: View) -> Table | View | None:
     """The relation whose rows a view shows one for one; None when there is none."""
     select = select_of(view)
-    if reason_against(select):
+    if reason_against(catalog, select):
         return None
-    source = select["fromClause"][0]["RangeVar"]
-    found = catalog.relation(source.get("schemaname"), source["relname"], view.search_path)
+    found = relation_of(catalog, select["fromClause"][0]["RangeVar"], view.search_path)
     return found if isinstance(found, View) or (isinstance(found, Table) and found.query is None) else None
 
 
@@ -49,7 +44,7 @@ def written_below(catalog: CatalogSnapshot, view: View, verb: str) -> Table | Vi
     """The relation that a statement on the view changes. Raises: 55000."""
     below = relation_below(catalog, view)
     if below is None:
-        raise refusal(view, verb, reason_against(select_of(view)) or _ONE_RELATION)
+        raise refusal(view, verb, reason_against(catalog, select_of(view)) or _ONE_RELATION)
     if verb != "DELETE" and not sources(view, below):
         raise refusal(view, verb, "Views that have no updatable columns are not automatically updatable.")
     return below
@@ -77,12 +72,12 @@ _CLAUSES: Final = (
 )
 
 
-def reason_against(select: Node) -> str:
+def reason_against(catalog: CatalogSnapshot, select: Node) -> str:
     """The reason why a view with this query is not updatable; '' when it is."""
     for clause, reason in _CLAUSES:
         if clause in select:
             return reason
-    kinds = {kind for item in select.get("targetList", []) for kind in _kinds_called(item)}
+    kinds = {kind for item in select.get("targetList", []) for kind in _kinds_called(catalog, item)}
     for kind, reason in (
         ("a", "Views that return aggregate functions are not automatically updatable."),
         ("w", "Views that return window functions are not automatically updatable."),
@@ -94,19 +89,23 @@ def reason_against(select: Node) -> str:
     return "" if len(sources) == 1 and "RangeVar" in sources[0] else _ONE_RELATION
 
 
-def _kinds_called(node: Any) -> set[str]:
+def _kinds_called(catalog: CatalogSnapshot, node: Any) -> set[str]:
     """The kinds of functions that an expression calls, subqueries left out: a aggregate, w window, s of sets."""
     if isinstance(node, list):
-        return {kind for item in node for kind in _kinds_called(item)}
+        return {kind for item in node for kind in _kinds_called(catalog, item)}
     if not isinstance(node, dict) or "SubLink" in node or "JsonArrayQueryConstructor" in node:
         return set()
-    found = {kind for value in node.values() for kind in _kinds_called(value)}
+    found = {kind for value in node.values() for kind in _kinds_called(catalog, value)}
     if (aggregate := node.get("JsonArrayAgg") or node.get("JsonObjectAgg")) is not None:
         found.add("w" if "over" in aggregate["constructor"] else "a")
     call = node.get("FuncCall")
     if call is not None:
         *schema, name = (part["String"]["sval"] for part in call["funcname"])
         rows = pgdata.procs_named(name) or (pgdata.newer_procs_named(name) if schema == ["pg_catalog"] else ())
+        if definition_of(call).is_fixed:
+            called = definition_of(call).overloads(Sort.FUNCTION, (*schema, name))
+            own = (known.row for known in map(catalog.routines.get, called) if known is not None)
+            rows = (*own, *filter(None, map(pgdata.proc_by_oid, called)))
         if "over" in call:
             found.add("w")
         elif rows:
@@ -170,20 +169,10 @@ def rules_due(catalog: CatalogSnapshot, named: Table | View, node: Node, event: 
 # ---- names ---------------------------------------------------------------------------------------
 
 
-def source_names(select: Node, columns: list[str]) -> tuple[str, list[str]]:
-    """(name of the relation, names of its columns) in the view's query."""
-    source = select["fromClause"][0]["RangeVar"]
-    alias = source.get("alias", {})
-    given = [item["String"]["sval"] for item in alias.get("colnames", [])]
-    return alias.get("aliasname", source["relname"]), [*given, *columns[len(given) :]]
-
-
 def columns_read(view: View, below: Table | View) -> list[Column]:
     """The columns of the relation below a view that its query names."""
-    if isinstance(below, Table):
-        return [column for column in below.columns if (below.id, column.id) in view.depends_on_columns]
     select, columns = select_of(view), shown_columns(below)
-    alias, names = source_names(select, [column.name for column in columns])
+    alias, names = source_names(select, below)
     named: set[str] = set()
     waiting: list[object] = [select]
     while waiting:
@@ -209,7 +198,7 @@ def plain_name(node: Node) -> str | None:
 def sources(view: View, below: Table | View) -> dict[str, str]:
     """Map each view column that is a plain column of the relation below to its name there."""
     select, own = select_of(view), [column.name for column in shown_columns(below)]
-    known = dict(zip(source_names(select, own)[1], own, strict=True))
+    known = dict(zip(source_names(select, below)[1], own, strict=True))
     pairs = zip(view.columns, map(plain_name, select.get("targetList", [])), strict=True)
     return {column.name: known[name] for column, name in pairs if name in known}
 

@@ -15,20 +15,20 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from shardforge.sql.bind.definitions import select_of
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.dml.view_columns import (
     columns_read,
     names_below,
     plain_name,
-    select_of,
     shown_columns,
-    source_names,
     sources,
     with_view_defaults,
     written_below,
 )
 from shardforge.sql.bind.expressions.casts import coerce_boolean
-from shardforge.sql.bind.scope import NO_RIGHT, RangeColumn, Scope, Visible
+from shardforge.sql.bind.known_columns import known_row, source_row
+from shardforge.sql.bind.scope import RangeColumn, Scope, Visible
 from shardforge.sql.bind.tables import with_identities
 from shardforge.sql.bind.tree import AllowedRows, Expression, Filter, Relation, RowTest
 from shardforge.sql.catalog.descriptors import Column, Table, View
@@ -63,13 +63,17 @@ class ChangeTarget:
     triggered: View | None = None
     """The view that `table` stands for."""
 
+    def _levels(self) -> Iterable[tuple[View, Table | View]]:
+        """The views, each with the relation below it."""
+        return zip(self.views, (self.triggered or self.table, *self.views), strict=False)
+
     def note(self, scope: Scope, attnums: Iterable[int], right: str) -> None:
         """Note a right on columns of the table: for the statement on the outermost view, and for each view's owner on
         what it shows."""
         changed, needs = set(attnums), scope.shared.env.needs
         levels: list[tuple[Table | View, Table]] = [(self.table, self.table)]
         for view in self.views:
-            levels.append((view, _renamed(view, levels[-1][1])))
+            levels.append((view, _renamed(view, *levels[-1])))
         with ExitStack() as inside:
             for relation, named in reversed(levels):
                 shown = [column for column in relation.columns if isinstance(relation, Table) or not column.dropped]
@@ -84,8 +88,7 @@ class ChangeTarget:
         needs = scope.shared.env.needs
         if not self.views or not needs.reads(self.views[-1].id):
             return
-        levels: list[Table | View] = [self.triggered or self.table, *self.views]
-        for view, below in zip(self.views, levels, strict=False):
+        for view, below in self._levels():
             with needs.in_view(view):
                 needs.relation(below.id, "r")
                 for column in columns_read(view, below):
@@ -110,15 +113,15 @@ class ChangeTarget:
 
     def shown(self, scope: Scope, row: Visible) -> Visible:
         """A row of the table as the statement sees it."""
-        for view in self.views:
-            row, _ = _through(scope, view, row)
-        return row
+        for view, below in self._levels():
+            row, _ = _through(scope, view, below, row)
+        return known_row(scope.shared.definition, self.views[-1] if self.views else self.table, row)
 
     def conditions(self, scope: Scope, row: Visible) -> list[ViewCondition]:
         """The WHERE conditions of the views, the innermost first."""
         found = []
-        for view in self.views:
-            row, condition = _through(scope, view, row)
+        for view, below in self._levels():
+            row, condition = _through(scope, view, below, row)
             if condition is not None:
                 found.append(ViewCondition(condition, view.has_option("security_barrier")))
         return found
@@ -126,16 +129,16 @@ class ChangeTarget:
     def check_options(self, scope: Scope, row: Visible) -> tuple[RowTest, ...]:
         """The tests of WITH CHECK OPTION for a new row. A CASCADED option covers the views below too."""
         checks: list[RowTest] = []
-        below: list[RowTest] = []
-        for view in self.views:
-            row, condition = _through(scope, view, row)
+        inner: list[RowTest] = []
+        for view, below in self._levels():
+            row, condition = _through(scope, view, below, row)
             message = f'new row violates check option for view "{view.name}"'
             own = [] if condition is None else [RowTest(message, condition, "44000")]
             if view.check_option == "cascaded":
-                checks = [*below, *own]
+                checks = [*inner, *own]
             elif view.check_option:
                 checks += own
-            below += own
+            inner += own
         return tuple(checks)
 
 
@@ -149,7 +152,7 @@ def target_of(scope: Scope, found: Table | View, alias: str, verb: str) -> Chang
     relation = found
     needs, right = scope.shared.env.needs, _RIGHTS[verb]
     needs.relation(found.id, right)
-    stored = scope.shared.env.names is not None  # what carries it out is asked when it runs
+    stored = scope.shared.env.defines  # what carries it out is asked when it runs
     while isinstance(relation, View) and not stored and not relation.fires_instead(_EVENTS[verb]):
         views.insert(0, relation)
         relation = written_below(scope.shared.catalog, relation, verb)
@@ -163,52 +166,36 @@ def target_of(scope: Scope, found: Table | View, alias: str, verb: str) -> Chang
 def through_views(relation: Table | View, views: Sequence[View], alias: str) -> ChangeTarget:
     """A relation that is named through some views, the innermost first."""
     table = named = relation.as_table() if isinstance(relation, View) else relation
-    for view in views:
-        named = _renamed(view, named)
+    for view, below in zip(views, (relation, *views), strict=False):
+        named = _renamed(view, below, named)
     return ChangeTarget(table, named, alias, tuple(views), relation if isinstance(relation, View) else None)
 
 
-def _renamed(view: View, below: Table) -> Table:
+def _renamed(view: View, below: Table | View, named: Table) -> Table:
     """The table with the view's columns: those of the table under their ids, others under `NOT_STORED`."""
-    known, plain = {column.name: column for column in shown_columns(below)}, sources(view, below)
+    known, plain = {column.name: column for column in shown_columns(named)}, sources(view, below)
     columns = []
     for column in view.columns:
         source = known[plain[column.name]] if column.name in plain else replace(column, id=NOT_STORED)
         columns.append(replace(source, name=column.name, default=column.default or source.default))
-    return replace(below, name=view.name, columns=tuple(columns))
+    return replace(named, name=view.name, columns=tuple(columns))
 
 
-def _through(scope: Scope, view: View, row: Visible) -> tuple[Visible, Expression | None]:
+def _through(scope: Scope, view: View, below: Table | View, row: Visible) -> tuple[Visible, Expression | None]:
     """A row below the view as the view shows it, and the view's condition over it."""
     select = select_of(view)
-    shown = [column for column in row.columns if not column.hidden]
-    alias, names = source_names(select, [column.name for column in shown])
-    inner = [
-        RangeColumn(name, c.type, c.typmod, row.item, c.table, c.attnum, source=c, right=NO_RIGHT)
-        for name, c in zip(names, shown, strict=True)
-    ]
-    shared = scope.shared
-    namespace, path = scope.namespace, shared.env.search_path
-    scope.namespace = [Visible(alias, inner, row.item)]
-    shared.env.search_path = view.search_path or path
-    shared.silent += 1
-    try:
-        with shared.env.needs.in_view(view):
-            columns = []
-            for column, item in zip(view.columns, select.get("targetList", []), strict=True):
-                plain = next((c for c in inner if c.name == plain_name(item)), None)
-                if plain is not None:
-                    made = RangeColumn(column.name, plain.type, plain.typmod, row.item, plain.table, plain.attnum)
-                    made.source = plain
-                else:
-                    bound = bind_in(scope, item["ResTarget"]["val"], "select")
-                    made = RangeColumn(column.name, bound.type, bound.typmod, row.item, expression=bound)
-                made.right = (view.id, column.id)
-                columns.append(made)
-            condition = None
-            if "whereClause" in select:
-                condition = coerce_boolean(scope, bind_in(scope, select["whereClause"], "where"), "WHERE", None)
-    finally:
-        scope.namespace, shared.env.search_path = namespace, path
-        shared.silent -= 1
+    inner, columns, condition = source_row(select, below, row), [], None
+    with scope.inside(view, inner), scope.shared.env.needs.in_view(view):
+        for column, item in zip(view.columns, select.get("targetList", []), strict=True):
+            plain = next((c for c in inner.columns if c.name == plain_name(item)), None)
+            if plain is not None:
+                made = RangeColumn(column.name, plain.type, plain.typmod, row.item, plain.table, plain.attnum)
+                made.source = plain
+            else:
+                bound = bind_in(scope, item["ResTarget"]["val"], "select")
+                made = RangeColumn(column.name, bound.type, bound.typmod, row.item, expression=bound)
+            made.right = (view.id, column.id)
+            columns.append(made)
+        if "whereClause" in select:
+            condition = coerce_boolean(scope, bind_in(scope, select["whereClause"], "where"), "WHERE", None)
     return Visible(row.alias, columns, row.item, row_type=view.type_oid), condition

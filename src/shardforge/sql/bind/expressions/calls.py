@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from shardforge.errors import QueryError
+from shardforge.sql.bind.definitions import stored_expression
 from shardforge.sql.bind.dispatch import bind, binds, location_of
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.expressions.casts import (
@@ -18,7 +19,7 @@ from shardforge.sql.bind.expressions.casts import (
     array_over,
     coerce_to_target,
     coerce_type,
-    field_of,
+    named_field,
     require_implementation,
     type_name,
     variant_of,
@@ -29,18 +30,17 @@ from shardforge.sql.bind.expressions.declared_domains import heeding_domain
 from shardforge.sql.bind.expressions.domains import has_domains, in_domains
 from shardforge.sql.bind.expressions.range_calls import range_constructor
 from shardforge.sql.bind.expressions.resolution import Ambiguous, FunctionCandidate, Missing, has_exact_function
-from shardforge.sql.bind.expressions.rows import fields_of, relation_fields
+from shardforge.sql.bind.expressions.rows import known_fields, relation_fields
 from shardforge.sql.bind.placement import check_set_returning
 from shardforge.sql.bind.query.sorting import require_order
-from shardforge.sql.bind.routines import resolve, stored_parameters
+from shardforge.sql.bind.routines import record_call, resolve, stored_parameters
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import ArrayExpr, Call, Expression, Param, RowExpr
-from shardforge.sql.bind.typenames import lookup_type, strings, type_below_domain
+from shardforge.sql.bind.typenames import lookup_type, record_type, strings, type_below_domain
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.parse import parse_expression
-from shardforge.sql.pgdata import is_newer, source_of
+from shardforge.sql.pgdata import is_newer
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
 
@@ -98,11 +98,12 @@ def find_function(
     scope.shared.use_schema(name)
     found = resolve(scope, name, types, arguments.names, expand=not arguments.variadic)
     if not arguments.names and _gives_way(found):
-        found = range_constructor(scope, name, types, expand=not arguments.variadic) or found
+        constructor = range_constructor(scope, name, types, expand=not arguments.variadic)
+        if constructor is not None:
+            return constructor
     if not isinstance(found, FunctionCandidate):
         raise _no_function(scope, name, types, arguments, found, location, word)
-    if found.row.oid >= FIRST_USER_OID:
-        scope.shared.env.needs.routine(found.row.oid)
+    record_call(scope.shared, found, name, types, arguments.names, expand=not arguments.variadic)
     return found
 
 
@@ -114,6 +115,7 @@ def _gives_way(found: FunctionCandidate | Ambiguous | Missing) -> bool:
 def _check_schema(scope: Scope, name: Sequence[str], location: int) -> None:
     if (
         len(name) > 1
+        and not scope.shared.definition.is_fixed
         and name[-2] not in ("pg_catalog", "pg_temp")
         and scope.shared.catalog.schema_by_name(name[-2]) is None
     ):
@@ -164,6 +166,13 @@ def _as_cast(scope: Scope, name: Sequence[str], arguments: Arguments, location: 
         return None
     if len(name) == 1 and _is_temporary(scope, target):
         return None
+    made = _cast_by_call(scope, target, written, arguments, location)
+    if made is not None:
+        record_type(scope.shared, name, target)
+    return made
+
+
+def _cast_by_call(scope: Scope, target: int, written: str, arguments: Arguments, location: int) -> Expression | None:
     if target in DOMAIN_OIDS:
         return _as_domain(scope, target, written, arguments, location)
     (source,) = arguments.types
@@ -197,8 +206,7 @@ def call_on_row(scope: Scope, row: Expression, name: str, location: int | None) 
     found = resolve(scope, (name,), (row.type,), (), expand=True)
     if not isinstance(found, FunctionCandidate) or found.row.prokind != "f":
         return None
-    if found.row.oid >= FIRST_USER_OID:
-        scope.shared.env.needs.routine(found.row.oid)
+    record_call(scope.shared, found, (name,), (row.type,), (), expand=True)
     return make_call(scope, found, Arguments([row], [location]), location)
 
 
@@ -207,10 +215,10 @@ def _as_field(scope: Scope, name: Sequence[str], arguments: Arguments) -> Expres
     if len(name) != 1 or len(arguments.values) != 1 or not is_row_type(arguments.types[0]):
         return None
     (row,) = arguments.values
-    for offset, (own, type_oid, typmod) in enumerate(fields_of(scope.shared, row) or ()):
+    for offset, (own, type_oid, typmod) in enumerate(known_fields(scope.shared, row) or ()):
         if own == name[0]:
             function = resolve(scope, name, arguments.types, (), expand=True)
-            return field_of(scope.shared, row, offset, type_oid, typmod) if _gives_way(function) else None
+            return named_field(scope.shared, row, offset, type_oid, typmod) if _gives_way(function) else None
     return None
 
 
@@ -249,9 +257,6 @@ def _bind_call(scope: Scope, node: Node) -> Expression:
         if other is not None:
             return other
     found = find_function(scope, name, arguments.types, arguments, location)
-    uses = scope.shared.env.names
-    if uses is not None and (found.row.oid >= FIRST_USER_OID or source_of(found.row.oid)):
-        uses.functions[id(node)] = (node, found.row.oid)
     if scope.shared.env.meanings is not None:
         scope.shared.env.meanings.functions[id(node)] = found
     kind = found.row.prokind
@@ -378,7 +383,7 @@ def _in_order(
             continue
         scope.shared.silent += 1
         try:
-            default = bind(scope, parse_expression(found.row.defaults[own - first_default]))
+            default = bind(scope, stored_expression(found.row.defaults[own - first_default]))
         finally:
             scope.shared.silent -= 1
         values.append(default)

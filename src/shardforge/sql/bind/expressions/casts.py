@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from shardforge.encoding.storedtypes import RANGE_OIDS, ROW_OIDS, element_of, range_of, subtype_of
+from shardforge.encoding.storedtypes import RANGE_OIDS, ROW_OIDS
 from shardforge.errors import DatabaseError
 from shardforge.sql import pgdata
-from shardforge.sql.bind.environment import NameUses
+from shardforge.sql.bind.definitions import EXPRESSION
 from shardforge.sql.bind.expressions import coercion as pathways
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.expressions.coercion import (
@@ -24,9 +24,10 @@ from shardforge.sql.bind.expressions.coercion import (
     common_type,
     pathway,
 )
+from shardforge.sql.bind.expressions.constants import by_column, read_literal
 from shardforge.sql.bind.expressions.polymorphic import ROWS_OF_TABLES
-from shardforge.sql.bind.expressions.regtypes import lookup_reg_literal
 from shardforge.sql.bind.inheritance import ancestor_types
+from shardforge.sql.bind.routines import proc_row
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import (
     ArrayCast,
@@ -44,29 +45,22 @@ from shardforge.sql.bind.tree import (
     Relabel,
     RowExpr,
 )
+from shardforge.sql.catalog.bindings import Binding, Sort
 from shardforge.sql.catalog.collations import collatable
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, fields_of
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, fields_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.functions import registry as functions
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import STORED_TEXT
-from shardforge.sql.types.datetime.moments import DATETIMES, depends_on_now
-from shardforge.sql.types.record import check_count, parse_record
 from shardforge.sql.types.registry import (
     UNNAMED,
-    apply_typmod,
     coercion,
     format_type,
-    input_function,
     is_row_type,
-    output_function,
-    type_by_oid,
 )
-from shardforge.sql.types.values import Array
 
 IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercion.EXPLICIT
 
-_SEARCH_TYPES = frozenset({oids.REGCONFIG, oids.REGDICTIONARY, oids.REGCOLLATION})
+
 _SAME_AS_GIVEN = frozenset(
     {oids.ANY, oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY}
 )
@@ -88,52 +82,6 @@ def array_over(scope: Scope, element: int, location: int | None) -> int:
     if is_row_type(element):
         raise scope.shared.unsupported(ROWS_OF_TABLES, location)
     raise scope.shared.error(f"could not find array type for data type {type_name(scope, element)}", "42704", location)
-
-
-def _literal(shared: Shared, const: Const, target: int, typmod: int, location: int | None) -> Expression:
-    """A literal read by the input function of `target`, or a row of them for a composite type."""
-    if const.value is None:
-        return Const(None, target)
-    row = shared.catalog.row_type(target) if is_row_type(target) and shared.catalog is not None else None
-    if row is not None:
-        return _row_literal(shared, const.value, target, row.columns, location)
-    is_stored = shared.env.names is not None or shared.env.keep_conversions
-    if not is_stored and depends_on_now(target, const.value):
-        return IoCast(Const(const.value, oids.TEXT), target)
-    value: Any
-    try:
-        if target in REG_TYPES:
-            value = lookup_reg_literal(shared, target, const.value)
-        elif (element := element_of(target)) in REG_TYPES:
-            names = input_function(array_type_of(oids.TEXT), shared.env.settings, -1)(const.value)
-            found = (None if name is None else lookup_reg_literal(shared, element, name) for name in names.elements)
-            value = Array(found, names.dims, names.lower)
-        else:
-            value = input_function(target, shared.env.settings, typmod)(const.value)
-        if shared.env.names is not None:
-            _note_literal(shared.env.names, const, target, value)
-    except DatabaseError as error:
-        if not error.position:
-            error.position = shared.position(location)
-        raise
-    return Const(value, target)
-
-
-def _note_literal(names: NameUses, const: Const, target: int, value: Any) -> None:
-    """Note what names an object of text search that somebody has made, which may be renamed, and dates and times."""
-    node = names.literals.get(id(const), (None, None))[1]
-    if node is None:
-        return
-    if _read_by_settings(target):
-        names.moments[id(node)] = (node, output_function(target, STORED_TEXT)(value))
-    elif target in _SEARCH_TYPES and value >= FIRST_USER_OID:
-        names.objects[id(node)] = (node, type_by_oid(target).name, value)
-
-
-def _read_by_settings(target: int) -> bool:
-    """Whether DateStyle, IntervalStyle or the time zone may decide what a text of the type means."""
-    inner = element_of(target) or range_of(target) or subtype_of(target)
-    return _read_by_settings(inner) if inner else target in DATETIMES or target == oids.INTERVAL
 
 
 def call_function(shared: Shared, oid: int, args: tuple[Expression, ...], location: int | None = None) -> Call:
@@ -212,7 +160,7 @@ def _coerce_unknown(scope: Scope, expression: Expression, target: int, typmod: i
         site = shared.literals.get(id(expression))
         if site is not None:
             location = site[1]
-        return _literal(shared, expression, target, typmod, location)
+        return read_literal(shared, expression.value, target, typmod, location)
     if isinstance(expression, Param):
         kept = shared.env.kept_literals
         if kept is not None and (target in REG_TYPES or (target == oids.INTERVAL and typmod >= 0)):
@@ -239,28 +187,6 @@ def _type_parameter(shared: Shared, param: Param, target: int, location: int | N
     return Param(param.index, target)
 
 
-def _row_literal(shared: Shared, text: str, target: int, columns: Sequence[Column], location: int | None) -> Expression:
-    """Stored text has each field by itself, so that names and labels in it can change."""
-    columns = [column for column in columns if not column.dropped and not column.hidden]
-    try:
-        fields = parse_record(text)
-        fields = [] if fields == [None] and not columns else fields
-        check_count(text, len(fields), len(columns))
-    except DatabaseError as error:
-        error.position = shared.position(location)
-        raise
-    args = []
-    for field, column in zip(fields, columns, strict=True):
-        read = _literal(shared, Const(field, oids.UNKNOWN), column.type_oid, column.typmod, location)
-        if isinstance(read, Const):
-            value = apply_typmod(column.type_oid, column.typmod, read.value, False)
-            read = Const(value, column.type_oid, column.typmod)
-        elif isinstance(read, IoCast) and column.typmod >= 0:
-            read = LengthCoercion(read, column.type_oid, column.typmod, False)
-        args.append(read)
-    return RowExpr(tuple(args), tuple(column.name for column in columns), target)
-
-
 def _as_ancestor_row(shared: Shared, row: Expression, target: int) -> Expression:
     """A child table's row as its parent's: the columns of the same names."""
     own, wanted = (shared.catalog.row_type(oid) for oid in (row.type, target))
@@ -279,14 +205,11 @@ def _record_to_row(
     if catalog is None and isinstance(expression, RowExpr):
         return replace(expression, type=target)
     relation = catalog.row_type(target)
-    columns = [c for c in relation.columns if not c.dropped and not c.hidden] if relation else []
     if not isinstance(expression, RowExpr) or relation is None:
         raise scope.shared.unsupported("a cast of an anonymous record to a row type", location)
-    given = expression.args
-    if scope.shared.silent:  # the type may have gained columns since this text was stored
-        given += tuple([Const(None, column.type_oid, column.typmod) for column in columns[len(given) :]])
-    if len(given) != len(columns):
-        many = len(given) > len(columns)
+    given, count = expression.args, len(scope.shared.definition.columns(relation))
+    many = len(given) > count
+    if many or (len(given) < count and not scope.shared.is_stored):  # the type may have gained columns since
         raise scope.shared.error(
             f"cannot cast type record to {type_name(scope, target)}",
             "42846",
@@ -294,7 +217,8 @@ def _record_to_row(
             detail="Input has too many columns." if many else "Input has too few columns.",
         )
     args = []
-    for number, (arg, column) in enumerate(zip(given, columns, strict=True), 1):
+    for number, (column, value) in enumerate(by_column(scope.shared, relation, given), 1):
+        arg = value or Const(None, column.type_oid, column.typmod)
         made = coerce_to_target(scope, arg, column.type_oid, column.typmod, context, location)
         if made is None:
             raise scope.shared.error(
@@ -305,7 +229,7 @@ def _record_to_row(
                 f"{type_name(scope, column.type_oid)} in column {number}.",
             )
         args.append(made)
-    return RowExpr(tuple(args), tuple(c.name for c in columns), target)
+    return RowExpr(tuple(args), tuple(c.name for c in fields_of(relation)), target)
 
 
 def _convert(
@@ -399,15 +323,30 @@ def coerce_typmod(expression: Expression, typmod: int, context: Coercion, scope:
     return LengthCoercion(expression, target, typmod, context == EXPLICIT)
 
 
-def _by_own_cast(scope: Scope, expression: Expression, target: int, context: Coercion) -> Expression | None:
-    """The value by a cast that CREATE CAST has made."""
-    catalog: Any = scope.shared.catalog  # stored text is also read without one
-    found = None if catalog is None else catalog.routines.casts.get((expression.type, target))
+def _own_cast(shared: Shared, ends: tuple[int, int], context: Coercion) -> Binding | None:
+    """The function and the method of a cast that CREATE CAST has made."""
+    details = (context.name,)
+    known = shared.definition.recall(Sort.CAST, (), ends, details)
+    catalog: Any = shared.catalog  # stored text is also read without one
+    found = None if known is not None or catalog is None else catalog.routines.casts.get(ends)
     if found is None or context < pathways.CONTEXTS[found[1].context]:
+        return known
+    if (shared.definition.is_fixed or shared.definition is EXPRESSION) and can_coerce(*ends, context):
+        return None  # the cast is newer than the text
+    known = Binding(Sort.CAST, (), ends, details, found[0].row.oid if found[1].method == "f" else 0, found[1].method)
+    shared.definition.record(known)
+    return known
+
+
+def _by_own_cast(scope: Scope, expression: Expression, target: int, context: Coercion) -> Expression | None:
+    """The value by such a cast."""
+    found = _own_cast(scope.shared, (expression.type, target), context)
+    if found is None:
         return None
-    if found[1].method != "f":
-        return IoCast(expression, target) if found[1].method == "i" else Relabel(expression, target)
-    row = found[0].row
+    if found.value != "f":
+        return IoCast(expression, target) if found.value == "i" else Relabel(expression, target)
+    row = proc_row(scope.shared, found.oid)
+    assert row is not None, "a function is not dropped without its casts and their users"
     args = (expression, Const(-1, oids.INT4), Const(context == EXPLICIT, oids.BOOL))[: len(row.proargtypes)]
     if row.oid < FIRST_USER_OID:
         return call_function(scope.shared, row.oid, args)
@@ -533,3 +472,11 @@ def field_of(shared: Shared, expression: Expression, offset: int, type_oid: int,
         if row is None or not (declared or shared.by_language):
             return part
     return FieldSelect(expression, offset, type_oid, typmod)
+
+
+def named_field(shared: Shared, row: Expression, offset: int, type_oid: int, typmod: int) -> Expression:
+    """A field that the text names, and that a new definition so depends on."""
+    found = shared.catalog.row_type(row.type) if shared.definition.has_bindings else None
+    if found is not None:
+        shared.definition.record_use(found.id, fields_of(found)[offset].id)
+    return field_of(shared, row, offset, type_oid, typmod)

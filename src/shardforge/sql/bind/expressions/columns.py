@@ -6,18 +6,20 @@ Source: PostgreSQL 15, src/backend/parser/parse_expr.c (transformColumnRef), par
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from contextlib import suppress
 
 from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import each
+from shardforge.sql.bind.definitions import NewDefinition, definition_of
 from shardforge.sql.bind.dispatch import bind, binds, location_of
-from shardforge.sql.bind.environment import USING_ALIAS
 from shardforge.sql.bind.expressions.calls import call_on_row
-from shardforge.sql.bind.expressions.casts import field_of, type_name
-from shardforge.sql.bind.expressions.rows import fields_of, relation_fields
+from shardforge.sql.bind.expressions.casts import field_of, named_field, type_name
+from shardforge.sql.bind.expressions.coercion import is_row_type
+from shardforge.sql.bind.expressions.rows import known_fields, relation_fields
 from shardforge.sql.bind.expressions.subscripts import subscript
-from shardforge.sql.bind.meanings import Referent
+from shardforge.sql.bind.meanings import Meanings, Referent
 from shardforge.sql.bind.missing import missing_column, missing_relation
-from shardforge.sql.bind.query.from_items import JoinItem, RangeItem, SubqueryItem, VirtualItem
+from shardforge.sql.bind.query.from_items import JoinItem, RangeItem, VirtualItem
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
 from shardforge.sql.bind.tables import SYSTEM_COLUMNS as SYSTEM_COLUMNS
 from shardforge.sql.bind.tables import RowItem
@@ -49,14 +51,13 @@ def _bind_column_ref(scope: Scope, node: Node) -> Expression:
     meanings = scope.shared.env.meanings
     if meanings is not None and (referent := _referent(scope, names_of(fields), location)) is not None:
         meanings.referents[id(node)] = referent
+        if referent.column is not None:
+            _note_columns(scope, meanings, node, [(referent.visible, referent.column)])
     if len(fields) == 1:
         first = fields[0]
         if "String" not in first:
             raise _star_misplaced(scope, location)
-        name = first["String"].get("sval", "")
-        if scope.shared.env.names is not None and not scope.shared.silent:
-            _note_name(scope, node, name)
-        return _bare(scope, name, location)
+        return _bare(scope, first["String"].get("sval", ""), location)
     names = names_of(fields)
     if names[-1] == "*":
         found, _ = resolve_qualifier(scope, names, location)
@@ -86,23 +87,26 @@ def _referent(scope: Scope, names: list[str], location: int) -> Referent | None:
     return None if row is None else Referent(row[1], row[1].item.scalar)
 
 
-def _note_name(scope: Scope, node: Node, name: str) -> None:
-    """Note the qualified name of what a bare name means, so that it goes on meaning that."""
-    for level in scope.levels():
-        for visible in level.namespace:
-            if visible.unqualified and not (visible.lateral_only and not level.lateral_active):
-                for column in visible.columns:
-                    if column.name == name and not column.hidden:
-                        assert scope.shared.env.names is not None, "asked for"
-                        written = _written(level, [], visible, column)
-                        if len(written) == 1 or _level_of(scope, written[-2]) in (level, None):
-                            scope.shared.env.names.columns[id(node)] = (node, written)
-                        return
+def _note_columns(scope: Scope, meanings: Meanings, node: Node, columns: list[tuple[Visible, RangeColumn]]) -> None:
+    """Note the columns that a name or a `*` of a new definition stands for, and qualified names for them."""
+    definition = definition_of(node)
+    if isinstance(definition, NewDefinition):
+        for _, column in columns:
+            column.record_use(definition)
+        names = [_qualified_name(scope, visible, column) for visible, column in each(columns)]
+        if all(names):
+            meanings.qualified[id(node)] = names
 
 
-def _level_of(scope: Scope, alias: str) -> Scope | None:
-    """The innermost level with a FROM item of that name."""
-    return next((lv for lv in scope.levels() if any(v.relation and v.alias == alias for v in lv.namespace)), None)
+def _qualified_name(scope: Scope, visible: Visible, column: RangeColumn) -> list[str]:
+    """A name that means only this column, with its item if that is possible. It is empty if there is none."""
+    for names in ([visible.alias or column.item.alias or "", column.name], [column.name]):
+        with suppress(QueryError):  # the name is ambiguous
+            found = _referent(scope, names, 0)
+            namesakes = [] if found is None else [one for one in found.visible.columns if one.name == column.name]
+            if namesakes in ([column], [column.source]):
+                return names
+    return []
 
 
 def _star_misplaced(scope: Scope, location: int | None) -> QueryError:
@@ -124,9 +128,13 @@ def _bare(scope: Scope, name: str, location: int) -> Expression:
 
 def _or_variable(scope: Scope, names: list[str], column: Expression | None, location: int) -> Expression | None:
     """Resolve a name in a routine's body to the column or to the variable. Raises 42702."""
-    variables = scope.shared.env.variables
-    if variables is None or scope.shared.silent or (column is not None and variables.preferred == "column"):
+    variables = scope.shared.variables
+    if variables is None or (column is not None and variables.preferred == "column"):
         return column
+    if scope.shared.definition.has_bindings and len(names) > 1:
+        row = _or_variable(scope, names[:-1], None, location)
+        if row is not None and is_row_type(row.type):
+            return select_field(scope, row, names[-1], location)
     variable = variables.find(names, scope.shared.catalog)
     if variable is not None and column is not None and not variables.preferred:
         raise scope.shared.error(
@@ -246,7 +254,9 @@ def find_relation(scope: Scope, schema: str | None, name: str, location: int | N
     wanted = 0
     if schema is not None:
         try:
-            relation = scope.shared.catalog.relation(schema, name, scope.shared.env.search_path)
+            relation = scope.shared.definition.relation(
+                scope.shared.catalog, schema, name, scope.shared.env.search_path
+            )
         except QueryError:
             return None
         if relation is None:
@@ -306,7 +316,7 @@ def resolve_qualifier(scope: Scope, names: list[str], location: int) -> tuple[tu
     """The FROM item that all but the last of `names` mean, and the last name."""
     *qualifier, column = names
     if len(qualifier) == 3:
-        if qualifier[0] != scope.shared.catalog.database.name:
+        if qualifier[0] != scope.shared.catalog.database.name and not scope.shared.is_stored:
             raise scope.shared.error(
                 f"cross-database references are not implemented: {'.'.join(names)}",
                 "0A000",
@@ -327,11 +337,11 @@ def select_field(scope: Scope, base: Expression, name: str, location: int | None
     catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text is also read without one
     if stored is not None and catalog is None:
         return field_of(scope.shared, base, int(stored[2]), int(stored[3]), int(stored[4]))
-    shape = fields_of(scope.shared, base)
+    shape = known_fields(scope.shared, base)
     if shape is not None:
         for offset, (own, type_oid, typmod) in enumerate(shape):
             if own == name or (stored is not None and name == stored_field(base.type, offset, type_oid, typmod)):
-                return field_of(scope.shared, base, offset, type_oid, typmod)
+                return named_field(scope.shared, base, offset, type_oid, typmod)
         computed = None if base.type == oids.RECORD else call_on_row(scope, base, name, location)
         if computed is not None:
             return computed
@@ -356,13 +366,14 @@ def whole_row(scope: Scope, home: Scope, visible: Visible, location: int | None)
     item = visible.item
     if item.scalar is not None:
         return scope.use(item.scalar, home, location)
-    columns = [c for c in visible.columns if not c.hidden]
+    row_type = visible.row_type or item.row_type
+    columns = [c for c in visible.columns if not c.hidden and (c.name or row_type)]
     # A table's row has the names of its type, whatever aliases the query gives the columns.
-    own = relation_fields(scope.shared, item.row_type) if item.row_type and scope.shared.catalog is not None else None
+    own = relation_fields(scope.shared, row_type) if row_type else None
     row = RowExpr(
         tuple(scope.use(column, home, location) for column in columns),
         tuple(field[0] for field in own) if own and len(own) == len(columns) else tuple(c.name for c in columns),
-        visible.row_type or item.row_type or oids.RECORD,
+        row_type or oids.RECORD,
         whole=True,
     )
     if not item.nullable:
@@ -390,46 +401,26 @@ def expand_star(scope: Scope, node: Node) -> list[tuple[str, Expression]]:
             raise missing_relation(scope, names[-2], location)
         home, visible = row
         items = [visible]
-    columns = [(visible, column) for visible in items for column in visible.columns if not column.hidden]
-    uses = scope.shared.env.names
-    if uses is not None:
-        uses.stars[id(node)] = (node, [_written(scope, names[:-1], *column) for column in columns])
+    columns = [
+        (visible, column) for visible in items for column in visible.columns if column.name and not column.hidden
+    ]
     meanings = scope.shared.env.meanings
     if meanings is not None:
         meanings.stars[id(node)] = [Referent(*column) for column in columns]
+        _note_columns(scope, meanings, node, columns)
     return [(column.name, scope.use(column, home, location)) for _, column in columns]
-
-
-def _written(scope: Scope, qualifier: list[str], visible: Visible, column: RangeColumn) -> list[str]:
-    """A name for a column that `*` stands for."""
-    if qualifier:
-        return [*qualifier, column.name]
-    uses = scope.shared.env.names
-    if uses is not None and visible.alias is None and id(column) in uses.merged:
-        _, join = uses.merged[id(column)]
-        if "join_using_alias" in join:
-            return [join["join_using_alias"]["aliasname"], column.name]
-        return [uses.using_aliases.setdefault(id(join), f"{USING_ALIAS}{len(uses.using_aliases) + 1}"), column.name]
-    if visible.alias is None and isinstance(column.item, SubqueryItem) and column.item.stored_alias:
-        return [column.item.stored_alias, column.name]
-    alias = visible.alias or column.item.alias
-    if alias is None:
-        return [column.name]
-    if sum(other.alias == alias and other.relation for other in scope.namespace) == 1:
-        return [alias, column.name]
-    relation: Any = scope.shared.catalog.relation_by_id(column.item.relation_id)
-    return [*scope.shared.catalog.qualified_name(relation), column.name]
 
 
 def expand_row(scope: Scope, base: Expression, location: int | None) -> Iterator[tuple[str, Expression]]:
     """The fields of a row value: (base).*"""
-    shape = fields_of(scope.shared, base)
+    shape = known_fields(scope.shared, base)
     if shape is None:
         if base.type == oids.RECORD:
             raise scope.shared.error("record type has not been registered", "42809", location)
         raise scope.shared.error(f"type {type_name(scope, base.type)} is not composite", "42809", location)
     for offset, (name, type_oid, typmod) in enumerate(shape):
-        yield name, field_of(scope.shared, base, offset, type_oid, typmod)
+        if name:
+            yield name, named_field(scope.shared, base, offset, type_oid, typmod)
 
 
 @binds("A_Indirection")
@@ -449,19 +440,9 @@ def _bind_indirection(scope: Scope, node: Node) -> Expression:
         name = step["String"].get("sval", "")
         row = node["arg"].get("ColumnRef")
         if row is not None and isinstance(base, (RowExpr, Case)) and base.type != oids.RECORD:
-            shape = fields_of(scope.shared, base) or ()
+            shape = known_fields(scope.shared, base) or ()
             if name not in [own for own, _, _ in shape] and call_on_row(scope, base, name, location) is None:
                 shown = f"{names_of(row['fields'])[-1]}.{name}"
                 raise scope.shared.error(f"column {shown} does not exist", "42703", location)
-        _note_field(scope, step, base, name)
         base = select_field(scope, base, name, location)
     return subscript(scope, base, pending, location) if pending else base
-
-
-def _note_field(scope: Scope, step: Node, base: Expression, name: str) -> None:
-    """Record in `NameUses`, if it is wanted, which column of a relation's row type a step selects."""
-    uses = scope.shared.env.names
-    row = None if uses is None or base.type == oids.RECORD else scope.shared.catalog.row_type(base.type)
-    if uses is not None and row is not None:
-        found = next((column.id for column in row.columns if column.name == name and not column.dropped), 0)
-        uses.steps[id(step)] = (step, row.id, found)

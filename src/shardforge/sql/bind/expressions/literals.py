@@ -21,7 +21,8 @@ from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.bind.tree import Call, Collated, Const, Expression, Param, Relabel
 from shardforge.sql.bind.typenames import strings, written_type
-from shardforge.sql.catalog.collations import own_oid
+from shardforge.sql.catalog.bindings import Binding, Sort
+from shardforge.sql.catalog.collations import own_oid, renumbered
 from shardforge.sql.catalog.object_names import collation_named
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types import oids
@@ -36,8 +37,6 @@ def _bind_constant(scope: Scope, node: Node) -> Expression:
     if "sval" in node:
         literal = Const(node["sval"].get("sval", ""), oids.UNKNOWN)
         scope.shared.literals[id(literal)] = (literal, node.get("location", 0))
-        if scope.shared.env.names is not None:
-            scope.shared.env.names.literals[id(literal)] = (literal, node)
         return literal
     if "ival" in node:
         return Const(node["ival"].get("ival", 0), oids.INT4)
@@ -189,13 +188,16 @@ def _bind_collate(scope: Scope, node: Node) -> Expression:
 
 def collation_of(shared: Shared, node: Node, location: int | None) -> str:
     """The stored reference to the collation that a COLLATE clause names. Raises: 42704."""
+    names = strings(node["collname"])
+    known = None if own_oid(names[-1]) else shared.definition.recall(Sort.COLLATION, names)
+    if known is not None:
+        return renumbered(known.value, known.oid) if known.oid else known.value
     try:
-        found = collation_named(shared.catalog, strings(node["collname"]), shared.env.search_path)
+        found = collation_named(shared.catalog, names, shared.env.search_path)
     except QueryError as error:
         error.position = shared.position(location)
         raise
-    if shared.env.names is not None and own_oid(found):
-        shared.env.names.collations[id(node)] = (node, found)
+    shared.definition.record(Binding(Sort.COLLATION, tuple(names), oid=own_oid(found), value=found))
     return found
 
 

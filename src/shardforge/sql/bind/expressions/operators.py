@@ -11,6 +11,7 @@ from dataclasses import replace
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import parts
 from shardforge.sql import pgdata
+from shardforge.sql.bind.definitions import EXPRESSION
 from shardforge.sql.bind.dispatch import bind, binds, location_of
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.expressions.arrays import bind_row_items
@@ -25,9 +26,9 @@ from shardforge.sql.bind.expressions.casts import (
 )
 from shardforge.sql.bind.expressions.coercion import array_type_of, can_coerce, common_type, element_of
 from shardforge.sql.bind.expressions.literal_rows import member_array
-from shardforge.sql.bind.expressions.resolution import Ambiguous, resolve_among, resolve_operator
+from shardforge.sql.bind.expressions.resolution import MISSING, Ambiguous, Missing, resolve_among, resolve_operator
 from shardforge.sql.bind.extensions import sources
-from shardforge.sql.bind.routines import own_operators, proc_row
+from shardforge.sql.bind.routines import operator_by_oid, own_operators, proc_row
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import (
     ArrayExpr,
@@ -46,7 +47,9 @@ from shardforge.sql.bind.tree import (
 )
 from shardforge.sql.bind.typenames import strings
 from shardforge.sql.bind.walk import nodes
+from shardforge.sql.catalog.bindings import Binding, Sort
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.catalog.extensions import STORED
 from shardforge.sql.functions.system.system_columns import xid_of
 from shardforge.sql.parse.literal_rows import NAME
 from shardforge.sql.types import oids
@@ -55,20 +58,35 @@ from shardforge.sql.types.registry import is_row_type
 # ---------------------------------------------------------------- one operator
 
 
+def _resolve(
+    scope: Scope, names: Sequence[str], left: int | None, right: int, *, is_implied: bool
+) -> pgdata.OperatorRow | Ambiguous | Missing:
+    shared, name = scope.shared, names[-1]
+    known = shared.definition.recall(Sort.OPERATOR, names, (left or 0, right))
+    if known is not None:
+        return operator_by_oid(shared.catalog, name, known.oid) or MISSING
+    if shared.definition.is_fixed:  # ALTER TABLE has changed a type
+        rows = (operator_by_oid(shared.catalog, name, oid) for oid in shared.definition.overloads(Sort.OPERATOR, names))
+        own = [row for row in rows if row is not None and pgdata.operator_by_oid(row.oid) is None]
+        return resolve_among(name, own, left, right, STORED)
+    among, own = sources(shared, names), own_operators(scope, names)
+    built_in = resolve_operator(name, left, right, among)
+    # The expression of a table calls the function of a user's operator, unless its syntax only implies the operator.
+    if not own or (shared.definition is EXPRESSION and not is_implied and built_in is not MISSING):
+        return built_in
+    return resolve_among(name, own, left, right, among or pgdata.CORE)
+
+
 def find_operator(
-    scope: Scope, names: Sequence[str], left: int | None, right: int, location: int | None
+    scope: Scope, names: Sequence[str], left: int | None, right: int, location: int | None, *, is_implied: bool = False
 ) -> pgdata.OperatorRow:
     """The operator for operands of these types. Raises 42883 or 42725."""
-    if len(names) > 1 and names[0] != "pg_catalog" and scope.shared.catalog.schema_by_name(names[0]) is None:
+    names_schema = len(names) > 1 and names[0] != "pg_catalog" and not scope.shared.definition.is_fixed
+    if names_schema and scope.shared.catalog.schema_by_name(names[0]) is None:
         raise scope.shared.error(f'schema "{names[0]}" does not exist', "3F000", location)
-    among = sources(scope.shared, names)
-    own = own_operators(scope, names)
-    found = (
-        resolve_among(names[-1], own, left, right, among or pgdata.CORE)
-        if own
-        else resolve_operator(names[-1], left, right, among)
-    )
+    found = _resolve(scope, names, left, right, is_implied=is_implied)
     if isinstance(found, pgdata.OperatorRow):
+        scope.shared.definition.record(Binding(Sort.OPERATOR, tuple(names), (left or 0, right), oid=found.oid))
         return found
     shown = f"{'.'.join(names)} {type_name(scope, right)}"
     if left is not None:
@@ -95,11 +113,13 @@ def make_operator(
     left: Expression | None,
     right: Expression,
     location: int | None,
+    *,
+    is_implied: bool = False,
 ) -> Call:
     """left op right, or op right."""
     if left is not None and (left.type == oids.XID or right.type == oids.XID):
         left, right = _transaction(left), _transaction(right)
-    row = find_operator(scope, names, None if left is None else left.type, right.type, location)
+    row = find_operator(scope, names, None if left is None else left.type, right.type, location, is_implied=is_implied)
     return _apply(scope, row, left, right, location)
 
 
@@ -153,7 +173,7 @@ def make_equality(
     scope: Scope, left: Expression, right: Expression, location: int | None
 ) -> tuple[int, Expression, Expression]:
     """(function of =, left, right), both coerced to what it takes."""
-    call = make_operator(scope, ("=",), left, right, location)
+    call = make_operator(scope, ("=",), left, right, location, is_implied=True)
     if call.type != oids.BOOL:
         raise scope.shared.error("IS DISTINCT FROM requires = operator to yield boolean", "42804", location)
     return call.proc, call.args[0], call.args[1]
@@ -162,18 +182,9 @@ def make_equality(
 # ---------------------------------------------------------------- A_Expr
 
 
-_WITH_SCHEMA = frozenset({"AEXPR_OP", "AEXPR_OP_ANY", "AEXPR_OP_ALL", "AEXPR_LIKE", "AEXPR_ILIKE"})
-"""The kinds of A_Expr that can be written as OPERATOR(schema.name)."""
-
-
 @binds("A_Expr")
 def _bind_a_expr(scope: Scope, node: Node) -> Expression:
-    kind = node.get("kind", "AEXPR_OP")
-    bound = _KINDS[kind](scope, node)
-    uses = scope.shared.env.names
-    if uses is not None and kind in _WITH_SCHEMA and getattr(bound, "proc", 0) in pgdata.EXTENSION_OIDS:
-        uses.operators[id(node)] = (node, getattr(bound, "proc", 0))
-    return bound
+    return _KINDS[node.get("kind", "AEXPR_OP")](scope, node)
 
 
 def _row_items(node: Node | None) -> list[Node] | None:
@@ -414,7 +425,7 @@ def _distinct(negated: bool) -> Callable[[Scope, Node], Expression]:
 def _nullif(scope: Scope, node: Node) -> Expression:
     location = node.get("location", 0)
     left, right = bind(scope, node["lexpr"]), bind(scope, node["rexpr"])
-    call = make_operator(scope, ("=",), left, right, location)
+    call = make_operator(scope, ("=",), left, right, location, is_implied=True)
     if call.type != oids.BOOL:
         raise scope.shared.error("NULLIF requires = operator to yield boolean", "42804", location)
     compared, other = call.args

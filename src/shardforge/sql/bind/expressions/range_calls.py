@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache
-from typing import Any
 
 from shardforge.encoding.storedtypes import RANGE_OIDS, multirange_of, range_of, subtype_of
 from shardforge.sql import pgdata
 from shardforge.sql.bind.expressions.resolution import FunctionCandidate, candidate, choose
 from shardforge.sql.bind.extensions import stored_type_name
 from shardforge.sql.bind.scope import Scope
+from shardforge.sql.bind.typenames import record_type, user_type
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
 
@@ -45,12 +45,12 @@ def range_constructor(
     scope: Scope, name: Sequence[str], actual: tuple[int, ...], *, expand: bool
 ) -> FunctionCandidate | None:
     """The constructor that a name means, by the search path."""
-    catalog: Any = scope.shared.catalog
-    oid = stored_type_name(name)
-    if not oid and catalog is not None:
-        oid = catalog.user_type(name[-2] if len(name) > 1 else None, name[-1], scope.shared.env.search_path)
+    oid = stored_type_name(name) or user_type(scope.shared, name)
     if oid not in RANGE_OIDS or not subtype_of(range_of(oid) or oid):
         return None
     usable = [candidate(row, len(actual), (), expand=expand) for row in _constructors(oid)]
     found = choose(actual, [one for one in usable if one is not None])
-    return found if isinstance(found, FunctionCandidate) else None
+    if not isinstance(found, FunctionCandidate):
+        return None
+    record_type(scope.shared, name, oid)
+    return found

@@ -10,8 +10,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from shardforge.sql.bind.definitions import relation_of, select_of
 from shardforge.sql.bind.dispatch import bind, location_of
-from shardforge.sql.bind.environment import SUBQUERY_ALIAS, UNNAMED_SUBQUERY, NameUses
+from shardforge.sql.bind.environment import UNNAMED_SUBQUERY
 from shardforge.sql.bind.expressions.casts import (
     ASSIGNMENT,
     choose_common_type,
@@ -20,6 +21,7 @@ from shardforge.sql.bind.expressions.casts import (
     coerce_to_target,
 )
 from shardforge.sql.bind.expressions.operators import make_operator
+from shardforge.sql.bind.known_columns import known_places, name_columns
 from shardforge.sql.bind.partitions import table_item
 from shardforge.sql.bind.query.from_functions import bind_given_rows, bind_range_function, bind_table_construct
 from shardforge.sql.bind.query.from_items import (
@@ -52,7 +54,6 @@ from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.large_objects import PAGES, tables_of
 from shardforge.sql.catalog.relations import VirtualTable, sequence_as_table
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
-from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.types import oids
 
 _JOINS = {
@@ -108,10 +109,12 @@ def check_names(scope: Scope, known: Sequence[Visible], new: Sequence[Visible]) 
 
 def bind_item(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
     """Bind a FROM item, and return it with its namespace entries."""
-    item, visible = _bind_item(scope, node)
+    inner = next(iter(node.values()))
+    with scope.shared.within(inner):
+        item, visible = _bind_item(scope, node)
     meanings = scope.shared.env.meanings
     if meanings is not None:
-        meanings.items[id(next(iter(node.values())))] = item
+        meanings.items[id(inner)] = item
     return item, visible
 
 
@@ -162,6 +165,10 @@ def bind_range_var(scope: Scope, node: Node) -> RangeItem:
         item = _bind_cte(scope, name, alias, location) or bind_given_rows(scope, name, alias)
     if item is None:
         item = open_relation(scope, node, alias)
+        if scope.shared.definition.has_bindings:
+            relation = relation_of(scope.shared.catalog, node, scope.shared.env.search_path)
+            if isinstance(relation, Table | View):
+                item.places = name_columns(scope.shared.definition, relation, item.columns)
     item.aliased = alias_node is not None
     if alias_node is not None and "colnames" in alias_node:
         rename_columns(scope, item, alias_node)
@@ -174,24 +181,21 @@ def lookup_relation(scope: Scope, node: Node) -> Any:
     schema = node.get("schemaname")
     location = node.get("location", 0)
     catalog_name = node.get("catalogname")
-    if catalog_name is not None and catalog_name != shared.catalog.database.name:
+    if catalog_name is not None and catalog_name != shared.catalog.database.name and not shared.is_stored:
         raise shared.error(
             f'cross-database references are not implemented: "{catalog_name}.{schema}.{node["relname"]}"',
             "0A000",
             location,
         )
-    if schema is not None and schema != "pg_temp" and shared.catalog.schema_by_name(schema) is None:
-        found = None
-    else:
-        found = shared.catalog.relation(schema, node["relname"], shared.env.search_path)
+    found = relation_of(shared.catalog, node, shared.env.search_path)
     if found is None:
         shown = node["relname"] if schema is None else f"{schema}.{node['relname']}"
         raise shared.error(f'relation "{shown}" does not exist', "42P01", location)
-    if shared.env.names is not None:
-        shared.env.names.relations[id(node)] = (node, found)
-    if schema is not None and not shared.silent and isinstance(found, (Table, View)):
+    if shared.env.meanings is not None:
+        shared.env.meanings.relations[id(node)] = found
+    if schema is not None and not shared.is_stored and isinstance(found, (Table, View)):
         shared.env.needs.schema(found.schema_id)
-    elif schema in SYSTEM_SCHEMAS and not shared.silent:
+    elif schema in SYSTEM_SCHEMAS and not shared.is_stored:
         shared.env.needs.schema(SYSTEM_SCHEMAS[schema])
     return found
 
@@ -231,7 +235,7 @@ def open_relation(scope: Scope, node: Node, alias: str) -> RangeItem:
 
 
 def _require_populated(scope: Scope, table: Table) -> None:
-    if not table.populated and scope.shared.env.names is None:
+    if not table.populated and not scope.shared.env.defines:
         raise scope.shared.error(
             f'materialized view "{table.name}" has not been populated',
             "55000",
@@ -269,7 +273,7 @@ def bind_view(scope: Scope, view: View, alias: str = "") -> Query:
         if view.search_path:
             shared.env.search_path = view.search_path
         with shared.env.needs.in_view(view):
-            return bind_query(Scope(shared), _locked(scope, alias, parse_query(view.query)["SelectStmt"]))
+            return bind_query(Scope(shared), _locked(scope, alias, select_of(view)))
     finally:
         shared.silent -= 1
         shared.env.search_path = path
@@ -327,7 +331,7 @@ def rename_columns(scope: Scope, item: RangeItem, alias: Node | None) -> None:
     if alias is None or "colnames" not in alias:
         return
     names = [c["String"].get("sval", "") for c in alias["colnames"]]
-    columns = [c for c in item.columns if not c.hidden]
+    columns = known_places(item)
     if len(names) > len(columns):
         kind = "join expression" if isinstance(item, JoinItem) else "table"
         raise scope.shared.error(
@@ -335,7 +339,8 @@ def rename_columns(scope: Scope, item: RangeItem, alias: Node | None) -> None:
             "42P10",
         )
     for column, name in zip(columns, names, strict=False):
-        column.name = name
+        if column is not None:
+            column.name, column.is_aliased = name, True
 
 
 def _bind_subselect(scope: Scope, node: Node) -> RangeItem:
@@ -355,9 +360,6 @@ def _bind_subselect(scope: Scope, node: Node) -> RangeItem:
     if alias is None:
         item.unnamed = True
         scope.hidden.add(UNNAMED_SUBQUERY)
-    if alias is None and scope.shared.env.names is not None:
-        made_up = scope.shared.env.names.subquery_aliases
-        item.stored_alias = made_up.setdefault(id(node), f"{SUBQUERY_ALIAS}{len(made_up) + 1}")
     item.aliased = True
     item.lateral = lateral
     rename_columns(scope, item, alias_node)
@@ -386,7 +388,9 @@ def _bind_join(scope: Scope, node: Node) -> tuple[RangeItem, list[Visible]]:
         entry.lateral_only = False
     left_columns = _star_columns(left_visible)
     right_columns = _star_columns(right_visible)
-    names = _using_names(node, left_columns, right_columns, scope.shared.env.names)
+    names = _using_names(node, left_columns, right_columns)
+    if scope.shared.env.meanings is not None:
+        scope.shared.env.meanings.using[id(node)] = names or []
     merged: list[RangeColumn] = []
     condition: Expression | None = None
     if names is not None:
@@ -422,11 +426,6 @@ def _joined(
         item.columns = others
         return item, visible
     item.columns = [*merged, *others]
-    uses = scope.shared.env.names
-    if uses is not None and alias is not None:
-        uses.joins[id(node)] = (node, item)
-    elif uses is not None:
-        uses.merged.update((id(column), (column, node)) for column in merged if column.expression is not None)
     if alias is not None:
         item.aliased = True
         scope.hidden.update(entry.alias for entry in visible if entry.alias is not None)
@@ -466,15 +465,10 @@ def _on(scope: Scope, node: Node, visible: list[Visible]) -> Expression:
         scope.namespace, scope.clause = outside, clause
 
 
-def _using_names(
-    node: Node, left: list[RangeColumn], right: list[RangeColumn], uses: NameUses | None
-) -> list[str] | None:
+def _using_names(node: Node, left: list[RangeColumn], right: list[RangeColumn]) -> list[str] | None:
     if node.get("isNatural"):
         theirs = {c.name for c in right}
-        common = [name for name in dict.fromkeys(c.name for c in left) if name in theirs]
-        if uses is not None:
-            uses.natural[id(node)] = (node, common)
-        return common
+        return [name for name in dict.fromkeys(c.name for c in left) if name and name in theirs]
     if "usingClause" in node:
         return [item["String"].get("sval", "") for item in node["usingClause"]]
     return None
@@ -486,6 +480,7 @@ def _only(scope: Scope, columns: list[RangeColumn], name: str, side: str) -> Ran
         raise scope.shared.error(f'column "{name}" specified in USING clause does not exist in {side} table', "42703")
     if len(found) > 1:
         raise scope.shared.error(f'common column name "{name}" appears more than once in {side} table', "42702")
+    found[0].record_use(scope.shared.definition)
     return found[0]
 
 

@@ -13,6 +13,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind.dispatch import bind, location_of
 from shardforge.sql.bind.expressions.literals import collation_of
 from shardforge.sql.bind.expressions.rows import output_fields, relation_fields
+from shardforge.sql.bind.known_columns import name_columns
 from shardforge.sql.bind.names import column_name
 from shardforge.sql.bind.query.from_items import FunctionItem, RangeItem
 from shardforge.sql.bind.query.xml_table import bind_xml_table
@@ -24,7 +25,7 @@ from shardforge.sql.bind.tree.sqljson import JsonColumn
 from shardforge.sql.bind.typenames import strings, type_of_node, written_type
 from shardforge.sql.bind.walk import field_names, has_set
 from shardforge.sql.catalog.collations import collatable
-from shardforge.sql.catalog.descriptors import Table, fields_of
+from shardforge.sql.catalog.descriptors import fields_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
@@ -59,6 +60,7 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
     columns: list[RangeColumn] = []
     groups: list[tuple[ColumnId, ...]] = []
     called: list[Expression] = []
+    item.places = []
     for expression, (function, definitions) in zip(bound, pairs, strict=True):
         given = definitions or outer_definitions
         fields = _fields(scope, expression, function, given, alias if len(pairs) == 1 else None)
@@ -72,21 +74,21 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
         for definition, made, (_, type_oid, _) in zip(given, group, fields, strict=False):
             _collate(scope, made, type_oid, definition["ColumnDef"])
         groups.append(tuple(group))
+        own, row = columns[len(columns) - len(group) :], scope.shared.catalog.row_type(expression.type)
+        item.places += own if row is None else name_columns(scope.shared.definition, row, own)
+        if row is not None and len(pairs) == 1 and not node.get("ordinality"):
+            item.row_type = row.type_oid
     if len(columns) == 1 and not node.get("ordinality") and not _is_row(scope, bound[0]):
         item.scalar = columns[0]
     ordinality: ColumnId | None = None
     if node.get("ordinality"):
         ordinality = scope.shared.new_column()
         columns.append(RangeColumn("ordinality", oids.INT8, -1, item, 0, len(columns) + 1, ordinality))
+        item.places.append(columns[-1])
     item.columns = columns
     for column in columns:
         assert column.id is not None
         scope.own[column.id] = column
-    uses = scope.shared.env.names
-    if uses is not None:
-        rows = (scope.shared.catalog.row_type(expression.type) for expression in bound)
-        if tables := [row for row in rows if isinstance(row, Table)]:
-            uses.row_functions[id(node)] = (node, tables)
     scan = FunctionScan(tuple(called), tuple(groups), ordinality)
     return item
 
@@ -209,8 +211,8 @@ def _scalar_name(row: pgdata.ProcRow | None, function: Node, alias: str | None) 
 
 def bind_given_rows(scope: Scope, name: str, alias: str) -> RangeItem | None:
     """A relation whose rows a routine holds in a variable; None when the name means none."""
-    variables = scope.shared.env.variables
-    found = None if variables is None or scope.shared.silent else variables.relation(name)
+    variables = scope.shared.variables
+    found = None if variables is None else variables.relation(name)
     if found is None:
         return None
     slot, row_type = found

@@ -47,6 +47,7 @@ class RangeItem(ABC):
         "columns",
         "lateral",
         "nullable",
+        "places",
         "relation_id",
         "relation_name",
         "row_type",
@@ -61,6 +62,8 @@ class RangeItem(ABC):
         self.aliased = False
         """Whether the alias is the statement's own rather than the relation's name."""
         self.columns: Sequence[RangeColumn] = ()
+        self.places: list[RangeColumn | None] | None = None
+        """The columns in the places that they had when the definition was made (`known_columns`)."""
         self.relation_id = 0
         self.relation_name = alias
         self.row_type = 0
@@ -191,7 +194,7 @@ class VirtualItem(RangeItem):
 class SubqueryItem(RangeItem):
     """A subquery or view: its columns are the query's outputs, under their own ids."""
 
-    __slots__ = ("barrier", "query", "stored_alias", "unnamed")
+    __slots__ = ("barrier", "query", "unnamed")
 
     def __init__(self, shared: Shared, query: Query, alias: str | None) -> None:
         super().__init__(alias)
@@ -199,8 +202,6 @@ class SubqueryItem(RangeItem):
         self.barrier = False
         self.unnamed = False
         """Whether it was written without an alias, so that no name means it."""
-        self.stored_alias = ""
-        """The alias that stored text makes up for a subquery that has none."""
         self.columns = [RangeColumn(o.name, o.type, o.typmod, self, o.table, o.attnum, o.column) for o in query.outputs]
 
     def build(self) -> Relation:

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import combinations
 from typing import Any, Final, NamedTuple
 
+from shardforge.sql.bind.definitions import definition_of, marked
 from shardforge.sql.bind.names import column_name
 
 Node = dict[str, Any]
@@ -176,6 +177,7 @@ def without_clauses(node: Node, error: Raise) -> Node:
         where = step.get("whereClause")
         both = {"BoolExpr": {"boolop": "AND_EXPR", "args": [where, goes_on]}}
         step["whereClause"] = goes_on if where is None else both
+    marked(step, definition_of(node))
     own = [column.name for column in added]
     union = {
         **query,

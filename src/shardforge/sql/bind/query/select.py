@@ -87,11 +87,12 @@ def bind_query(scope: Scope, node: Node, *, resolve: bool = True) -> Query:
     if "intoClause" in node:
         raise scope.shared.error("SELECT ... INTO is not allowed here", "42601")
     scope.resolve_unknowns = resolve
-    ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
-    if node.get("op", "SETOP_NONE") != "SETOP_NONE":
-        query = bind_set_operation(scope, node)
-    else:
-        query = finish(bind_simple(scope, node))
+    with scope.shared.within(node):
+        ctes = bind_with(scope, node["withClause"]) if "withClause" in node else []
+        if node.get("op", "SETOP_NONE") != "SETOP_NONE":
+            query = bind_set_operation(scope, node)
+        else:
+            query = finish(bind_simple(scope, node))
     return Query(wrap_with(ctes, query.root), query.outputs) if ctes else query
 
 

@@ -62,9 +62,8 @@ def _expansion(scope: Scope, node: Node) -> Any:
         rest = indirection["indirection"][:-1]
         base = {"A_Indirection": {**indirection, "indirection": rest}} if rest else indirection["arg"]
         found = list(expand_row(scope, bind(scope, base), location_of(node)))
-        uses = scope.shared.env.names
-        if uses is not None:
-            uses.fields[id(indirection)] = (indirection, [name for name, _ in found])
+        if scope.shared.env.meanings is not None:
+            scope.shared.env.meanings.fields[id(indirection)] = [name for name, _ in found]
         return found
     return None
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from shardforge.sql.bind.definitions import definition_of, marked
 from shardforge.sql.bind.expressions.casts import type_name
 from shardforge.sql.bind.expressions.coercion import common_type
 from shardforge.sql.bind.query.search_clause import without_clauses
@@ -50,7 +51,8 @@ def bind_with(scope: Scope, node: Node) -> list[CteEntry]:
         seen.add(item["ctename"])
     entries: list[CteEntry] = []
     for item in _by_need(scope, items) if recursive else items:
-        entry = _bind_cte(scope, item, recursive, entries)
+        with scope.shared.within(item):
+            entry = _bind_cte(scope, item, recursive, entries)
         scope.ctes[item["ctename"]] = entry
         entries.append(entry)
     return entries
@@ -83,7 +85,8 @@ def _bind_cte(scope: Scope, node: Node, recursive: bool, before: list[CteEntry])
     location = node.get("location", 0)
     if "search_clause" in node or "cycle_clause" in node:
         node = without_clauses(node, lambda message, sqlstate: scope.shared.error(message, sqlstate, location))
-    entry = CteEntry(scope.shared.new_cte(), name)
+        marked(node["ctequery"]["SelectStmt"], definition_of(node))
+    entry = CteEntry(scope.shared.new_cte(), name, definition_of(node))
     query = node["ctequery"]
     kind = next(iter(query))
     if kind in _CHANGES:

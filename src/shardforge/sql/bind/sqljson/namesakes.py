@@ -17,10 +17,8 @@ from shardforge.sql.bind.routines import resolve
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.types import oids
-from shardforge.sql.types.registry import type_by_oid
 
 _CLAUSES: Final = ("output", "passing", "on_empty", "on_error")
-_NO_FORMAT: Final = {"format_type": "JS_FORMAT_DEFAULT", "encoding": "JS_ENC_DEFAULT"}
 
 
 def binds_unless_own(kind: str) -> Callable[[Handler], Handler]:
@@ -29,20 +27,14 @@ def binds_unless_own(kind: str) -> Callable[[Handler], Handler]:
     def register(handler: Handler) -> Handler:
         @binds(kind)
         def either(scope: Scope, node: Node) -> Expression:
-            args = None if scope.shared.silent else _plain_arguments(kind, node)
-            if args is None:
+            is_spelled = scope.shared.is_stored and not scope.shared.definition.has_bindings
+            args, name = None if is_spelled else _plain_arguments(kind, node), column_name({kind: node})
+            if args is None or resolve(scope, (name,), (oids.UNKNOWN,) * len(args), (), expand=True) is MISSING:
                 return handler(scope, node)
-            name = column_name({kind: node})
-            if resolve(scope, (name,), (oids.UNKNOWN,) * len(args), (), expand=True) is MISSING:
-                bound = handler(scope, node)
-                meant = {kind: _with_clause(node, bound.type)}
-            else:
-                rest = node.get("constructor", {"location": node.get("location", 0)})
-                meant = {"FuncCall": {"funcname": [{"String": {"sval": name}}], "args": args, **rest}}
-                bound = bind_instead(scope, node, meant)
-            if scope.shared.env.names is not None:
-                scope.shared.env.names.spellings[id(node)] = (node, meant)
-            return bound
+            rest = node.get("constructor", {"location": node.get("location", 0)})
+            return bind_instead(
+                scope, node, {"FuncCall": {"funcname": [{"String": {"sval": name}}], "args": args, **rest}}
+            )
 
         return handler
 
@@ -61,13 +53,3 @@ def _plain_arguments(kind: str, node: Node) -> list[Node] | None:
     if not is_plain or has_format or any(clause in node.get("constructor", node) for clause in _CLAUSES):
         return None
     return [*(value["raw_expr"] for value in values), *rest]
-
-
-def _with_clause(node: Node, result: int) -> Node:
-    """The node with a default written out, so that no function that is made later changes a stored query."""
-    if "constructor" in node:
-        return {**node, "constructor": _with_clause(node["constructor"], result)}
-    if result == oids.BOOL:
-        return {**node, "on_error": {"btype": "JSON_BEHAVIOR_FALSE"}}
-    name = {"names": [{"String": {"sval": type_by_oid(result).name}}], "typemod": -1}
-    return {**node, "output": {"typeName": name, "returning": {"format": _NO_FORMAT}}}

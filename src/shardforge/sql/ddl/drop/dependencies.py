@@ -8,8 +8,7 @@ Source: PostgreSQL 15, src/backend/catalog/dependency.c (performMultipleDeletion
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
-from math import inf
+from collections.abc import Collection, Iterator
 from typing import Any
 
 from shardforge.errors import QueryError
@@ -22,6 +21,7 @@ from shardforge.sql.catalog.descriptors import (
     Extension,
     ForeignKey,
     Index,
+    Policy,
     Routine,
     Schema,
     Sequence,
@@ -34,7 +34,7 @@ from shardforge.sql.catalog.kinds import KIND_OF
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.object_names import dictionaries_of, object_by_id, object_name
 from shardforge.sql.catalog.operator_classes import class_of
-from shardforge.sql.catalog.routine_parts import Operator, Parameter, Uses
+from shardforge.sql.catalog.routine_parts import Operator, Parameter
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
@@ -53,7 +53,7 @@ from shardforge.sql.catalog.usertypes import base_of, named_types
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.drop.plan import DropPlan
-from shardforge.sql.ddl.drop.reverse_index import Mentions
+from shardforge.sql.ddl.drop.reverse_index import Mentions, used_by
 from shardforge.sql.ddl.tables.partition_keys import is_in_key
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.stored.expressions import columns_of
@@ -113,19 +113,43 @@ class Dependents:
         self._followed: set[int] = set()
         """Objects of text search, and routines, whose dependents are in the plan."""
 
-    def _policies_on(self, oid: int, because: str, names: Callable[[View | Rule], bool]) -> None:
-        """Add the policies and rules that name something, unless their tables go too."""
-        for relation, rule in self._mentions.rules(oid):
-            if names(rule) and relation.id not in self._plan.relations and rule.oid not in self._plan.rules:
-                self._plan.rules[rule.oid] = (relation, rule)
-                self._plan.reports.append((f"rule {rule.name} on {describe(self._ddl, relation)}", because))
-        for table, policy, query in self._mentions.policies(oid):
-            if names(query) and table.id not in self._plan.relations and policy.oid not in self._plan.policies:
-                self._plan.policies[policy.oid] = (table, policy)
-                self._plan.reports.append((f"policy {policy.name} on {describe(self._ddl, table)}", because))
+    def of_name(self, oid: int, because: str, column: int = 0) -> None:
+        """Add the views, bodies, rules, policies and triggers that name an object, or one of its columns."""
+        plan, mentions = self._plan, self._mentions
+
+        def names(columns: tuple[tuple[int, int], ...]) -> bool:
+            return not column or (oid, column) in columns
+
+        for relation, view in mentions.queries(oid):
+            if names(view.depends_on_columns):
+                self._add(relation, because)
+        for routine in mentions.bodies(oid):
+            if routine.uses is not None and names(routine.uses.columns):
+                self._add_routine(routine, because)
+        for relation, rule in mentions.rules(oid):
+            if names(rule.depends_on_columns):
+                self._add_part(plan.rules, relation, rule, because)
+        for table, policy, query in mentions.policies(oid):
+            if names(query.depends_on_columns):
+                self._add_part(plan.policies, table, policy, because)
+        for relation in () if column else mentions.relations(oid):
+            for trigger in relation.triggers:
+                if oid in used_by(trigger):
+                    self._add_part(plan.triggers, relation, trigger, because)
+
+    def _add_part(
+        self, parts: dict[int, Any], relation: Table | View, part: Rule | Policy | Trigger, because: str
+    ) -> None:
+        """Add a rule, a policy or a trigger, unless its relation goes too."""
+        if relation.id not in self._plan.relations and part.oid not in parts:
+            parts[part.oid] = (relation, part)
+            what = f"{type(part).__name__.lower()} {part.name} on {describe(self._ddl, relation)}"
+            self._plan.reports.append((what, because))
 
     def expand(self) -> None:
         """Add everything that depends on the plan's relations, schemas, types and columns."""
+        for (oid, number), what in self._plan.parts.items():
+            self.of_name(oid, what, number)
         for schema in list(self._plan.schemas.values()):
             self._of_schema(schema)
         for extension in list(self._plan.extensions.values()):
@@ -184,6 +208,7 @@ class Dependents:
                 yield_point()
         for relation in inside:
             self._of_relation(relation)
+        self.of_name(schema.id, f"schema {schema.name}")
 
     def _of_relation(self, relation: StoredRelation) -> None:
         yield_point()
@@ -208,9 +233,7 @@ class Dependents:
             for oid, other, key in sorted(keys, key=lambda item: item[0]):
                 self._views_on(relation.id, because, before=oid)
                 self._foreign_key(other, key, because)
-        self._views_on(relation.id, because)
-        self._bodies(relation.id, because, lambda uses: relation.id in uses.relations)
-        self._policies_on(relation.id, because, lambda query: relation.id in query.depends_on)
+        self.of_name(relation.id, because)
         if isinstance(relation, Sequence):
             self._defaults_of(relation)
         elif relation.type_oid:
@@ -236,7 +259,7 @@ class Dependents:
             above = None if found.bound is None else self._catalog.table_by_id(found.bound.parent)
             found = None if above is None or above.id in self._plan.relations else above
 
-    def _views_on(self, oid: int, because: str, *, before: float = inf) -> None:
+    def _views_on(self, oid: int, because: str, *, before: int) -> None:
         """Add the views on a relation, those made before another object has its oid."""
         for relation, view in self._mentions.queries(oid):
             if relation.id < before and oid in view.depends_on:
@@ -258,13 +281,10 @@ class Dependents:
         for domain in self._mentions.domains(found.id):
             self._add_type(domain, because)
         for relation in self._mentions.relations(found.id):
-            query = relation.query if isinstance(relation, Table) else relation
-            if isinstance(query, View) and found.id in query.depends_on_types:
-                self._add(relation, because)
-            elif isinstance(relation, Table) and relation.id not in self._plan.relations:
+            if isinstance(relation, Table) and relation.id not in self._plan.relations:
                 self._collated(found.id, relation, because)
                 self._naming_type(found.id, relation, because)
-        self._policies_on(found.id, because, lambda query: found.id in query.depends_on_types)
+        self.of_name(found.id, because)
 
     def _collated(self, collation: int, table: Table, because: str) -> None:
         """Add the columns of a table, and the indexes, that have a collation."""
@@ -323,6 +343,9 @@ class Dependents:
                 if pgdata.extension_of(oid) == extension.name:
                     self._add_type(domain, self._of_extensions(oid))
         self._of_classes(extension)
+        types = (row.oid for row in pgdata.extension_types() if pgdata.extension_of(row.oid) == extension.name)
+        for oid in (*types, *(row.oid for row in pgdata.procs(extension.name))):
+            self.of_name(oid, self._of_extensions(oid))
 
     def _index(self, table: Table, index: Index, because: str) -> None:
         if index.id not in self._plan.indexes:
@@ -356,13 +379,11 @@ class Dependents:
             self._plan.types[found.id] = found
             self._plan.reports.append((describe(self._ddl, found), because))
 
-    def _bodies(self, oid: int, because: str, names: Callable[[Uses], bool]) -> None:
-        """Add the routines whose bodies cannot be without something, and what uses them."""
-        for routine in self._mentions.bodies(oid):
-            if routine.uses is not None and routine.id not in self._plan.routines and names(routine.uses):
-                self._plan.routines[routine.id] = routine
-                self._plan.reports.append((describe(self._ddl, routine), because))
-                self._of_routine(routine)
+    def _add_routine(self, routine: Routine, because: str) -> None:
+        if routine.id not in self._plan.routines:
+            self._plan.routines[routine.id] = routine
+            self._plan.reports.append((describe(self._ddl, routine), because))
+            self._of_routine(routine)
 
     def _of_routine(self, routine: Routine) -> None:
         if routine.id in self._followed:
@@ -372,41 +393,21 @@ class Dependents:
         for operator in routine.operators:
             self._report_operator(operator, because)
         for other in self._mentions.aggregates(routine.id):
-            if other.id not in self._plan.routines:
-                self._plan.routines[other.id] = other
-                self._plan.reports.append((describe(self._ddl, other), because))
-        users = self._mentions.relations(routine.id)
-        for table in users:
-            if isinstance(table, Table):
-                if table.id not in self._plan.relations:
-                    self._naming_type(routine.id, table, because)
-                self._triggers_of(routine, table)
-        for relation in users:
-            view = relation.query if isinstance(relation, Table) else relation
-            if isinstance(relation, View):
-                self._triggers_of(routine, relation)
-            if isinstance(view, View) and routine.id in view.depends_on_routines:
-                self._add(relation, because)
-        self._bodies(routine.id, because, lambda uses: routine.id in uses.others)
-        self._policies_on(routine.id, because, lambda query: routine.id in query.depends_on_types)
+            self._add_routine(other, because)
+        for table in self._mentions.relations(routine.id):
+            if isinstance(table, Table) and table.id not in self._plan.relations:
+                self._naming_type(routine.id, table, because)
+        self.of_name(routine.id, because)
 
     def _report_operator(self, operator: Operator, because: str) -> None:
-        self._plan.reports.append((describe_operator(self._catalog, operator, self._ddl.search_path), because))
-
-    def _triggers_of(self, routine: Routine, relation: Table | View) -> None:
-        """Add the triggers of a relation that call a function."""
-        for trigger in relation.triggers:
-            if trigger.routine == routine.id and relation.id not in self._plan.relations:
-                self._plan.triggers[trigger.oid] = (relation, trigger)
-                what = f"trigger {trigger.name} on {describe(self._ddl, relation)}"
-                self._plan.reports.append((what, describe(self._ddl, routine)))
+        what = describe_operator(self._catalog, operator, self._ddl.search_path)
+        self._plan.reports.append((what, because))
+        self.of_name(operator.oid, what)
 
     def _routines_of(self, types: set[int], because: str) -> None:
         """Add the routines that take or return one of these types."""
         for routine in self._mentions.signatures(*types):
-            if routine.id not in self._plan.routines:
-                self._plan.routines[routine.id] = routine
-                self._plan.reports.append((describe(self._ddl, routine), because))
+            self._add_routine(routine, because)
 
     def _of_type(self, found: UserType) -> None:
         because = describe(self._ddl, found)
@@ -421,8 +422,6 @@ class Dependents:
     def _users_of_type(self, own: list[int], users: list[Table | View], because: str) -> None:
         """Add what uses a type. `own`: its oid, then that of its multirange type. `users`: the relations that do."""
         used = own[0]
-        self._bodies(used, because, lambda uses: used in uses.others)
-        self._policies_on(used, because, lambda query: used in query.depends_on_types)
         for relation in users:
             if isinstance(relation, Table) and relation.id not in self._plan.relations:
                 for oid in own:
@@ -449,6 +448,7 @@ class Dependents:
                 for oid in own:
                     self._columns_of_type(relation, oid, because)
                 self._naming_type(used, relation, because)
+        self.of_name(used, because)
 
     def _columns_of_type(self, table: Table, type_oid: int, because: str) -> None:
         place = describe(self._ddl, table)
@@ -508,6 +508,7 @@ class Dependents:
             if column_id is None or owned[1] == column_id:
                 self._plan.relations[sequence.id] = sequence
                 self._defaults_of(sequence, owner=owned)
+                self.of_name(sequence.id, describe(self._ddl, sequence))
 
     def _defaults_of(self, sequence: Sequence, owner: tuple[int, int] | None = None) -> None:
         for table, column in self._mentions.defaults(sequence.id):
@@ -528,11 +529,7 @@ class Dependents:
     def of_column(self, table: Table, column: Column) -> None:
         """Add what depends on one column: views, foreign keys of other tables, generated columns."""
         because = f"column {column.name} of {describe(self._ddl, table)}"
-        for relation, view in self._mentions.queries(table.id):
-            if (table.id, column.id) in view.depends_on_columns:
-                self._add(relation, because)
-        self._bodies(table.id, because, lambda uses: (table.id, column.id) in uses.columns)
-        self._policies_on(table.id, because, lambda query: (table.id, column.id) in query.depends_on_columns)
+        self.of_name(table.id, because, column.id)
         for other in self._mentions.tables((table.id,)):
             for key in other.foreign_keys:
                 if key.target == table.id and column.id in key.target_columns:
@@ -542,8 +539,7 @@ class Dependents:
                         self._foreign_key(other, key, because)
         for trigger in table.triggers:
             if column.id in trigger.columns or _compares(trigger, column.name):
-                self._plan.triggers[trigger.oid] = (table, trigger)
-                self._plan.reports.append((f"trigger {trigger.name} on {describe(self._ddl, table)}", because))
+                self._add_part(self._plan.triggers, table, trigger, because)
         self._owned_sequences(table, column.id)
 
     def of_unique(self, table: Table, columns: tuple[int, ...], because: str) -> None:

@@ -49,6 +49,8 @@ class DropPlan:
     rules: dict[int, tuple[Table | View, Rule]] = field(default_factory=dict)
     indexes: dict[int, tuple[Table, Index]] = field(default_factory=dict)
     """The dropped indexes of tables that stay."""
+    parts: dict[tuple[int, int], str] = field(default_factory=dict)
+    """Operators, constraints and attributes that the caller removes itself: their descriptions, by oid and column."""
 
     def descriptors(self) -> Iterator[Descriptor]:
         """The objects that go as a whole."""

@@ -6,13 +6,11 @@ Lists are in the order in which the objects were made, which is the order of Pos
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
-from operator import attrgetter
-from typing import Final
 
 from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.sql import pgdata
+from shardforge.sql.catalog.bindings import BoundRow
 from shardforge.sql.catalog.descriptors import (
     Column,
     CompositeType,
@@ -22,6 +20,7 @@ from shardforge.sql.catalog.descriptors import (
     RowType,
     Sequence,
     Table,
+    Trigger,
     UserType,
     View,
 )
@@ -36,13 +35,10 @@ from shardforge.sql.catalog.typenames import (
     row_types_of,
     texts_of,
     types_below,
+    types_named,
     types_of,
 )
 from shardforge.sql.catalog.usertypes import base_of
-
-_WORD: Final = re.compile(r"\w+")
-_ANY_WORD: Final = ""
-"""Every query stands under this key, for names that have no letter or digit."""
 
 
 class Mentions:
@@ -79,13 +75,9 @@ class Mentions:
             if column.default and sequence_id in relations_named(column.default)
         ]
 
-    def holders(self, oids: Iterable[int], word: str | None = None) -> list[Table | View]:
-        """The relations whose query, policies or rules name one of the oids, or may have a name in their text."""
-        words = [] if word is None else _WORD.findall(word) or [_ANY_WORD]
-        found = self._relations(oids, _in_queries)
-        if words:
-            found += self._relations([max(words, key=len)], _words_of)
-        return sorted({one.id: one for one in found}.values(), key=attrgetter("id"))
+    def holders(self, oids: Iterable[int]) -> list[Table | View]:
+        """The relations whose query, policies or rules name one of the oids."""
+        return self._relations(oids, _in_queries)
 
     def queries(self, *oids: int) -> list[tuple[View | Table, View]]:
         """The views and materialized views whose queries name one of the oids, with those queries."""
@@ -102,6 +94,12 @@ class Mentions:
         """The rules that name one of the oids."""
         found = ((one, rule) for one in self.holders(oids) for rule in one.rules if _names(rule, oids))
         return sorted(found, key=lambda item: item[1].oid)
+
+    def bound_rows(self, oid: int) -> list[BoundRow]:
+        """The columns that definitions know of a composite type."""
+        queries = (query for holder in self.holders((oid,)) for query in (*_queries_in(holder), *holder.rules))
+        every = [*(query.bindings for query in queries), *(body.bindings for body in self.bodies(oid))]
+        return [row for bindings in every if bindings is not None for row in bindings.rows if row.oid == oid]
 
     def signatures(self, *types: int) -> list[Routine]:
         """The routines that take or return one of the types."""
@@ -126,10 +124,6 @@ class Mentions:
         """The composite types with an attribute of one of the types."""
         return [one for one in self._catalog.types_referring(oids, _in_type) if isinstance(one, CompositeType)]
 
-    def has_type_named(self, name: str) -> bool:
-        """Whether any schema has a type of that name."""
-        return bool(self._catalog.types_referring([("name", name)], _in_type))
-
     def domains_over_extension(self, name: str) -> list[Domain]:
         """The domains that use a type or function of an extension."""
         return self._domains([("user", name)])
@@ -142,14 +136,13 @@ class Mentions:
 def _of_tables(relation: StoredRelation) -> set[int]:
     """The references that DROP TABLE and changes of columns need.
 
-    They are row types, the types of fields and of index keys, the relations in defaults and
-    rules, and the targets of foreign keys.
+    They are row types, the types of fields and of index keys, the relations in defaults,
+    and the targets of foreign keys.
     """
     if isinstance(relation, Sequence):
         return set()
     defaults = (relations_named(column.default) for column in relation.columns if column.default)
     found = row_types_of(relation).union(field_types(relation), *defaults)
-    found.update(oid for rule in relation.rules for oid in (relation.id, *rule.depends_on))
     if isinstance(relation, Table):
         found.update(key.target for key in relation.foreign_keys)
         keys = (part.type_oid for index in relation.indexes for part in index.columns)
@@ -167,13 +160,25 @@ def _in_relation(relation: StoredRelation) -> set[int]:
     if isinstance(relation, Sequence):
         return set()
     found = types_of(relation).union(*map(routines_named, texts_of(relation)))
-    found.update(trigger.routine for trigger in relation.triggers)
+    found.update(*map(used_by, relation.triggers))
     query = relation.query if isinstance(relation, Table) else relation
     return found if query is None else found.union(query.depends_on_types, query.depends_on_routines)
 
 
+def used_by(trigger: Trigger) -> set[int]:
+    """The function of a trigger, and all that its WHEN names."""
+    text = trigger.condition or ""
+    return {trigger.routine, *types_named(text), *routines_named(text), *relations_named(text)}
+
+
 def _in_query(query: View | Rule) -> Iterable[int]:
-    return (*query.depends_on, *query.depends_on_types, *(relation for relation, _ in query.depends_on_columns))
+    routines = query.depends_on_routines if isinstance(query, View) else ()
+    return (
+        *query.depends_on,
+        *query.depends_on_types,
+        *routines,
+        *(relation for relation, _ in query.depends_on_columns),
+    )
 
 
 def _names(query: View | Rule, oids: Iterable[int]) -> bool:
@@ -193,10 +198,6 @@ def _in_queries(relation: StoredRelation) -> list[int]:
     return [oid for found in (_queries_in(relation), rules) for query in found for oid in _in_query(query)]
 
 
-def _words_of(relation: StoredRelation) -> list[str]:
-    return [word for query in _queries_in(relation) for word in (_ANY_WORD, *_WORD.findall(query.query))]
-
-
 def _of_extensions(relation: StoredRelation) -> list[tuple[str, str | None]]:
     if isinstance(relation, Sequence):
         return []
@@ -209,7 +210,7 @@ def _of_extensions(relation: StoredRelation) -> list[tuple[str, str | None]]:
 
 def _in_type(found: UserType) -> set[object]:
     below = types_below(found)
-    keys: set[object] = {("name", found.name), *below}
+    keys: set[object] = {*below}
     if isinstance(found, Domain):
         keys.add(found.parent & ~1)
         keys.update(("user", name) for name in map(pgdata.extension_of, below) if name)

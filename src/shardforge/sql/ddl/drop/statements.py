@@ -25,9 +25,10 @@ from shardforge.sql.catalog.snapshot import (
 )
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
-from shardforge.sql.ddl.drop.dependencies import describe, visible_name
+from shardforge.sql.ddl.drop.dependencies import describe, describe_operator, visible_name
 from shardforge.sql.ddl.drop.if_exists import drop_absent, skipping
 from shardforge.sql.ddl.drop.plan import DropPlan, settle
+from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.extensions.dropping import drop_parts_of, with_dependents
 from shardforge.sql.ddl.extensions.guards import check_droppable
 from shardforge.sql.ddl.extensions.installing import find_extension, is_installed
@@ -48,7 +49,7 @@ from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.privileges.policies import drop_policy
 from shardforge.sql.ddl.replication.dependents import check_no_slots, unpublish
 from shardforge.sql.ddl.routines.functions import find_routine
-from shardforge.sql.ddl.routines.operators import drop_operators, drop_operators_in
+from shardforge.sql.ddl.routines.operators import drop_operators_in, dropped_operators, remove_operator
 from shardforge.sql.ddl.routines.triggers import drop_trigger
 from shardforge.sql.ddl.tables.drop_column import remove_column, remove_uses
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
@@ -80,11 +81,25 @@ _TAGS: Final = {
     "OBJECT_TSCONFIGURATION": "DROP TEXT SEARCH CONFIGURATION",
     "OBJECT_TSDICTIONARY": "DROP TEXT SEARCH DICTIONARY",
 }
+
+
+async def _drop_operators(ddl: Ddl, node: Node) -> str:
+    for routine, operator in dropped_operators(ddl, node):
+        await ddl.hold(routine, TableLockMode.ACCESS_EXCLUSIVE)  # a new definition with the operator locks its function
+        what, cascade = (
+            describe_operator(ddl.catalog, operator, ddl.search_path),
+            node.get("behavior") == "DROP_CASCADE",
+        )
+        await drop_users(ddl, DropPlan(parts={(operator.oid, 0): what}), what, cascade=cascade)
+        await remove_operator(ddl, operator)
+    return "DROP OPERATOR"
+
+
 _OF_TABLES: Final[dict[str, tuple[Drop, str]]] = {
     "OBJECT_TRIGGER": (drop_trigger, "DROP TRIGGER"),
     "OBJECT_POLICY": (drop_policy, "DROP POLICY"),
     "OBJECT_RULE": (drop_rule, "DROP RULE"),
-    "OBJECT_OPERATOR": (drop_operators, "DROP OPERATOR"),
+    "OBJECT_OPERATOR": (_drop_operators, "DROP OPERATOR"),
     "OBJECT_CAST": (drop_cast, "DROP CAST"),
 }
 
@@ -268,6 +283,14 @@ async def carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> No
             ownership.check_dropped(ddl.ctx.access, found)
     with ddl.permitted():  # what depends on them goes, whoever's it is
         await _carry_out(ddl, plan, what, cascade=cascade)
+
+
+async def drop_users(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:
+    """Drop what depends on the `parts` of a plan. The caller has checked its rights on these. Raises: 2BP01."""
+    mentions, named = Mentions(ddl.catalog), [oid for oid, _ in plan.parts]
+    if plan.reports or mentions.holders(named) or mentions.bodies(*named):
+        with ddl.permitted():
+            await _carry_out(ddl, plan, what, cascade=cascade)
 
 
 async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:

@@ -32,7 +32,6 @@ from shardforge.sql.ddl.routines.functions import altered_routine
 from shardforge.sql.ddl.routines.operators import altered_operator
 from shardforge.sql.ddl.usertypes.casts import altered_cast
 from shardforge.sql.ddl.usertypes.common import altered_type, is_taken
-from shardforge.sql.ddl.views.query import DependentViews
 from shardforge.sql.extensions import members
 from shardforge.sql.extensions.built_in import PLPGSQL
 from shardforge.sql.extensions.members import Described, Member, oid_of
@@ -152,20 +151,14 @@ async def move_extension(ddl: Ddl, name: str, schema_name: str) -> None:
         _check_free(ddl, member, schema)
         if isinstance(member, Table):
             moved.update((one.id, one) for one in ddl.catalog.sequences_of(member))
-    views = await DependentViews.of(ddl, word=old.name)
-    others = [one for one in moved.values() if isinstance(one, Described) and not isinstance(one, StoredRelation)]
+    described = [one for one in moved.values() if isinstance(one, Described)]
     await ddl.put(replace(extension, schema_id=schema.id))
-    await ddl.put(*(replace(one, schema_id=schema.id, version=one.version + 1) for one in others))
+    await ddl.put(*(replace(one, schema_id=schema.id, version=one.version + 1) for one in described))
     for routine in ddl.catalog.routines.called():
         operators = tuple(replace(one, schema_id=schema.id) if one.oid in moved else one for one in routine.operators)
         if operators != routine.operators:
             with ddl.permitted():  # an operator is stored with its function, which may be another role's
                 await ddl.revise(routine, operators=operators)
-    await views.renew(ddl)
-    for oid in [oid for oid, one in moved.items() if isinstance(one, StoredRelation)]:
-        views = await DependentViews.of(ddl, oid)
-        await ddl.revise(ddl.catalog.relations_by_id[oid], schema_id=schema.id)
-        await views.renew(ddl)
 
 
 def _check_move(ddl: Ddl, extension: Extension, schema: Schema) -> None:

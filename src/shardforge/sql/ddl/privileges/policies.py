@@ -12,16 +12,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
-from shardforge.ids import TableId
-from shardforge.sql.bind.names import UNNAMED
 from shardforge.sql.catalog.descriptors import Policy, Table, View
 from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, find_table, shown, split_name, strings
-from shardforge.sql.ddl.views.query import resolve_query, stored_text
-from shardforge.sql.ddl.views.query_uses import columns_used, routines_used, types_used
+from shardforge.sql.ddl.views.query import stored_query
 
 _COMMANDS: Final = {"all": "*", "select": "r", "insert": "a", "update": "w", "delete": "d"}
 SWITCHES: Final = {
@@ -169,19 +166,12 @@ def _condition(ddl: Ddl, node: Node, clause: str) -> View | None:
     one = {"ResTarget": {"val": {"A_Const": {"ival": {"ival": 1}}}}}
     select = {"targetList": [one], "fromClause": [{"RangeVar": node["table"]}], "whereClause": node[clause]}
     query = {"SelectStmt": {**select, "limitOption": "LIMIT_OPTION_DEFAULT", "op": "SETOP_NONE"}}
-    resolved, used, bound = resolve_query(ddl, query)
-    text = stored_text(resolved, [UNNAMED])
-    return View(
-        id=TableId(0),
-        name="",
-        schema_id=0,
-        query=text,
-        columns=(),
-        depends_on=tuple(TableId(oid) for oid in sorted(used)),
-        search_path=ddl.search_path,
-        depends_on_columns=tuple(sorted(columns_used(ddl.catalog, bound, used))),
-        depends_on_types=(*types_used(bound, text), *routines_used(bound)),
-    )
+    stored, _ = stored_query(ddl, query)
+    if stored.bindings is None:  # 0.5.0 looks for the functions of a policy among its types
+        return replace(
+            stored, depends_on_types=stored.depends_on_types + stored.depends_on_routines, depends_on_routines=()
+        )
+    return stored
 
 
 async def _replace(ddl: Ddl, table: Table, old: Policy, new: Policy) -> None:

@@ -1,46 +1,52 @@
-"""The statements of a body that SQL's standard has it written in: RETURN, or BEGIN ATOMIC. They are bound here."""
+"""A body in the form of SQL's standard, RETURN or BEGIN ATOMIC. Like a view, it is bound when it is made.
+
+Source: PostgreSQL 15, src/backend/catalog/pg_proc.c (recordDependencyOnExpr for prosqlbody).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import replace
-from typing import NamedTuple
+from collections.abc import Iterator
+from functools import partial
 
-from shardforge.sql.bind import BindEnvironment, NameUses, bind_statement
-from shardforge.sql.bind.expressions import polymorphic
-from shardforge.sql.bind.tree import BoundStatement
+from msgspec.structs import replace
+
+from shardforge.sql.bind import BindEnvironment, bind_statement
+from shardforge.sql.bind.definitions import Definition, Node, parsed
+from shardforge.sql.bind.meanings import Meanings
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routines import inputs
-from shardforge.sql.ddl.context import Node
-from shardforge.sql.parse import parse
+from shardforge.sql.parse import deparse_statement
 from shardforge.sql.routines.compilation import compiled
 from shardforge.sql.routines.variables import Meaning
-from shardforge.sql.stored.routines import has_block
+from shardforge.sql.stored.printer.former import former_body
+from shardforge.sql.stored.recording import Recording, written_out
+from shardforge.sql.stored.routines import source_of
+from shardforge.sql.stored.shown import Reader
 
 
-class BodyStatement(NamedTuple):
-    """A statement, what its names mean, and what it means itself."""
-
-    node: Node
-    names: NameUses
-    bound: BoundStatement
-    environment: BindEnvironment
-
-
-def statements_of(routine: Routine, environment: BindEnvironment) -> Iterator[BodyStatement]:
-    """None for a body that is a text, or whose parameters are of any type."""
-    types = [parameter.type_oid for parameter in inputs(routine)]
-    if not routine.standard_body or not polymorphic.TYPES.isdisjoint(types):
-        return
-    body = compiled(routine, types, routine.result_type, environment)
+def bound_statements(
+    routine: Routine, environment: BindEnvironment, definition: Definition | None = None
+) -> Iterator[tuple[Node, BindEnvironment]]:
+    """Each statement of a body, with the environment that has its meanings."""
+    body = compiled(routine, [parameter.type_oid for parameter in inputs(routine)], routine.result_type, environment)
     for fragment in body.statements:
-        names, node = NameUses(), parse(fragment.text)[0].node
-        meaning = Meaning(fragment.names, body.variables, {}, preferred="column")
-        known: list[int | None] = [variable.type for variable in body.variables]
-        own = replace(environment, parameter_types=known, variables=meaning).for_definition(names)
-        yield BodyStatement(node, names, bind_statement(node, own), own)
+        node, own = parsed(fragment.text, definition or fragment.definition), environment.for_definition(Meanings())
+        own.parameter_types, own.text = [variable.type for variable in body.variables], ""
+        own.variables = Meaning(fragment.names, body.variables, {}, preferred="column")
+        bind_statement(node, own)
+        yield node, own
 
 
-def source_of(routine: Routine, texts: Sequence[str]) -> str:
-    """The body with these statements, in its form."""
-    return "".join(f"{text};\n" for text in texts) if has_block(routine) else texts[0]
+def with_bindings(environment: BindEnvironment, routine: Routine) -> Routine:
+    """A routine with the bindings that the names in its body have now."""
+    recording, texts = Recording(environment, routine.name), []
+    for node, own in bound_statements(routine, environment, recording.definition):
+        texts.append(deparse_statement(written_out(own, node)))
+    return replace(
+        routine, source=source_of(routine, texts), uses=recording.uses(), bindings=recording.definition.bindings()
+    )
+
+
+def without_bindings(reader: Reader, routine: Routine) -> Routine:
+    """A routine in the form that release 0.5.0 reads."""
+    return former_body(reader, routine, partial(bound_statements, routine))

@@ -23,7 +23,7 @@ from shardforge.sql.catalog.routine_parts import Parameter
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, inputs, outputs
 from shardforge.sql.catalog.snapshot import real_schema_name
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.expressions import environment
+from shardforge.sql.ddl.expressions import environment, require_schemas
 from shardforge.sql.ddl.extensions.guards import check_reusable
 from shardforge.sql.ddl.names import (
     checked_name,
@@ -31,9 +31,8 @@ from shardforge.sql.ddl.names import (
     split_name,
     strings,
 )
-from shardforge.sql.ddl.routines.uses import uses_of
+from shardforge.sql.ddl.routines.bodies import with_bindings, without_bindings
 from shardforge.sql.ddl.set_clauses import check_named_objects, stored_setting
-from shardforge.sql.ddl.views.query import DependentViews, resolved_source
 from shardforge.sql.parse import deparse_expression, deparse_statement
 from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.routines.compilation import Types
@@ -290,7 +289,11 @@ async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
         if not routine.standard_body:  # a body that is given as text may call itself
             seen.catalog = ddl.catalog.with_changes([ddl.change(routine)])
         validate(routine, seen, ddl.ctx.notice)
-    routine = replace(routine, uses=uses_of(routine, environment(ddl)), source=resolved_source(ddl, routine))
+    if routine.standard_body:
+        seen = environment(ddl)
+        routine = with_bindings(seen, routine)
+        require_schemas(ddl, seen)
+        routine = routine if ddl.stores_bindings else without_bindings(ddl.reader, routine)
     await ddl.put(routine)
 
 
@@ -424,9 +427,7 @@ async def _move(ddl: Ddl, old: Routine, new: Routine) -> None:
         types = ", ".join(format_type(p.type_oid) for p in inputs(new))
         place = "" if schema is None else f' in schema "{schema.name}"'
         raise QueryError(f"function {new.name}({types}) already exists{place}", "42723")
-    views = await DependentViews.of(ddl, word=old.name)
     await ddl.put(replace(new, version=old.version + 1))
-    await views.renew(ddl)
 
 
 async def rename_routine(ddl: Ddl, target: Node, kind: str, name: str) -> None:

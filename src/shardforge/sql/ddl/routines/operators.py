@@ -5,7 +5,7 @@ Source: PostgreSQL 15, src/backend/commands/operatorcmds.c (DefineOperator).
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -125,8 +125,8 @@ def _function(ddl: Ddl, names: list[str], types: tuple[int, ...]) -> Routine:
     raise QueryError(f"function {shown(schema_name, name)}({arguments}) does not exist", "42883")
 
 
-async def drop_operators(ddl: Ddl, node: Node) -> str:
-    """DROP OPERATOR [IF EXISTS]."""
+def dropped_operators(ddl: Ddl, node: Node) -> Iterator[tuple[Routine, Operator]]:
+    """The operators of DROP OPERATOR [IF EXISTS], each with its function. Raises: 42883, 42501."""
     for item in node["objects"]:
         found = _find(ddl, item["ObjectWithArgs"], missing_ok=bool(node.get("missing_ok")))
         if found is not None:
@@ -134,8 +134,14 @@ async def drop_operators(ddl: Ddl, node: Node) -> str:
             if ddl.ctx.access is None or schema is None or not ddl.ctx.access.owns(schema):
                 _require_owner(ddl, found[1])
             check_droppable(ddl, [found[1]])
-            await _put(ddl, found[0].routine, [o for o in found[0].routine.operators if o.oid != found[1].oid])
-    return "DROP OPERATOR"
+            yield found[0].routine, found[1]
+
+
+async def remove_operator(ddl: Ddl, operator: Operator) -> None:
+    """Take an operator from its function."""
+    for known, own in _named(ddl, operator.name):
+        if own.oid == operator.oid:
+            await _put(ddl, known.routine, [one for one in known.routine.operators if one is not own])
 
 
 def _find(ddl: Ddl, target: Node, *, missing_ok: bool = False) -> tuple[Known, Operator] | None:

@@ -11,9 +11,10 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
+from shardforge.sql.bind.definitions import stored_expression
 from shardforge.sql.bind.expressions.columns import SYSTEM_COLUMNS
 from shardforge.sql.bind.partitions import partitions_of
-from shardforge.sql.bind.tree import ColumnRef, RowExpr
+from shardforge.sql.bind.tree import ColumnRef
 from shardforge.sql.bind.walk import nodes
 from shardforge.sql.catalog.descriptors import Routine, Table, Trigger, View
 from shardforge.sql.catalog.privileges import Need
@@ -28,7 +29,6 @@ from shardforge.sql.ddl.names import checked_name, find, missing, split_name, st
 from shardforge.sql.ddl.routines.functions import candidates
 from shardforge.sql.ddl.tables.alter_constraints import switch_foreign_keys
 from shardforge.sql.ddl.tables.partitions import pass_on
-from shardforge.sql.parse import deparse_expression, parse_expression
 from shardforge.sql.pgdata import extension_of
 from shardforge.sql.stored.ruleutils import expression_text
 from shardforge.sql.stored.triggers import bind_condition
@@ -93,20 +93,14 @@ def condition_text(ddl: Ddl, table: Table, node: Node, *, row: bool, events: str
 
     Raises: 42P17 for a row that there is not.
     """
-    bound, shown = bind_condition(environment(ddl), table, node, names or table)
+    bound, shown = bind_condition(environment(ddl, keep_conversions=True), table, node, names or table)
     used = {shown[part.column][0] for part in nodes(bound) if isinstance(part, ColumnRef)}
     if used and not row:
         raise QueryError("statement trigger's WHEN condition cannot reference column values", "42P17")
     for event, alias, word in (("i", "old", "INSERT"), ("d", "new", "DELETE")):
         if event in events and alias in used:
             raise QueryError(f"{word} trigger's WHEN condition cannot reference {alias.upper()} values", "42P17")
-    now = {column.id: column.name for column in (names or table).columns}
-    renamed = {column.name: now[column.id] for column in table.columns if not column.dropped}
-    text = deparse_expression(_as_written(node, {"old", "new"} - renamed.keys(), renamed))
-    has_row = any(isinstance(part, RowExpr) and part.whole for part in nodes(bound))
-    if has_row or ".*" in text:  # a row stays whole, whatever columns the table gets
-        return f"({text})"
-    return expression_text(bound, shown)
+    return expression_text(bound, shown, whole_rows=bool(shown))
 
 
 def renamed_conditions(ddl: Ddl, old: Table, new: Table) -> tuple[Trigger, ...]:
@@ -115,25 +109,10 @@ def renamed_conditions(ddl: Ddl, old: Table, new: Table) -> tuple[Trigger, ...]:
         t
         if t.condition is None
         else replace(
-            t, condition=condition_text(ddl, old, parse_expression(t.condition), row=t.row, events="", names=new)
+            t, condition=condition_text(ddl, old, stored_expression(t.condition), row=t.row, events="", names=new)
         )
         for t in new.triggers
     )
-
-
-def _as_written(node: Any, rows: set[str], names: dict[str, str]) -> Any:
-    """A WHEN with other `names` for its columns, and with `old.*` for `old` if that is one of the `rows`."""
-    match node:
-        case {"ColumnRef": {"fields": [{"String": {"sval": row}}]}} if row in rows:
-            return {"ColumnRef": {"fields": [{"String": {"sval": row}}, {"A_Star": {}}]}}
-        case {"ColumnRef": {"fields": [row, {"String": {"sval": name}}]}} if name in names:
-            return {"ColumnRef": {"fields": [row, {"String": {"sval": names[name]}}]}}
-        case dict():  # ROW(old.*) would mean the row's fields, and (old).a does not take the whole row
-            inner = rows if {"RowExpr", "A_Indirection"}.isdisjoint(node) else set()
-            return {key: _as_written(value, inner, names) for key, value in node.items()}
-        case list():
-            return [_as_written(item, rows, names) for item in node]
-    return node
 
 
 def _check_kind(relation: Table | View, *, timing: str, row: bool, events: str) -> None:

@@ -40,7 +40,6 @@ from shardforge.sql.ddl.tables.generated_columns import generator
 from shardforge.sql.ddl.tables.not_null import with_not_nulls
 from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored, values_follow
-from shardforge.sql.ddl.views.query import DependentViews
 from shardforge.sql.stored.expressions import is_volatile
 from shardforge.sql.stored.not_nulls import parents_of
 from shardforge.sql.types.base import STORED_TEXT
@@ -73,10 +72,8 @@ async def add_column(ddl: Ddl, table: Table, command: Node) -> Table:
     if column.default is not None or column.generated is not None or column.identity:
         refuse_stored(ddl, before)  # stored rows of the type would not get the value
     await ddl.put(*extras.sequences)
-    views = await DependentViews.of(ddl, table.id, columns=(), added=column.name)
     async with values_follow(ddl, before, fields_of(table)):
         table = await _store_column(ddl, before, table, wanted)
-    await views.renew(ddl)
     for check in definition.checks:
         table = await build.add_check(ddl, table, check)
         if check.enforced:

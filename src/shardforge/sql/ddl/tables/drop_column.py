@@ -17,7 +17,6 @@ from shardforge.sql.ddl.replication.dependents import naming_column, unpublish
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import drop_key, remove_foreign_key, without_check
 from shardforge.sql.ddl.usertypes.attribute_changes import values_follow
-from shardforge.sql.ddl.views.query import DependentViews
 from shardforge.sql.stored.expressions import bind_stored, columns_of, named_columns
 
 
@@ -51,7 +50,6 @@ async def remove_uses(ddl: Ddl, table: Table, column: Column) -> Table:
 
 async def remove_column(ddl: Ddl, table: Table, column: Column) -> Table:
     """Take the column, with its indexes and constraints, off the table, which is locked. Raises: 0A000."""
-    views = await DependentViews.of(ddl, table.id, columns=())
     table = await remove_uses(ddl, table, column)
     for key in table.foreign_keys:
         if column.id in key.columns:
@@ -78,5 +76,4 @@ async def remove_column(ddl: Ddl, table: Table, column: Column) -> Table:
     table = replace(table, version=table.version + 1)
     async with values_follow(ddl, before, fields_of(table)):
         await ddl.put(table)
-    await views.renew(ddl)
     return table

@@ -8,18 +8,19 @@ from __future__ import annotations
 import dataclasses
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind import bind_statement
+from shardforge.sql.bind.definitions import is_unbound
+from shardforge.sql.bind.query.from_clause import bind_view
+from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.dependencies import Dependents, describe
-from shardforge.sql.ddl.drop.plan import DropPlan, settle
+from shardforge.sql.ddl.drop.dependencies import describe
+from shardforge.sql.ddl.drop.plan import DropPlan
 from shardforge.sql.ddl.drop.reverse_index import Mentions
-from shardforge.sql.ddl.drop.statements import remove
+from shardforge.sql.ddl.drop.statements import drop_users
 from shardforge.sql.ddl.indexes.drop_index import release_unique
 from shardforge.sql.ddl.tables.alter_constraints import drop_key, remove_foreign_key, without_check
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
-from shardforge.sql.parse.statements import parse_query
 
 
 async def drop_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
@@ -30,7 +31,7 @@ async def drop_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
         if index.constraint and index.name == name:
             what = f"constraint {name} on table {table.name}"
             await release_unique(ddl, table, index, what, cascade=cascade)
-            await _drop_grouped_by(ddl, table, index, what, cascade=cascade)
+            await _drop_users(ddl, table, index, what, cascade=cascade)
             current = ddl.existing_table(table.id)
             return await drop_key(ddl, current, index)
     for check in table.checks:
@@ -50,23 +51,18 @@ async def drop_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
     return table
 
 
-async def _drop_grouped_by(ddl: Ddl, table: Table, index: Index, what: str, *, cascade: bool) -> None:
-    """Drop the views whose GROUP BY names enough columns only thanks to this primary key; 2BP01 under RESTRICT."""
-    if not index.is_primary_key:
-        return
-    plan = DropPlan()
-    for relation, view in Mentions(ddl.catalog).queries(table.id):
-        if table.id not in view.depends_on:
-            continue
+async def _drop_users(ddl: Ddl, table: Table, index: Index, what: str, *, cascade: bool) -> None:
+    """Drop the definitions whose GROUP BY or ON CONFLICT relies on a constraint; 2BP01 under RESTRICT."""
+    plan = DropPlan(parts={(index.constraint_oid, 0): what})
+    for relation, view in Mentions(ddl.catalog).queries(table.id) if index.is_primary_key else ():
         keys: set[int] = set()
-        environment = expressions.environment(ddl)
-        path = view.search_path or environment.search_path
-        query = parse_query(view.query)
-        bind_statement(query, dataclasses.replace(environment, grouping_keys=keys, search_path=path, text=""))
+        environment = dataclasses.replace(expressions.environment(ddl), grouping_keys=keys).for_definition()
+        try:
+            bind_view(Scope(Shared(environment)), view)
+        except QueryError as error:
+            if not is_unbound(error):
+                raise
         if index.constraint_oid in keys:
             plan.relations[relation.id] = relation
             plan.reports.append((describe(ddl, relation), what))
-    if plan.relations:
-        Dependents(ddl, plan).expand()
-        settle(ddl, plan, what, cascade=cascade)
-        await remove(ddl, plan)
+    await drop_users(ddl, plan, what, cascade=cascade)

@@ -171,13 +171,14 @@ def _unchangeable(ddl: Ddl, found: RowType, using: set[int], tables: list[Table]
     columns = {(table.id, column.id) for table in tables for column in _columns(table, using)}
 
     def uses(query: View | Rule) -> bool:
-        return not using.isdisjoint(query.depends_on_types) or not columns.isdisjoint(query.depends_on_columns)
+        is_named = not using.isdisjoint(query.depends_on_types) or not columns.isdisjoint(query.depends_on_columns)
+        return is_named and query.bindings is None
 
     def names(text: str | None) -> bool:
         return text is not None and ("ROW(" in text or not using.isdisjoint(types_named(text)))
 
     mentions, named = Mentions(ddl.catalog), [*using, *(table.id for table in tables)]
-    if isinstance(found, CompositeType):  # queries follow the columns of a table by themselves: see `views.query`
+    if isinstance(found, CompositeType):  # a query of 0.5.0 does not tell which attributes it reads
         yield from (f'view "{relation.name}"' for relation, query in mentions.queries(*named) if uses(query))
         yield from (f'rule "{rule.name}"' for _, rule in mentions.rules(*named) if uses(rule))
         yield from (f'policy "{policy.name}"' for _, policy, query in mentions.policies(*named) if uses(query))

@@ -180,23 +180,12 @@ def composites_over(ddl: Ddl, types: set[int]) -> set[int]:
     return found
 
 
-def refuse_viewed(ddl: Ddl, found: UserType, word: str, what: str) -> None:
-    """0A000 when a view of the type may have the word in its query, which is kept as text."""
-    for relation, view in Mentions(ddl.catalog).queries(found.id):
-        if found.id in view.depends_on_types and word in view.query:
-            raise unsupported(
-                f'{what} while view "{relation.name}" may name it',
-                hint="Drop the view and create it again afterwards.",
-            )
-
-
 async def rename_type(ddl: Ddl, names: Sequence[str], name: str, kind: type[Kind] | None = None) -> None:
     """ALTER TYPE or DOMAIN ... RENAME TO."""
     found: UserType = await altered_type(ddl, names, kind)
     schema = ddl.catalog.schema_by_id(found.schema_id)
     assert schema is not None, "a type's schema exists while the type does"
     _ensure_free(ddl, schema, name)
-    refuse_viewed(ddl, found, found.name, f'renaming type "{found.name}"')
     await ddl.revise(found, name=name)
 
 
@@ -210,7 +199,6 @@ async def move_type(ddl: Ddl, names: Sequence[str], schema_name: str, kind: type
         raise QueryError("cannot move objects into or out of temporary schemas", "0A000")
     if is_taken(ddl, schema, found.name):
         raise QueryError(f'type "{found.name}" already exists in schema "{schema.name}"', "42710")
-    refuse_viewed(ddl, found, found.name, f'moving type "{found.name}" to another schema')
     await ddl.revise(found, schema_id=schema.id)
 
 

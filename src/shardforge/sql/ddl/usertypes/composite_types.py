@@ -15,6 +15,10 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.collations import is_nondeterministic
 from shardforge.sql.catalog.descriptors import Column, CompositeType, Table
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.drop.dependencies import Dependents
+from shardforge.sql.ddl.drop.plan import DropPlan
+from shardforge.sql.ddl.drop.reverse_index import Mentions
+from shardforge.sql.ddl.drop.statements import drop_users
 from shardforge.sql.ddl.names import checked_name, missing, range_var
 from shardforge.sql.ddl.tables.definition import column_collation
 from shardforge.sql.ddl.tables.typed_tables import tables_to_alter
@@ -63,7 +67,7 @@ async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node
         if kind == "AT_AddColumn":
             wanted = command["def"]["ColumnDef"]
             _ensure_new(found, columns, wanted["colname"])
-            columns += (_attribute(ddl, wanted, max((c.id for c in (*found.columns, *columns)), default=0) + 1),)
+            columns += (_attribute(ddl, wanted, _free_number(ddl, found, columns)),)
             if is_nondeterministic(columns[-1].collation):  # a unique index may have the rows by their bytes
                 refuse_stored(ddl, found)
             continue
@@ -74,8 +78,19 @@ async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node
             ddl.notice(f'column "{name}" of relation "{found.name}" does not exist, skipping')
             continue
         old = _column(found, columns, name)
-        if kind == "AT_AlterColumnType":
+        what = f"column {name} of composite type {found.name}"
+        plan = DropPlan(parts={(found.id, old.id): what})
+        if kind == "AT_DropColumn":
+            await drop_users(ddl, plan, what, cascade=command.get("behavior") == "DROP_CASCADE")
+        else:
             refuse_stored(ddl, found)
+            Dependents(ddl, plan).expand()
+            for user, _ in plan.reports:
+                raise QueryError(
+                    "cannot alter type of a column used by a view or rule",
+                    "0A000",
+                    detail=f'{user} depends on column "{name}"',
+                )
         wanted = {**command.get("def", {}).get("ColumnDef", {}), "colname": name}
         new = () if kind == "AT_DropColumn" else (_attribute(ddl, wanted, old.id),)
         place = columns.index(old)
@@ -88,6 +103,12 @@ async def alter_composite(ddl: Ddl, node: Node, alter_table: Callable[[Ddl, Node
         for table in tables:
             await alter_table(ddl, {**node, "objtype": "OBJECT_TABLE", "relation": range_var(ddl.catalog, table)})
     return "ALTER TYPE"
+
+
+def _free_number(ddl: Ddl, found: CompositeType, columns: Sequence[Column]) -> int:
+    """A number for a new attribute. A dropped one leaves no trace in its type, but definitions may still know it."""
+    known = (number for row in Mentions(ddl.catalog).bound_rows(found.id) for number, _ in row.columns)
+    return max((*known, *(column.id for column in (*found.columns, *columns))), default=0) + 1
 
 
 async def _change_attributes(ddl: Ddl, found: CompositeType, columns: tuple[Column, ...]) -> None:

@@ -19,7 +19,7 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import Enum, EnumLabel
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, strings
-from shardforge.sql.ddl.usertypes.common import altered_type, creation_place, refuse_viewed, shown_type, type_oid
+from shardforge.sql.ddl.usertypes.common import altered_type, creation_place, shown_type, type_oid
 from shardforge.sql.types.registry import find_type
 
 LABEL_BYTES_MAX = 63
@@ -119,6 +119,5 @@ def _renamed(ddl: Ddl, enum: Enum, old: str, new: str) -> tuple[EnumLabel, ...]:
     position = _position(enum, old)
     if any(label.name == new for label in enum.labels):
         raise QueryError(f'enum label "{new}" already exists', "42710")
-    refuse_viewed(ddl, enum, old, f'renaming label "{old}"')
     label = replace(enum.labels[position], name=new)
     return (*enum.labels[:position], label, *enum.labels[position + 1 :])

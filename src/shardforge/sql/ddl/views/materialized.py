@@ -12,9 +12,11 @@ from contextlib import closing
 from itertools import chain
 from typing import Final
 
+from msgspec.structs import replace
+
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each, yield_point
-from shardforge.sql.catalog.descriptors import Index, Table, View
+from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import scan_rows
@@ -24,8 +26,7 @@ from shardforge.sql.ddl.tables.create_table import create_table_for_query
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.table_builder import visible_columns
 from shardforge.sql.ddl.tables.truncate import empty
-from shardforge.sql.ddl.views.query import resolve_query, stored_text
-from shardforge.sql.ddl.views.query_uses import columns_used, routines_used, types_used
+from shardforge.sql.ddl.views.query import stored_query
 from shardforge.sql.ddl.views.statements import uses_temporary
 from shardforge.sql.execute.context import Row, Run, portions
 from shardforge.sql.execute.dml.key_locks import lock_for_removal
@@ -46,27 +47,17 @@ def computed(catalog: CatalogSnapshot, table: Table) -> Node:
 async def create_materialized_view(ddl: Ddl, node: Node) -> Table | None:
     """The view without rows; None when there is a relation of that name already and may be."""
     into = node["into"]
-    query, used, bound = resolve_query(ddl, node["query"])
-    if uses_temporary(ddl, used):
+    query, bound = stored_query(ddl, node["query"])
+    if uses_temporary(ddl, query):
         raise QueryError("materialized views must not use temporary tables or views", "0A000")
-    await ddl.keep([*[("relation", oid) for oid in used], *[("routine", oid) for oid in routines_used(bound)]])
+    await ddl.keep(
+        [*[("relation", oid) for oid in query.depends_on], *[("routine", oid) for oid in query.depends_on_routines]]
+    )
     table = await create_table_for_query(ddl, into, bound.outputs, if_not_exists=bool(node.get("if_not_exists")))
     if table is None:
         return None
     columns = tuple(visible_columns(table))
-    text = stored_text(query, [column.name for column in columns])
-    view = View(
-        id=table.id,
-        name=table.name,
-        schema_id=table.schema_id,
-        query=text,
-        columns=columns,
-        depends_on=tuple(sorted(used)),  # type: ignore[arg-type]
-        search_path=ddl.search_path,
-        depends_on_columns=tuple(sorted(columns_used(ddl.catalog, bound, used))),
-        depends_on_types=types_used(bound, text),
-        depends_on_routines=routines_used(bound),
-    )
+    view = replace(query, id=table.id, name=table.name, schema_id=table.schema_id, columns=columns)
     return await ddl.revise(table, query=view, populated=False)
 
 

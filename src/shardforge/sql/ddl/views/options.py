@@ -10,11 +10,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
+from shardforge.sql.bind.definitions import select_of
 from shardforge.sql.bind.dml.view_columns import reason_against
 from shardforge.sql.catalog.descriptors import View
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.tables.storage_options import kept, option_text
-from shardforge.sql.parse.statements import parse_query
 
 _BOOLEANS: Final = frozenset({"security_barrier", "security_invoker"})
 _CHECK_OPTION: Final = "check_option"
@@ -46,11 +46,11 @@ def read_view_options(items: list[Node]) -> dict[str, str]:
     return found
 
 
-def with_options(view: View, options: dict[str, str]) -> View:
+def with_options(ddl: Ddl, view: View, options: dict[str, str]) -> View:
     """The view with these options. Raises: 0A000 for a check that its query does not allow."""
     check = options.get(_CHECK_OPTION, "")
     if check:
-        reason = reason_against(parse_query(view.query)["SelectStmt"])
+        reason = reason_against(ddl.catalog, select_of(view))
         if reason:
             raise QueryError(
                 "WITH CHECK OPTION is supported only on automatically updatable views", "0A000", hint=reason
@@ -70,4 +70,4 @@ async def alter_view_options(ddl: Ddl, found: View, command: Node) -> None:
         options.pop(item["DefElem"]["defname"], None)
     if command["subtype"] == "AT_SetRelOptions":
         options |= read_view_options(items)
-    await ddl.put(replace(with_options(view, options), version=view.version + 1))
+    await ddl.put(replace(with_options(ddl, view, options), version=view.version + 1))

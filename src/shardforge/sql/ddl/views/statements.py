@@ -1,7 +1,6 @@
-"""CREATE VIEW: the query is bound once for its columns, and stored as text with its names resolved.
+"""CREATE VIEW: the query is bound once, for its columns and for the meanings of its names.
 
-Tables are given their schemas and `*` is written out, so that neither the search path nor a later column changes what
-the view means. Source: PostgreSQL 15, src/backend/commands/view.c.
+Source: PostgreSQL 15, src/backend/commands/view.c.
 """
 
 from __future__ import annotations
@@ -14,6 +13,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
 from shardforge.sql.bind import tree
+from shardforge.sql.bind.definitions import relations_read
 from shardforge.sql.catalog.descriptors import Column, Schema, View
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions.guards import check_reusable
@@ -21,8 +21,7 @@ from shardforge.sql.ddl.names import checked_name, creation_schema, strings, tem
 from shardforge.sql.ddl.tables.definition import output_collation
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, values_follow
 from shardforge.sql.ddl.views.options import read_view_options, with_options
-from shardforge.sql.ddl.views.query import resolve_query, stored_text
-from shardforge.sql.ddl.views.query_uses import columns_used, routines_used, types_used
+from shardforge.sql.ddl.views.query import stored_query
 from shardforge.sql.types.registry import format_type
 
 _CHECKS: Final = {"LOCAL_CHECK_OPTION": "local", "CASCADED_CHECK_OPTION": "cascaded"}
@@ -33,44 +32,38 @@ async def create_view(ddl: Ddl, node: Node) -> str:
     relation = node["view"]
     name = checked_name(relation["relname"])
     schema = await creation_schema(ddl, relation)
-    query, used, bound = resolve_query(ddl, node["query"])
+    query, bound = stored_query(ddl, node["query"])
     if relation.get("relpersistence") == "u":
         raise QueryError("views cannot be unlogged because they do not have storage", "42601")
-    if not schema.temporary_session and uses_temporary(ddl, used):
+    if not schema.temporary_session and uses_temporary(ddl, query):
         if "schemaname" in relation:
             raise QueryError("cannot create temporary relation in non-temporary schema", "42P16")
         ddl.notice(f'view "{name}" will be a temporary view')
         schema = await temporary_schema(ddl)
     columns = _columns(bound, strings(node.get("aliases", [])))
-    text = stored_text(query, [column.name for column in columns])
     row_type = await ddl.new_row_type()
-    view = View(
+    view = replace(
+        query,
         id=TableId(await ddl.new_oid()),
         name=name,
         schema_id=schema.id,
-        query=text,
         columns=columns,
         owner=ddl.owner,
-        depends_on=tuple(TableId(oid) for oid in sorted(used)),
-        search_path=ddl.search_path,
-        depends_on_columns=tuple(sorted(columns_used(ddl.catalog, bound, used))),
         type_oid=row_type,
         array_type_oid=row_type + 1,
         temporary_session=schema.temporary_session,
-        depends_on_types=types_used(bound, text),
-        depends_on_routines=routines_used(bound),
     )
     options = read_view_options(node.get("options", []))
     clause = _CHECKS.get(node.get("withCheckOption", ""))
     if clause is not None:
         options["check_option"] = clause
-    await _put(ddl, schema, with_options(view, options), replace_ok=bool(node.get("replace")))
+    await _put(ddl, schema, with_options(ddl, view, options), replace_ok=bool(node.get("replace")))
     return "CREATE VIEW"
 
 
-def uses_temporary(ddl: Ddl, used: set[int]) -> bool:
-    """Whether one of the relations is temporary."""
-    return any(getattr(ddl.catalog.relation_by_id(oid), "temporary_session", 0) for oid in used)
+def uses_temporary(ddl: Ddl, query: View) -> bool:
+    """Whether a query reads a temporary relation."""
+    return any(getattr(ddl.catalog.relation_by_id(oid), "temporary_session", 0) for oid in relations_read(query))
 
 
 def _columns(bound: tree.Query, aliases: list[str]) -> tuple[Column, ...]:
@@ -133,14 +126,14 @@ def _with_defaults(columns: tuple[Column, ...], old: tuple[Column, ...]) -> tupl
 
 def _all_used(ddl: Ddl, view: View) -> set[int]:
     seen: set[int] = set()
-    waiting = list(view.depends_on)
+    waiting = list(relations_read(view))
     while waiting:
         oid = waiting.pop()
         if oid not in seen:
             seen.add(oid)
             found: Any = ddl.catalog.relation_by_id(oid)
             if isinstance(found, View):
-                waiting.extend(found.depends_on)
+                waiting.extend(relations_read(found))
     return seen
 
 

@@ -18,14 +18,14 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD, TableId
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.yielding import each, preemptible
-from shardforge.sql.catalog.descriptors import SUPERUSER, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import is_misplaced
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.sharing.libraries import check_lock, is_unchecked, stored_indexes
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes.libraries import record_libraries
+from shardforge.sql.session.background.upkeep import upkeep_session
 from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
@@ -34,8 +34,6 @@ from shardforge.sql.types.collation.orders import is_available, is_current
 CHECKS_AT_ONCE: Final = 8
 _FIRST_PAUSE_SECONDS: Final = 0.05
 _PAUSE_SECONDS_MAX: Final = 600.0
-_SETTINGS: Final = {"lock_timeout": "0", "transaction_timeout": "0", "transaction_read_only": "off"}
-"""The defaults that users have chosen for their own sessions must not keep a check from ending."""
 
 log = logging.getLogger("shardforge.catalog")
 
@@ -114,7 +112,7 @@ class LibraryChecks:
             async with self._running_limit:
                 catalog, table = self._catalog.snapshot_of(database), self._table(database, oid)
                 if catalog is not None and table is not None and self._is_due(table):
-                    session = self._session(catalog)
+                    session = upkeep_session(self._instance, catalog, lock_timeout="0")
                     await followed_by(self._record(session, table, barrier), session.close)
         except DatabaseError as error:
             # The error's message may have values of rows.
@@ -123,16 +121,6 @@ class LibraryChecks:
         finally:
             self._catalog.locks.release_all(barrier)
         return True
-
-    def _session(self, catalog: CatalogSnapshot) -> Session:
-        owner = catalog.role_by_id(SUPERUSER)
-        assert owner is not None, "the first role cannot be dropped"
-        session = Session(self._instance, user=owner.name, database=catalog.database.name)
-        session.serve_upkeep()
-        self._instance.remove(session)  # it is no user of the database, so DROP DATABASE does not wait for it
-        for name, value in _SETTINGS.items():
-            session.settings.set(name, value, local=False)
-        return session
 
     async def _record(self, session: Session, table: Table, barrier: LockOwner) -> None:
         """Find the libraries of the table's indexes, and commit them to the catalog."""

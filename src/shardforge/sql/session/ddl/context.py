@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +21,7 @@ from shardforge.sql.extensions.folder import Folder
 from shardforge.sql.functions.system.other_sessions import check_may_interrupt
 from shardforge.sql.session.ddl.restricted import as_owner
 from shardforge.sql.session.ddl.scripts import run_script
+from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.statistics.renewal import Renewer
@@ -144,6 +145,17 @@ class SessionDdl:
     def restricted(self) -> bool:
         """Whether the statement is run by code inside `as_owner`."""
         return self.session.settings.restricted
+
+    @contextmanager
+    def labels_of(self, catalog: CatalogSnapshot) -> Iterator[None]:
+        """Let the settings read the labels of enums from another catalog meanwhile."""
+        settings = self.session.settings
+        functions = CatalogFunctions(catalog, self.search_path, settings)
+        usual, settings.catalog_now = settings.catalog_now, lambda: functions
+        try:
+            yield
+        finally:
+            settings.catalog_now = usual
 
     def as_owner(self, table: Table) -> AbstractContextManager[None]:
         """Return a context in which code runs as the table's owner, in a security-restricted operation."""

@@ -7,6 +7,7 @@ declares what functions ask of it; None is NULL. Source: PostgreSQL 15, src/back
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -37,7 +38,7 @@ from shardforge.sql.catalog.sequences import SequenceFunctions, SequenceState
 from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation, Relation
 from shardforge.sql.catalog.typenames import catalog_row_type, catalog_table_of, extension_name, newer_name
-from shardforge.sql.ddl.routines.bodies import statements_of
+from shardforge.sql.ddl.routines.bodies import bound_statements
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.session.info.comments import comment_on
@@ -323,9 +324,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         if known is None or not known.routine.standard_body:
             return None
         routine = known.routine
-        return body_text(
-            self._reader, routine, lambda env: ((s.node, s.environment) for s in statements_of(routine, env))
-        )
+        return body_text(self._reader, routine, partial(bound_statements, routine))
 
     def routine_is_visible(self, oid: int) -> bool | None:
         """Whether no schema before it in the path has a routine of the same name and arguments."""

@@ -8,12 +8,14 @@ Source: PostgreSQL 15, src/backend/rewrite/rewriteHandler.c (RewriteQuery, fireR
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final, Protocol
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import BindEnvironment, bind_statement
+from shardforge.sql.bind.definitions import parsed, parsed_expression, relation_of, relations_read, stored_definition
+from shardforge.sql.bind.dml.current_names import with_current_names
 from shardforge.sql.bind.dml.returning import row_aliases
 from shardforge.sql.bind.dml.view_columns import Ruled, changed_relations, refusal, rules_due, written_below
 from shardforge.sql.bind.scope import Scope, Shared
@@ -22,7 +24,7 @@ from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.rules import DELETE, INSERT, UPDATE, Rule, enabled
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.parse import Node, parse_expression
+from shardforge.sql.parse import Node
 from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.session.plan_cache.prepared import Prepared, Step
 from shardforge.sql.stored.rules import (
@@ -57,10 +59,7 @@ def rules_for(catalog: CatalogSnapshot, node: Node, path: Sequence[str], *, repl
     event = _EVENTS.get(kind)
     if event is None or "unruled" in inner["relation"]:
         return None
-    schema = inner["relation"].get("schemaname")
-    if schema is not None and schema != "pg_temp" and catalog.schema_by_name(schema) is None:
-        return None
-    found = catalog.relation(schema, inner["relation"]["relname"], path)
+    found = relation_of(catalog, inner["relation"], path)
     if not isinstance(found, Table | View):
         return None
     for relation in changed_relations(catalog, found, event) if "onConflictClause" in inner else ():
@@ -79,6 +78,9 @@ class _Rewriting:
         for view in self._views:
             written_below(environment.catalog, view, _WORDS[self._event])
         self._environment = environment
+        node = {
+            kind: with_current_names(environment.catalog, environment.search_path, one) for kind, one in node.items()
+        }
         self._rows = StatementRows(environment.catalog, ruled, node, self._width)
         self._node = node
         self.kind, self.inner = next(iter(node.items()))
@@ -116,15 +118,20 @@ class _Rewriting:
                 raise unsupported("OLD and NEW in RETURNING on a relation with rules") from None
             raise
 
+    def _conditions(self, rule: Rule, value: Callable[[str, str], Node]) -> list[Node]:
+        """Return the condition of a rule, if it has one."""
+        if rule.condition is None:
+            return []
+        definition = stored_definition(rule.bindings)
+        return [replaced(parsed_expression(rule.condition, definition), definition, self._relation, value)]
+
     def actions(self, rule: Rule) -> list[Node]:
         """Return the statements that a rule runs."""
         sides = ("new",) if self._event == INSERT else ("old",) if self._event == DELETE else ("old", "new")
-        conditions: list[Node] = []
-        if rule.condition is not None:
-            conditions = [replaced(parse_expression(rule.condition), self._relation, of_rows, sides)]
+        conditions, definition = self._conditions(rule, of_rows), stored_definition(rule.bindings)
         found = []
         for text in rule.actions:
-            action = replaced(with_names(parse_query(text)), self._relation, of_rows, sides)
+            action = replaced(with_names(parsed(text, definition)), definition, self._relation, of_rows, sides)
             action = with_typed_values(self._environment.catalog, self._environment.search_path, action)
             once = self._rows.single if self._event == INSERT else not self._rows.has_conditions
             rows = None if once and not conditions and not names_rows(action) else self._rows.rows()
@@ -136,7 +143,7 @@ class _Rewriting:
         """Return the statement itself, limited to the rows that no rule takes over, or None if a rule replaces it."""
         if any(rule.replaces for rule in self._rules):
             return None
-        taken = [rule.condition for rule in self._rules if rule.instead and rule.condition is not None]
+        taken = [rule for rule in self._rules if rule.instead and rule.condition is not None]
         if not taken:
             return without_rules(self._node, self._relation)
         if isinstance(self._relation, View) and not self._relation.fires_instead(self._event):
@@ -144,13 +151,9 @@ class _Rewriting:
             raise refusal(self._relation, _WORDS[self._event], reason)
         value = of_rows if self._event == INSERT else self._rows.value
         left = [
-            {
-                "BooleanTest": {
-                    "arg": replaced(parse_expression(one), self._relation, value),
-                    "booltesttype": "IS_NOT_TRUE",
-                }
-            }
-            for one in taken
+            {"BooleanTest": {"arg": one, "booltesttype": "IS_NOT_TRUE"}}
+            for rule in taken
+            for one in self._conditions(rule, value)
         ]
         if self._event != INSERT:
             given = [self.inner["whereClause"]] if "whereClause" in self.inner else []
@@ -230,7 +233,7 @@ def prepare(
 
 def _as_owner(action: Prepared, relation: Table | View, rule: Rule) -> Prepared:
     """Make an action use the owner's rights on the relations that the rule names, and the user's on all else."""
-    named = {relation.id, *rule.depends_on}
+    named = {relation.id, *relations_read(rule)}
     needs = tuple(
         need._replace(role=relation.owner) if need.kind == "r" and not need.role and need.oid in named else need
         for need in action.needs

@@ -12,9 +12,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind import BindEnvironment, NameUses
+from shardforge.sql.bind import BindEnvironment
+from shardforge.sql.bind.definitions import BY_PATH, Definition, definition_of, is_unbound, parsed, stored_definition
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.expressions.casts import resolve_unknown
+from shardforge.sql.bind.known_columns import known_row
 from shardforge.sql.bind.meanings import Meanings
 from shardforge.sql.bind.query.select import bind_query
 from shardforge.sql.bind.scope import Node, Scope, Shared
@@ -24,7 +26,8 @@ from shardforge.sql.catalog.descriptors import Routine, Table, View
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.rules import EVENTS, Rule
-from shardforge.sql.parse import parse
+from shardforge.sql.parse import deparse_expression, parse
+from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.stored.printer import comparisons
 from shardforge.sql.stored.printer.selects import outputs_of, query_text
 from shardforge.sql.stored.printer.state import STEP, Printer, Style, finished
@@ -40,18 +43,19 @@ BoundNode = tuple[Node, BindEnvironment]
 """A statement, and the environment in which it has been bound."""
 
 
-def _environment(reader: Reader, search_path: Sequence[str] = ()) -> BindEnvironment:
+def printing_environment(reader: Reader, search_path: Sequence[str] = ()) -> BindEnvironment:
     """An environment in which a definition is bound to be printed. `search_path`: its own, if it has one."""
     path = search_path or reader.search_path
-    return BindEnvironment(reader.catalog, path, reader.settings, meanings=Meanings()).for_definition(NameUses())
+    return BindEnvironment(reader.catalog, path, reader.settings).for_definition(Meanings())
 
 
-def _bound_query(reader: Reader, view: View, style: Style) -> tuple[Printer, Node]:
-    env, node = _environment(reader, view.search_path), parse(view.query)[0].node
+def bound_query(reader: Reader, view: View, style: Style) -> tuple[Printer, Node]:
+    """The tree of a stored query, and its printer."""
+    env, node = printing_environment(reader, view.search_path), parsed(view.query, stored_definition(view.bindings))
     scope = Scope(Shared(env))
     scope.shared.silent = 1
     bind_query(scope, node["SelectStmt"])
-    p = Printer(reader, env, style, stored=True)
+    p = Printer(reader, env, style, definition_of(node["SelectStmt"]), stored=True)
     p.ranges.former_names = view.former_names
     return p, node
 
@@ -61,7 +65,7 @@ def view_text(reader: Reader, relation: View | Table, style: Style) -> str:
     view = relation.query if isinstance(relation, Table) else relation
     assert isinstance(view, View), "only these have a query"
     try:
-        p, node = _bound_query(reader, view, style)
+        p, node = bound_query(reader, view, style)
         names = [column.name for column in relation.columns if not column.hidden]
         return finished(query_text(p, node, names=names, rows=_SIDES)) + ";"
     except QueryError as error:
@@ -70,14 +74,17 @@ def view_text(reader: Reader, relation: View | Table, style: Style) -> str:
 
 def _as_stored(reader: Reader, text: str, error: QueryError) -> str:
     """A definition that no longer binds, or has a construct that cannot be printed, must not stop a dump."""
-    if not error.sqlstate.startswith(("42", "0A", "22", "3F")):
+    if not is_unbound(error):
         raise error
     return reader.visible(text)
 
 
 def policy_text(reader: Reader, query: View, style: Style) -> str:
     """The condition of a policy, which is stored as the WHERE of a query over its table."""
-    p, node = _bound_query(reader, query, style)
+    try:
+        p, node = bound_query(reader, query, style)
+    except QueryError as error:
+        return _as_stored(reader, deparse_expression(parse_query(query.query)["SelectStmt"]["whereClause"]), error)
     select = node["SelectStmt"]
     alias = select["fromClause"][0]["RangeVar"].get("alias", {}).get("aliasname", "")  # only a rename gives it one
     p.ranges.former_names = {*query.former_names, alias, f"{alias}()"}
@@ -85,18 +92,20 @@ def policy_text(reader: Reader, query: View, style: Style) -> str:
         return finished(p.hidden(select["whereClause"]).text)
 
 
-def _scope_with_rows(env: BindEnvironment, table: Table, rows: Sequence[str]) -> Scope:
+def _scope_with_rows(
+    env: BindEnvironment, table: Table, rows: Sequence[str], definition: Definition = BY_PATH
+) -> Scope:
     """A scope inside one that has rows of a table under these names. Bare columns are those of a single row."""
     outer = Scope(Shared(env))
     for name in rows:
-        outer.namespace.append(open_row(outer, table, name, new_row(outer.shared, table)))
+        outer.namespace.append(known_row(definition, table, open_row(outer, table, name, new_row(outer.shared, table))))
         outer.namespace[-1].unqualified = len(rows) == 1
     return Scope(outer.shared, outer)
 
 
 def pretty_text(reader: Reader, table: Table, stored: str, *, of_trigger: bool = False) -> str:
     """Stored expressions over a table's columns, or over `old` and `new`, with as few parentheses as they need."""
-    env, rows = _environment(reader), _SIDES if of_trigger else (table.name,)
+    env, rows = printing_environment(reader), _SIDES if of_trigger else (table.name,)
     scope, p = _scope_with_rows(env, table, rows), Printer(reader, env, Style(pretty=True), stored=True)
     scope.shared.silent, env.keep_conversions = 1, True  # so a cast of ARRAY[...] does not move to the elements
     p.in_domain = not table.id
@@ -125,33 +134,42 @@ def rule_text(reader: Reader, relation: Table | View, rule: Rule, style: Style) 
     """CREATE RULE."""
     text = _rule_head(reader, relation, rule.name, EVENTS[rule.event], style)
     if rule.condition is not None:
-        text += f"\n   WHERE {_rule_part(reader, relation, rule.condition, style, is_condition=True)}"
+        text += f"\n   WHERE {_rule_part(reader, relation, rule, rule.condition, style, is_condition=True)}"
     text += " DO INSTEAD " if rule.instead else " DO "
-    actions = [_rule_part(reader, relation, action, style, is_condition=False) for action in rule.actions]
+    actions = [_rule_part(reader, relation, rule, action, style, is_condition=False) for action in rule.actions]
     if len(actions) > 1:
         return finished(text + "(" + "".join(f"{action};\n" for action in actions) + ");")
     return finished(text + (actions[0] if actions else "NOTHING") + ";")
 
 
-def _rule_part(reader: Reader, relation: Table | View, text: str, style: Style, *, is_condition: bool) -> str:
-    """The condition or an action of a rule. It is bound inside a scope that has the rows `old` and `new`."""
-    env, node = _environment(reader), parse(f"SELECT {text}" if is_condition else text)[0].node
-    scope = _scope_with_rows(env, relation if isinstance(relation, Table) else relation.as_table(), _SIDES)
-    scope.depth = 0  # an action is a statement of its own
-    ((kind, inner),) = node.items()
+def _rule_part(
+    reader: Reader, relation: Table | View, rule: Rule, text: str, style: Style, *, is_condition: bool
+) -> str:
     try:
-        p = Printer(reader, env, style, stored=False)
-        with p.ranges.query([], [(side, side) for side in _SIDES]):
-            if is_condition:
-                condition = inner["targetList"][0]["ResTarget"]["val"]
-                bind_in(scope, condition, "where")
-                with p.indented(STEP):
-                    return p.hidden(condition).text
-            if kind != "NotifyStmt":
-                _ = bind_query(scope, inner) if kind == "SelectStmt" else bind_change(scope, kind, inner)
-            return query_text(p, node)
+        return rule_part(reader, relation, rule, text, style, is_condition=is_condition)
     except QueryError as error:
         return " " * (not is_condition) + _as_stored(reader, text, error)
+
+
+def rule_part(
+    reader: Reader, relation: Table | View, rule: Rule, text: str, style: Style, *, is_condition: bool
+) -> str:
+    """The condition or an action of a rule. It is bound inside a scope that has the rows `old` and `new`."""
+    env, definition = printing_environment(reader), stored_definition(rule.bindings)
+    node = parsed(f"SELECT {text}" if is_condition else text, definition)
+    scope = _scope_with_rows(env, relation if isinstance(relation, Table) else relation.as_table(), _SIDES, definition)
+    scope.depth = 0  # an action is a statement of its own
+    ((kind, inner),) = node.items()
+    p = Printer(reader, env, style, definition, stored=False)
+    with p.ranges.query([], [(side, side) for side in _SIDES]):
+        if is_condition:
+            condition = inner["targetList"][0]["ResTarget"]["val"]
+            bind_in(scope, condition, "where")
+            with p.indented(STEP):
+                return p.hidden(condition).text
+        if kind != "NotifyStmt":
+            _ = bind_query(scope, inner) if kind == "SelectStmt" else bind_change(scope, kind, inner)
+        return query_text(p, node)
 
 
 def body_text(reader: Reader, routine: Routine, bound: Callable[[BindEnvironment], Iterable[BoundNode]]) -> str:
@@ -159,8 +177,8 @@ def body_text(reader: Reader, routine: Routine, bound: Callable[[BindEnvironment
     is_block = has_block(routine)
     texts = []
     try:
-        for node, env in bound(_environment(reader)):
-            p = Printer(reader, env, Style(lines=is_block), stored=False)
+        for node, env in bound(printing_environment(reader)):
+            p = Printer(reader, env, Style(lines=is_block), definition_of(*node.values()), stored=False)
             p.routine, p.parameters, p.indent = routine.name, [parameter.name for parameter in inputs(routine)], 1
             if not is_block:
                 [output] = outputs_of(p, node["SelectStmt"]["targetList"])

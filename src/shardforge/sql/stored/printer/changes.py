@@ -9,8 +9,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from shardforge.errors import unsupported
+from shardforge.sql.bind.definitions import BARE_SELECT
+from shardforge.sql.bind.dml.current_names import with_current_names
+from shardforge.sql.bind.expressions.literals import collation_of
 from shardforge.sql.bind.scope import Node
 from shardforge.sql.bind.typenames import strings
+from shardforge.sql.catalog.object_names import collation_name
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.stored.printer.scalars import member_term, members, subscripts
 from shardforge.sql.stored.printer.selects import (
@@ -42,9 +46,10 @@ def change_text(p: Printer, kind: str, node: Node, *, named: bool) -> str:
         return f"{p.line(inward=1)}NOTIFY {quote_identifier(node['conditionname'])}{payload}"
     if kind not in ("InsertStmt", "UpdateStmt", "DeleteStmt", "MergeStmt"):
         raise unsupported(f"printing {kind}")
-    relation, alias = p.names.relations[id(node["relation"])][1], node["relation"].get("alias", {}).get("aliasname")
+    node = with_current_names(p.reader.catalog, (), node)
+    relation, alias = p.meanings.relations[id(node["relation"])], node["relation"].get("alias", {}).get("aliasname")
     written = alias or node["relation"]["relname"]
-    rows = [(written, written), *([("excluded", "excluded")] if "onConflictClause" in node else [])]
+    rows = [(written, alias or relation.name), *([("excluded", "excluded")] if "onConflictClause" in node else [])]
     items: list[Node] = node.get("fromClause") or node.get("usingClause") or []
     items = [node["sourceRelation"]] if kind == "MergeStmt" else items
     with statement(p, node, items, rows) as (level, text), p.indented(STEP):
@@ -120,7 +125,7 @@ def _inserted(p: Printer, node: Node, columns: Sequence[str]) -> str:
     select = node.get("selectStmt", {}).get("SelectStmt")
     if select is None:
         return "DEFAULT VALUES"
-    lists = select.get("valuesLists", []) if select.keys() <= {"valuesLists", "limitOption", "op"} else []
+    lists = select.get("valuesLists", []) if select.keys() <= BARE_SELECT | {"valuesLists"} else []
     if len(lists) == 1:
         source = f"{p.clause('VALUES (', 2)}{', '.join(row_texts(p, lists[0]))})"
     else:
@@ -186,7 +191,9 @@ def _arbiter(p: Printer, node: Node) -> str:
         term = p.term(node["expr"])
         is_bare = term.kind is Kind.COLUMN or (term.kind is Kind.CALL and "FuncCall" in node["expr"])
         text = term.text if is_bare else f"({term.text})"
-    for key, word in (("collation", " COLLATE "), ("opclass", " ")):
-        if key in node:
-            text += word + ".".join(quote_identifier(name) for name in strings(node[key]) if name != "pg_catalog")
+    if "collation" in node:
+        kept = collation_of(p.writer_scope.shared, {"collname": node["collation"]}, None)
+        text += f" COLLATE {collation_name(p.reader.catalog, kept, p.reader.search_path)}"
+    if "opclass" in node:
+        text += " " + ".".join(quote_identifier(name) for name in strings(node["opclass"]) if name != "pg_catalog")
     return text

@@ -111,8 +111,8 @@ def _cast_or_field(p: Printer, node: Node) -> Term:
     term = p.hidden(arg)
     if is_row_type(source.type) and made.type != source.type:
         row = term.text.removesuffix(".*") if term.kind is Kind.WHOLE_ROW else f"({term.text})"
-        is_column = term.kind is Kind.WHOLE_ROW
-        return Term(f"{row}.{quote_identifier(names[-1])}", Kind.COLUMN if is_column else Kind.FIELD, names[-1])
+        is_column, name = term.kind is Kind.WHOLE_ROW, p.field_names(source).get(names[-1], names[-1])
+        return Term(f"{row}.{quote_identifier(name)}", Kind.COLUMN if is_column else Kind.FIELD, name)
     target, _ = lookup_type(p.writer_scope.shared, names, None)
     domain = target if target in DOMAIN_OIDS else 0
     if source.type in (oids.UNKNOWN, made.type) and term.domain == domain:

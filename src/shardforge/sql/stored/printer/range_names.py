@@ -10,16 +10,18 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
-from shardforge.sql.bind import NameUses
-from shardforge.sql.bind.environment import SUBQUERY_ALIAS, UNNAMED_SUBQUERY
+from shardforge.sql.bind.environment import UNNAMED_SUBQUERY
 from shardforge.sql.bind.meanings import Meanings, Referent
 from shardforge.sql.bind.query.from_items import RangeItem, SubqueryItem
 from shardforge.sql.bind.scope import Node, RangeColumn
-from shardforge.sql.bind.typenames import strings
 from shardforge.sql.catalog.relations import SEQUENCE_COLUMNS
 from shardforge.sql.stored.chosen_names import NAME_MAX
+
+SUBQUERY_ALIAS: Final = "subquery_without_alias_"
+USING_ALIAS: Final = "merged_by_using_"
+"""Release 0.5.0 has made up aliases that begin so. They are not printed."""
 
 
 @dataclass(slots=True, eq=False)
@@ -33,7 +35,7 @@ class Entry:
     """The catalog's object, if it is one."""
     alias: str | None
     given: list[str]
-    """The names that the alias gives to columns."""
+    """The name that the alias gives to each column, or an empty one."""
     own: list[str]
     """The names that its columns have without an alias."""
     name: str = ""
@@ -76,9 +78,8 @@ def _unique(name: str, *taken: Container[str]) -> str:
 class RangeNames:
     """The names in force, query by query."""
 
-    def __init__(self, meanings: Meanings, uses: NameUses) -> None:
+    def __init__(self, meanings: Meanings) -> None:
         self._meanings = meanings
-        self._uses = uses
         self.levels: list[Level] = []
         self.former_names: Container[str] = ()
         """The aliases that are not printed: see `View.former_names`."""
@@ -119,22 +120,22 @@ class RangeNames:
         if kind == "RangeTableSample":
             return self._entry(level, node["relation"])
         item, alias = self._meanings.items[id(node)], node.get("alias", {})
-        relation = self._uses.relations.get(id(node), (None, None))[1]
-        entry = Entry(kind, node, item, relation, alias.get("aliasname"), strings(alias.get("colnames", [])), [])
+        relation = self._meanings.relations.get(id(node))
+        entry = Entry(kind, node, item, relation, alias.get("aliasname"), [], [])
+        is_renamed = "colnames" in alias and not (relation is not None and f"{entry.alias}()" in self.former_names)
+        entry.given = [column.name if is_renamed and column.is_aliased else "" for column in entry.bound]
         if kind == "JoinExpr":
             entry.sides = (self._entry(level, node["larg"]), self._entry(level, node["rarg"]))
-            natural = self._uses.natural.get(id(node))
-            entry.sources = _sources(entry, strings(node.get("usingClause", [])) if natural is None else natural[1])
+            entry.sources = _sources(entry, self._meanings.using[id(node)])
         elif relation is not None:
             entry.own = _columns_of(relation)
-            entry.given = [] if f"{entry.alias}()" in self.former_names else entry.given
             entry.alias = None if entry.alias in self.former_names else entry.alias
         elif isinstance(item, SubqueryItem):
             entry.own = [output.name for output in item.query.outputs]
             if (entry.alias or "").startswith(SUBQUERY_ALIAS):
                 entry.alias = UNNAMED_SUBQUERY
         else:
-            entry.own = [column.name for column in entry.bound]
+            entry.own = list(map(_current_name, entry.bound))
         wanted = entry.alias or (item.alias if relation is None else relation.name)
         entry.name = "" if wanted is None else self._claim(wanted)
         entry.columns = [""] * len(entry.bound)
@@ -151,7 +152,7 @@ class RangeNames:
         for place, sources in enumerate(entry.sources):
             name, is_merged = entry.columns[place], None not in sources
             if is_merged and not name:
-                wanted = entry.given[place] if place < len(entry.given) else self._inherited(entry, place)
+                wanted = self._inherited(entry, place)
                 name = entry.columns[place] = _unique(wanted, entry.columns, level.merged, reserved)
                 if unique_using:
                     level.merged.add(name)
@@ -166,7 +167,7 @@ class RangeNames:
 
     def _inherited(self, entry: Entry, place: int) -> str:
         """The name that a column has before any is made unique."""
-        if place < len(entry.given):
+        if entry.given[place]:
             return entry.given[place]
         if not entry.sides:
             return entry.own[place]
@@ -181,9 +182,10 @@ class RangeNames:
             entry.columns = entry.own
             return
         taken = set(entry.columns)
-        for place, name in enumerate(entry.columns):
-            if not name:
-                wanted = entry.given[place] if place < len(entry.given) else entry.own[place]
+        known = [bool(column.name) for column in entry.bound]
+        for place in sorted(range(len(known)), key=lambda place: not known[place]):  # later columns give way
+            if not entry.columns[place]:
+                wanted = entry.given[place] or entry.own[place]
                 entry.columns[place] = _unique(wanted, taken, level.merged, entry.reserved)
                 taken.add(entry.columns[place])
 
@@ -205,13 +207,17 @@ class RangeNames:
         while column is not None and id(column) not in self._places:
             column = column.source
         if column is None:
-            return self.row(referent), referent.column.name
+            return self.row(referent), _current_name(referent.column)
         entry, place = self._places[id(column)]
         return entry.name, entry.columns[place]
 
     def is_with_query(self, name: str) -> bool:
         """Whether a WITH query hides the relation of that name."""
         return any(name in level.with_queries for level in self.levels)
+
+
+def _current_name(column: RangeColumn) -> str:
+    return column.name if column.origin is None else column.origin[1].name
 
 
 def _columns_of(relation: Any) -> list[str]:

@@ -12,8 +12,9 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.expressions.casts import IMPLICIT, coerce_type
 from shardforge.sql.bind.expressions.coercion import element_of, is_sub_array
 from shardforge.sql.bind.expressions.columns import SYSTEM_COLUMNS, names_of, select_field
+from shardforge.sql.bind.expressions.constants import by_column
 from shardforge.sql.bind.expressions.operators import make_operator
-from shardforge.sql.bind.expressions.rows import fields_of
+from shardforge.sql.bind.expressions.rows import fields_of, known_fields
 from shardforge.sql.bind.expressions.subscripts import subscript
 from shardforge.sql.bind.meanings import Referent
 from shardforge.sql.bind.scope import Node, RangeColumn
@@ -145,9 +146,9 @@ def _selected(p: Printer, arg: Node, steps: Sequence[Node]) -> tuple[Term, tree.
     for place, step in enumerate(steps):
         if "String" in step:
             name = step["String"]["sval"]
-            is_field = any(name == field[0] for field in fields_of(p.writer_scope.shared, value) or ())
+            now = p.field_names(value).get(name)
             value = select_field(p.writer_scope, value, name, None)
-            term = _field(term, name) if is_field else call_on_row(p, term, value)
+            term = _field(term, now) if now else call_on_row(p, term, value)
             continue
         pending.append(step["A_Indices"])
         if place + 1 == len(steps) or "A_Indices" not in steps[place + 1]:
@@ -197,8 +198,10 @@ def members(p: Printer, items: Sequence[Node]) -> Iterator[Member]:
                 yield Member(value, None, column(p, referent), referent.column.name)
         elif "A_Star" in steps[-1]:
             row, bound = _selected(p, item["A_Indirection"]["arg"], steps[:-1])
-            for name, type_oid, typmod in fields_of(p.writer_scope.shared, bound) or ():
-                yield Member(tree.Placeholder(type_oid, typmod), None, _field(row, name), name)
+            now = p.field_names(bound)
+            for name, type_oid, typmod in known_fields(p.writer_scope.shared, bound) or ():
+                if name:
+                    yield Member(tree.Placeholder(type_oid, typmod), None, _field(row, now[name]), name)
         elif "SetToDefault" in item:
             yield Member(tree.Placeholder(oids.UNKNOWN), None, p.term(item))
         else:
@@ -222,6 +225,9 @@ def member_term(p: Printer, member: Member, made: tree.Expression | None = None,
 @prints("RowExpr")
 def _row(p: Printer, node: Node) -> Term:
     texts = [member_term(p, member).text for member in members(p, node.get("args", []))]
+    row = p.reader.catalog.row_type(p.placed({"RowExpr": node}).type)
+    if row is not None:
+        texts = [text or "NULL" for _, text in by_column(p.writer_scope.shared, row, texts)]
     return Term(f"ROW({', '.join(texts)})", Kind.CLOSED)
 
 

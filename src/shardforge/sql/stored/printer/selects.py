@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
-from shardforge.sql.bind.environment import USING_ALIAS
+from shardforge.sql.bind.definitions import BARE_SELECT
 from shardforge.sql.bind.expressions.literals import collation_of
 from shardforge.sql.bind.names import UNNAMED, column_name
 from shardforge.sql.bind.scope import Node
@@ -18,7 +18,7 @@ from shardforge.sql.catalog.object_names import collation_name
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.typenames import hidden_schema
 from shardforge.sql.stored.printer.function_calls import direction, key_text, window_text, xml_table_text
-from shardforge.sql.stored.printer.range_names import Entry, Level
+from shardforge.sql.stored.printer.range_names import USING_ALIAS, Entry, Level
 from shardforge.sql.stored.printer.scalars import member_term, members
 from shardforge.sql.stored.printer.sqljson import json_table_text
 from shardforge.sql.stored.printer.state import BREAK, HALF_STEP, STEP, Printer
@@ -145,14 +145,14 @@ def values_text(p: Printer, lists: Sequence[Node]) -> str:
 
 
 def _renamed_values(node: Node) -> Node | None:
-    """The VALUES of a view that has names for its columns. It is stored as a subquery, which gives it those names."""
+    """The VALUES of a view that has names for its columns. Release 0.5.0 has stored it as a subquery."""
     inner = node.get("fromClause", [{}])[0].get("RangeSubselect", {})
     alias, values = inner.get("alias", {}), inner.get("subquery", {}).get("SelectStmt", {})
     if alias.get("aliasname") != VALUES_NAME or "valuesLists" not in values or len(node["fromClause"]) > 1:
         return None
     targets = [item["ResTarget"] for item in node.get("targetList", [])]
     columns = [column_name(one["val"]) for one in targets if "ColumnRef" in one["val"] and "name" not in one]
-    is_plain = node.keys() <= {"targetList", "fromClause", "withClause", "limitOption", "op"}
+    is_plain = node.keys() <= BARE_SELECT | {"targetList", "fromClause", "withClause"}
     whole = len(columns) == len(targets) == len(values["valuesLists"][0]["List"]["items"])
     return values if is_plain and whole and columns == strings(alias.get("colnames", [])) else None
 
@@ -345,7 +345,7 @@ def from_text(p: Printer, keyword: str, items: Sequence[Node]) -> str:
 
 def relation_text(p: Printer, node: Node) -> str:
     """The relation of the catalog that a RangeVar names."""
-    relation = p.names.relations[id(node)][1]
+    relation = p.meanings.relations[id(node)]
     name = p.reader.relation_name(relation, qualified=p.ranges.is_with_query(relation.name))
     return name if node.get("inh") else f"ONLY {name}"
 
@@ -376,7 +376,7 @@ def _item(p: Printer, wrapped: Node) -> str:
 
 
 def _alias(entry: Entry, own_name: str) -> str:
-    with_columns = entry.columns != entry.own or (bool(entry.given) and entry.relation is None and not entry.sides)
+    with_columns = entry.columns != entry.own or (any(entry.given) and entry.relation is None and not entry.sides)
     if with_columns:
         return f" {quote_identifier(entry.name)}({names_text(entry.columns)})"
     return f" {quote_identifier(entry.name)}" if entry.alias is not None or entry.name != own_name else ""

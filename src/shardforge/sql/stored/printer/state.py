@@ -11,17 +11,24 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final, NamedTuple, TypeAlias
 
+from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.bind import BindEnvironment, NameUses, tree
+from shardforge.sql.bind import BindEnvironment, tree
+from shardforge.sql.bind.definitions import BY_PATH, Definition
 from shardforge.sql.bind.dispatch import bind
-from shardforge.sql.bind.expressions.coercion import Coercion, can_coerce, pathway
+from shardforge.sql.bind.expressions.coercion import Coercion, can_coerce, element_of, is_row_type, pathway
+from shardforge.sql.bind.expressions.constants import value_of
+from shardforge.sql.bind.expressions.rows import fields_of, known_fields
 from shardforge.sql.bind.scope import Node, Scope, Shared
+from shardforge.sql.catalog.collations import own_oid
 from shardforge.sql.catalog.object_names import collation_name
+from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.stored.printer.range_names import RangeNames
 from shardforge.sql.stored.printer.terms import Kind, Term
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.types import oids
+from shardforge.sql.types.base import STORED_TEXT, TypeSettings
 from shardforge.sql.types.registry import output_function
 
 STEP: Final = 8
@@ -42,6 +49,8 @@ class Style(NamedTuple):
     """Whether clauses begin lines."""
     width: int = 0
     """The column after which a select list or FROM list goes on in the next line; negative: never."""
+    for_storage: bool = False
+    """Whether the text is stored for release 0.5.0 (`former`), and must not depend on the session's settings."""
 
 
 Handler: TypeAlias = Callable[["Printer", Node], Term]
@@ -72,17 +81,18 @@ def finished(text: str) -> str:
 class Printer:
     """Prints the nodes of one definition, which has been bound in `env`. `stored`: it was bound as stored text."""
 
-    def __init__(self, reader: Reader, env: BindEnvironment, style: Style, *, stored: bool) -> None:
+    def __init__(
+        self, reader: Reader, env: BindEnvironment, style: Style, definition: Definition = BY_PATH, *, stored: bool
+    ) -> None:
         assert env.meanings is not None, "the binder has noted what the nodes mean"
-        assert env.names is not None, "it was bound as a definition"
         self.reader = reader
         self.style = style
         self.meanings = env.meanings
-        self.names = env.names
-        self.ranges = RangeNames(self.meanings, self.names)
-        self.writer_scope = Scope(Shared(replace(env, meanings=None, names=NameUses())))
+        self.ranges = RangeNames(self.meanings)
+        self.writer_scope = Scope(Shared(replace(env, meanings=None)))
         """Resolves names as the definition does."""
         self.writer_scope.shared.silent = int(stored)
+        self.writer_scope.shared.definition = definition
         self.writer_scope.shared.shapes = self.meanings.shapes
         self.reader_scope = Scope(Shared(BindEnvironment(reader.catalog, reader.search_path, reader.settings)))
         """Resolves names as they will be resolved when the printed text is read."""
@@ -142,6 +152,12 @@ class Printer:
         implicit = made.type not in _ANY_ROW and source not in _ANY_ROW and can_coerce(source, made.type)
         return self.cast(term, source, made.type) if implicit else term
 
+    def field_names(self, row: tree.Expression) -> dict[str, str]:
+        """Today's name of each field that the definition knows, by the name that it knows."""
+        shared = self.writer_scope.shared
+        pairs = zip(known_fields(shared, row) or (), fields_of(shared, row) or (), strict=True)
+        return {known[0]: now[0] for known, now in pairs if known[0]}
+
     def listed(self, nodes: Iterable[Node]) -> str:
         """Expressions with their implicit casts, between commas."""
         return ", ".join(self.shown(node).text for node in nodes)
@@ -162,6 +178,8 @@ class Printer:
         bound = self.value(node)
         assert isinstance(bound, tree.Collated), "collations are applied when the whole statement is bound"
         name = collation_name(self.reader.catalog, bound.collation, self.reader.search_path)
+        if self.style.for_storage and own_oid(bound.collation):
+            name = quote_qualified("pg_catalog", bound.collation)
         return Term(self.enclosed(f"{self.operand(term, Kind.OPEN)} COLLATE {name}"), Kind.OPEN)
 
     def literal(self, constant: Node, made: tree.Expression) -> Term:
@@ -169,8 +187,8 @@ class Printer:
         oid = made.type
         if constant.get("isnull"):
             return Term(f"NULL::{self.reader.type_name(oid)}", Kind.CONSTANT, "NULL")
-        if isinstance(made, tree.Const) and oid != oids.UNKNOWN:
-            text = output_function(oid, self.reader.settings)(made.value)
+        if isinstance(made, tree.Const | tree.RowExpr) and oid != oids.UNKNOWN:
+            text = output_function(oid, self._settings(made))(value_of(made))
         else:
             text = constant["sval"].get("sval", "")
         if oid == oids.BOOL:
@@ -181,6 +199,12 @@ class Printer:
             label = "" if oid == oids.UNKNOWN else f"::{self.reader.type_name(oid)}"
             return Term(quoted(text) + label, Kind.CONSTANT, quoted(text))
         return Term(bare, Kind.CONSTANT, bare)
+
+    def _settings(self, constant: tree.Expression) -> TypeSettings:
+        """The settings by which a constant is written. Stored text has oids and ISO formats, but labels."""
+        inner = element_of(constant.type) or constant.type
+        by_name = inner in ENUM_OIDS or is_row_type(inner) or inner == oids.REGROLE
+        return STORED_TEXT if self.style.for_storage and not by_name else self.reader.settings
 
     # ---- parentheses -----------------------------------------------------------------------------
 

@@ -21,7 +21,17 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from shardforge.encoding.storedtypes import ENUM_OIDS
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Database, Enum, Role, Schema, Sequence, Table, View
+from shardforge.sql.catalog.descriptors import (
+    FIRST_USER_OID,
+    Database,
+    Enum,
+    Role,
+    Routine,
+    Schema,
+    Sequence,
+    Table,
+    View,
+)
 from shardforge.sql.catalog.named_objects import NamedObjects
 from shardforge.sql.catalog.policies import limited_by, policies_for
 from shardforge.sql.catalog.replication.publishing import publications, published, refusals
@@ -32,6 +42,7 @@ from shardforge.sql.session.plan_cache.dependencies import MAP_OF, Dependencies
 from shardforge.sql.session.plan_cache.tenants.mentions import enums_in, mentions
 from shardforge.sql.session.plan_cache.tenants.shapes import Shape, shape_of
 from shardforge.sql.statistics.differences import are_alike, outdates_plans
+from shardforge.sql.stored.references import Kind, references
 from shardforge.sql.types import oids
 
 ShapeOf: TypeAlias = Callable[[StoredRelation, str], Shape | None]
@@ -134,6 +145,8 @@ class Pattern:
         if self._name:
             if getattr(descriptor, "schema_id", None) == self._schema:
                 raise NotRebindableError
+            if isinstance(descriptor, Table | View | Routine):
+                fixed += [oid for kind, oid in references(descriptor) if kind is Kind.NAMED]
             for value in _values_in(msgspec.to_builtins(descriptor)):
                 if isinstance(value, str):
                     if mentions(value, self._name) or "::reg" in value.replace("'::regclass)", ""):

@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from shardforge.encoding.storedtypes import ENUM_OIDS
+from shardforge.sql.catalog.bindings import Bindings, Sort
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Sequence, Table, View
 from shardforge.sql.catalog.sharing.libraries import is_unchecked
 from shardforge.sql.catalog.snapshot import StoredRelation
@@ -80,9 +81,26 @@ class _Blanks:
             (*_READ_WHEN_RUN, "column_acls", "column_comments", "depends_on", "depends_on_columns", *ignored),
             columns=self._columns(view),
             query=self._text(view.query),
+            bindings=view.bindings and self._bindings(view.bindings),
             search_path=[None if name == self._schema else name for name in view.search_path],
             triggers=self._triggers(view),
         )
+
+    def _bindings(self, bindings: Bindings) -> Any:
+        """Only relations and enums have partners. A conversion could hide the oid of a constant in any value."""
+        self.is_known &= all(oid < FIRST_USER_OID for oid in bindings.oids(Sort.CONSTANT))
+        names = [
+            self._without(
+                name,
+                (),
+                written=[None if word == self._schema else word for word in name.written[:-1]] + [name.written[-1:]],
+                types=list(map(self._type, name.types)),
+                oid=self._oid(name.oid) if name.sort is Sort.RELATION else self._type(name.oid),
+            )
+            for name in bindings.names
+        ]
+        relations = bindings.oids(Sort.RELATION)
+        return names, [self._without(row, ("oid",) if row.oid in relations else ()) for row in bindings.rows]
 
     def sequence(self, sequence: Sequence) -> Any:
         """A plan holds nothing of a sequence but its oid."""

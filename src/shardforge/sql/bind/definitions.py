@@ -1,0 +1,218 @@
+"""Binds stored text by the identities that its names had when it was made (docs/design/definitions.md).
+
+Each node of a stored tree is marked with its `Definition`, because rules join the trees of several authors into one.
+Every look-up of a name asks that definition first. A new one records the result, and a stored one recalls it.
+
+Invariant: the search path never decides what a name with bindings means, and no later object or column is seen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from functools import lru_cache
+from typing import Any, Final, TypeAlias
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.catalog.bindings import Binding, Bindings, BoundRow, Sort
+from shardforge.sql.catalog.descriptors import Column, RowType, View, fields_of
+from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.catalog.rules import Rule
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.parse.statements import parse
+
+Node: TypeAlias = dict[str, Any]
+MARK: Final = "defined_by"
+"""The key of a node's definition."""
+BARE_SELECT: Final = frozenset({"limitOption", "op", MARK})
+"""The keys of a SelectStmt that has no clause."""
+_UNWRAPPED: Final = frozenset({"relation", "larg", "rarg"})
+_LEAVES: Final = frozenset({"String", "Integer", "A_Star", "List"})
+
+
+class Definition:
+    """The meanings of the names in one text. This class itself keeps none, and leaves each name to the search path."""
+
+    has_bindings = False
+    """Whether look-ups are recorded or recalled."""
+    is_fixed = False
+    """Whether they are recalled."""
+    routine = ""
+
+    def __init__(self) -> None:
+        self._names: dict[tuple[object, ...], Binding] = {}
+        self._rows: dict[int, BoundRow] = {}
+
+    def recall(
+        self, sort: Sort, written: Sequence[str], types: tuple[int, ...] = (), details: tuple[str, ...] = ()
+    ) -> Binding | None:
+        """What a name has meant."""
+        return self._names.get((sort, tuple(written), types, details)) if self.is_fixed else None
+
+    def overloads(self, sort: Sort, written: Sequence[str]) -> list[int]:
+        """The functions or operators that a name has meant for any types. ALTER TABLE may have changed the types."""
+        return sorted(
+            {name.oid for name in self._names.values() if (name.sort, name.written) == (sort, tuple(written))}
+        )
+
+    def record(self, binding: Binding) -> None:
+        """Keep the result of a look-up, if the definition is new."""
+
+    def record_use(self, row: int, column: int) -> None:
+        """Keep that the text names a column, if the definition is new."""
+
+    def columns(self, row: RowType) -> list[tuple[str, Column | None]]:
+        """The columns that the text knows, in their places and by its names for them. A dropped one is None."""
+        known = self._rows.get(row.id)
+        if known is None:
+            return [(column.name, column) for column in fields_of(row)]
+        now = {column.id: column for column in fields_of(row)}
+        return [(name, now.get(number)) for number, name in known.columns]
+
+    def names_of(self, row: RowType, aliases: Sequence[str] = ()) -> list[str]:
+        """The text's name for each of today's columns. That of a later column is empty, so nothing finds it."""
+        places = enumerate(self.columns(row))
+        names = {own.id: aliases[at] if at < len(aliases) else name for at, (name, own) in places if own is not None}
+        return [names.get(column.id, "") for column in fields_of(row)]
+
+    def column(self, row: RowType, name: str) -> Column | None:
+        """The column that the text calls so."""
+        found = next((column for known, column in self.columns(row) if known == name), None)
+        if found is not None:
+            self.record_use(row.id, found.id)
+        return found
+
+    def relation(self, catalog: CatalogSnapshot, schema: str | None, name: str, path: Sequence[str]) -> Any:
+        """The relation of a name, or None."""
+        written = (name,) if schema is None else (schema, name)
+        if self.is_fixed:
+            known = self.recall(Sort.RELATION, written)
+            if known is None:
+                return None
+            return catalog.relation(known.value, name, ()) if known.value else catalog.relation_by_id(known.oid)
+        if schema is not None and schema != "pg_temp" and catalog.schema_by_name(schema) is None:
+            return None
+        found = catalog.relation(schema, name, path)
+        if found is not None:
+            # A catalog table keeps its name in every release, but not its oid.
+            self.record(
+                Binding(
+                    Sort.RELATION, written, oid=found.id, value=found.schema if isinstance(found, VirtualTable) else ""
+                )
+            )
+        return found
+
+
+class NewDefinition(Definition):
+    """A text that is bound for the first time."""
+
+    has_bindings = True
+
+    def __init__(self, routine: str = "") -> None:
+        super().__init__()
+        self.routine = routine
+        self.used_columns: set[tuple[int, int]] = set()
+
+    def record(self, binding: Binding) -> None:
+        self._names.setdefault(_key(binding), binding)
+
+    def record_use(self, row: int, column: int) -> None:
+        self.used_columns.add((row, column))
+
+    def columns(self, row: RowType) -> list[tuple[str, Column | None]]:
+        if row.id not in self._rows:
+            self._rows[row.id] = BoundRow(row.id, tuple((column.id, column.name) for column in fields_of(row)))
+        return super().columns(row)
+
+    def bindings(self) -> Bindings:
+        """All that was recorded."""
+        return Bindings(tuple(self._names.values()), tuple(self._rows.values()), self.routine)
+
+
+class _StoredDefinition(Definition):
+    has_bindings = is_fixed = True
+
+    def __init__(self, bindings: Bindings) -> None:
+        self.routine = bindings.routine
+        self._names = {_key(binding): binding for binding in bindings.names}
+        self._rows = {row.oid: row for row in bindings.rows}
+
+
+def _key(binding: Binding) -> tuple[object, ...]:
+    return binding.sort, binding.written, binding.types, binding.details
+
+
+BY_PATH: Final = Definition()
+"""The definition of a node without a mark."""
+EXPRESSION: Final = Definition()
+"""The definition of the expressions of tables and domains. They spell oids, so their bare names are built in."""
+
+
+def definition_of(node: Node) -> Definition:
+    """The definition of a node without its wrapper."""
+    found: Definition = node.get(MARK, BY_PATH)
+    return found
+
+
+def stored_definition(bindings: Bindings | None) -> Definition:
+    """The definition that a descriptor has stored."""
+    return BY_PATH if bindings is None else _StoredDefinition(bindings)
+
+
+def marked(tree: Node, definition: Definition) -> Node:
+    """Give the nodes of a tree that have no definition this one. The tree is changed, so it must not be shared."""
+    waiting: list[Any] = [] if definition is BY_PATH else [tree]
+    while waiting:
+        yield_point()
+        node = waiting.pop()
+        for key, value in node.items() if isinstance(node, dict) else ():
+            if isinstance(value, list):
+                waiting += value
+            elif isinstance(value, dict) and MARK not in value:
+                if (key[0].isupper() and key not in _LEAVES) or (key in _UNWRAPPED and len(value) > 1):
+                    value[MARK] = definition
+                waiting.append(value)
+    return tree
+
+
+def parsed(text: str, definition: Definition) -> Node:
+    """A new tree of a stored statement."""
+    return marked(parse(text)[0].node, definition)
+
+
+def parsed_expression(text: str, definition: Definition) -> Node:
+    """A new tree of a stored expression."""
+    value: Node = parsed(f"SELECT {text}", definition)["SelectStmt"]["targetList"][0]["ResTarget"]["val"]
+    return value
+
+
+@lru_cache(maxsize=1024)
+def stored_expression(text: str) -> Node:
+    """The shared tree of an expression of a table or domain."""
+    return parsed_expression(text, EXPRESSION)
+
+
+@lru_cache(maxsize=1024)
+def _stored_query(text: str, bindings: Bindings | None) -> Node:
+    return parsed(text, stored_definition(bindings))
+
+
+def select_of(view: View) -> Node:
+    """The shared tree of the query of a view or policy."""
+    select: Node = _stored_query(view.query, view.bindings)["SelectStmt"]
+    return select
+
+
+def relation_of(catalog: CatalogSnapshot, node: Node, path: Sequence[str]) -> Any:
+    """The relation of a RangeVar, or None."""
+    return definition_of(node).relation(catalog, node.get("schemaname"), node["relname"], path)
+
+
+def relations_read(query: View | Rule) -> Collection[int]:
+    """The relations that a stored text reads or changes. It also depends on those that its constants name."""
+    return query.depends_on if query.bindings is None else query.bindings.oids(Sort.RELATION)
+
+
+def is_unbound(error: QueryError) -> bool:
+    """Whether an error says that a stored text no longer binds. DDL of an earlier release may have left it so."""
+    return error.sqlstate.startswith(("42", "0A", "22", "3F"))

@@ -1,0 +1,128 @@
+"""Reads a literal as a value of the type that its place asks for.
+
+A definition keeps the value of each literal whose meaning could change: a label, the name of an object, and a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, TypeVar
+
+from shardforge.encoding.storedtypes import ENUM_OIDS, element_of, range_of, subtype_of
+from shardforge.errors import DatabaseError
+from shardforge.sql.bind.expressions.coercion import (
+    REG_TYPES,
+    array_type_of,
+)
+from shardforge.sql.bind.expressions.regtypes import lookup_reg_literal
+from shardforge.sql.bind.scope import Shared
+from shardforge.sql.bind.tree import (
+    Const,
+    Expression,
+    IoCast,
+    LengthCoercion,
+    RowExpr,
+)
+from shardforge.sql.catalog.bindings import Binding, Sort
+from shardforge.sql.catalog.descriptors import Column, RowType, fields_of
+from shardforge.sql.types import oids
+from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.datetime.moments import DATETIMES, depends_on_now
+from shardforge.sql.types.integers import written_oid
+from shardforge.sql.types.record import check_count, parse_record
+from shardforge.sql.types.registry import (
+    apply_typmod,
+    input_function,
+    is_row_type,
+    output_function,
+)
+from shardforge.sql.types.values import Array, Record
+
+T = TypeVar("T")
+
+
+def read_literal(shared: Shared, text: str | None, target: int, typmod: int, location: int | None) -> Expression:
+    """A literal read by the input function of `target`, or a row of them for a composite type."""
+    try:
+        return _read(shared, text, target, typmod)
+    except DatabaseError as error:
+        error.position = error.position or shared.position(location)
+        raise
+
+
+def _read(shared: Shared, text: str | None, target: int, typmod: int) -> Expression:
+    if text is None:
+        return Const(None, target)
+    row = shared.catalog.row_type(target) if is_row_type(target) and shared.catalog is not None else None
+    if row is not None:
+        return _row(shared, text, row)
+    has_bindings, element = shared.definition.has_bindings, element_of(target)
+    if not (has_bindings or shared.env.defines or shared.env.keep_conversions) and depends_on_now(target, text):
+        return IoCast(Const(text, oids.TEXT), target)
+    if element in REG_TYPES or (has_bindings and element and (is_row_type(element) or _may_change(element))):
+        texts = input_function(array_type_of(oids.TEXT), shared.env.settings, -1)(text)
+        values = (value_of(_read(shared, one, element, typmod)) for one in texts.elements)
+        return Const(Array(values, texts.dims, texts.lower), target)
+    if target in REG_TYPES:
+        return Const(_object(shared, text, target), target)
+    if not (has_bindings and _may_change(target)):
+        return Const(input_function(target, shared.env.settings, typmod)(text), target)
+    details = (str(typmod),) if typmod >= 0 else ()
+    known = shared.definition.recall(Sort.CONSTANT, (text,), (target,), details)
+    if known is not None:
+        return Const(input_function(target, STORED_TEXT)(known.value), target)
+    value = input_function(target, shared.env.settings, typmod)(text)
+    shared.definition.record(
+        Binding(Sort.CONSTANT, (text,), (target,), details, value=output_function(target, STORED_TEXT)(value))
+    )
+    return Const(value, target)
+
+
+def _may_change(target: int) -> bool:
+    """Whether a rename, DateStyle, IntervalStyle or the time zone may decide what a text of the type means."""
+    inner = range_of(target) or subtype_of(target)
+    return _may_change(inner) if inner else target in DATETIMES or target == oids.INTERVAL or target in ENUM_OIDS
+
+
+def _object(shared: Shared, text: str, target: int) -> int:
+    """The oid of a literal of a reg* type. A role stays a name, because nothing keeps it from being dropped."""
+    known = shared.definition.recall(Sort.CONSTANT, (text,), (target,))
+    if known is not None and written_oid(text) is None:  # a restore replaces the oids in a text
+        return known.oid
+    with shared.within({}):  # the types in a signature are no names of the definition
+        oid = lookup_reg_literal(shared, target, text)
+    if target != oids.REGROLE:
+        shared.definition.record(Binding(Sort.CONSTANT, (text,), (target,), oid=oid))
+    return oid
+
+
+def _row(shared: Shared, text: str, row: RowType) -> Expression:
+    """Stored text has each field by itself, so that names and labels in it can change."""
+    fields, count = parse_record(text), len(shared.definition.columns(row))
+    fields = [] if fields == [None] and not count else fields
+    check_count(text, len(fields), count)
+    args = []
+    for column, field in by_column(shared, row, fields):
+        read = _read(shared, field, column.type_oid, column.typmod)
+        if isinstance(read, Const):
+            value = apply_typmod(column.type_oid, column.typmod, read.value, False)
+            read = Const(value, column.type_oid, column.typmod)
+        elif isinstance(read, IoCast) and column.typmod >= 0:
+            read = LengthCoercion(read, column.type_oid, column.typmod, False)
+        args.append(read)
+    return RowExpr(tuple(args), tuple(column.name for column in fields_of(row)), row.type_oid)
+
+
+def by_column(shared: Shared, row: RowType, values: Sequence[T]) -> list[tuple[Column, T | None]]:
+    """Each of today's columns with its value, from values in the places that the text knows. A later one has None."""
+    pairs = zip(shared.definition.columns(row), values, strict=False)
+    given = {column.id: value for (_, column), value in pairs if column is not None}
+    return [(column, given.get(column.id)) for column in fields_of(row)]
+
+
+def value_of(literal: Expression) -> Any:
+    """The value of a literal of a definition."""
+    if isinstance(literal, RowExpr):
+        return Record(map(value_of, literal.args), tuple(arg.type for arg in literal.args), literal.names)
+    assert isinstance(literal, Const), "a definition reads its literals at once"
+    return literal.value

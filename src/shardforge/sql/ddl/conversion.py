@@ -1,0 +1,243 @@
+"""Gives the definitions of earlier releases their bindings (docs/design/definitions.md#earlier-releases).
+
+A job converts them once the cluster's version allows that. Until then they are bound by their names, so DDL that
+changes a name ends with `keep_meanings`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import partial
+from typing import Final, TypeAlias, TypeVar
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import each
+from shardforge.sql.bind import BindEnvironment
+from shardforge.sql.bind.definitions import is_unbound, stored_expression
+from shardforge.sql.catalog.descriptors import (
+    Enum,
+    Extension,
+    Routine,
+    RowType,
+    Sequence,
+    Table,
+    Trigger,
+    View,
+    fields_of,
+)
+from shardforge.sql.catalog.policies import queries_of
+from shardforge.sql.catalog.routines import Known
+from shardforge.sql.catalog.rules import Rule
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.routines.bodies import with_bindings, without_bindings
+from shardforge.sql.ddl.routines.triggers import condition_text
+from shardforge.sql.ddl.views.query import converted_query
+from shardforge.sql.ddl.views.rule_texts import converted_rule
+from shardforge.sql.stored.printer.former import former_query, former_rule
+from shardforge.sql.stored.references import Kind, own_oids, references
+from shardforge.sql.stored.routines import listed_names
+
+Holder: TypeAlias = Table | View | Routine
+Part = TypeVar("Part", View, Rule, Routine)
+_WHOLE_ROW: Final = re.compile(r'\b(?:old|new)\b(?!\.[\w"])')
+"""Release 0.5.0 has stored a WHEN with a whole row as it was typed."""
+
+
+def _former_parts(holder: object) -> list[View | Rule | Routine]:
+    """The definitions in a descriptor that have no bindings."""
+    parts: list[View | Rule | Routine | None] = []
+    if isinstance(holder, Table):
+        parts = [holder.query, *holder.rules, *(getattr(policy, place) for policy, place in queries_of(holder))]
+    elif isinstance(holder, View):
+        parts = [holder, *holder.rules]
+    elif isinstance(holder, Routine) and holder.standard_body:
+        parts = [holder]
+    return [part for part in parts if part is not None and part.bindings is None]
+
+
+def may_need_conversion(holder: object) -> bool:
+    """Whether a descriptor may have a definition in an earlier form."""
+    triggers = holder.triggers if isinstance(holder, Table | View) else ()
+    return bool(_former_parts(holder)) or any(_WHOLE_ROW.search(trigger.condition or "") for trigger in triggers)
+
+
+def unconverted(catalog: CatalogSnapshot) -> list[Holder]:
+    """The objects of which that is true."""
+    relations = [one for one in catalog.referring((True,), _index_keys) if not isinstance(one, Sequence)]
+    return [*relations, *catalog.routines_referring((True,), _routine_keys)]
+
+
+def _index_keys(holder: object) -> list[bool]:
+    return [True] if may_need_conversion(holder) else []
+
+
+def _routine_keys(known: Known) -> list[bool]:
+    return _index_keys(known.routine)
+
+
+async def convert(ddl: Ddl, holder: Holder) -> list[str]:
+    """Convert the definitions of an object. Return those that no longer bind, which stay as they are."""
+    return await _Conversion(ddl, None).store(holder)
+
+
+async def keep_meanings(ddl: Ddl) -> None:
+    """Let the definitions without bindings mean what they have meant before the statement."""
+    pairs = ((ddl.current(change, ddl.before), change.descriptor) for change in each(ddl.changes))
+    renamed = [old for old, new in pairs if old is not None and new is not None and _names(old) != _names(new)]
+    if not renamed:
+        return
+    oids = {oid for old in renamed for oid in own_oids(old)}
+    schemas = (ddl.before.schema_by_id(old.schema_id) for old in renamed if isinstance(old, Extension))
+    words = {old.name.split('"')[0] for old in (*renamed, *schemas) if old is not None}
+    for holder in each(unconverted(ddl.catalog)):
+        for part in _former_parts(holder):
+            is_used = holder.id in oids or any(oid in oids for _, oid in references(part))
+            if is_used or any(word in text for word in words for text in _texts(part)):
+                await _Conversion(ddl, ddl.before).store(holder)
+                break
+
+
+def _names(found: Descriptor) -> object:
+    """All that a text can know an object and its parts by."""
+    parts = found.labels if isinstance(found, Enum) else fields_of(found) if isinstance(found, RowType) else ()
+    keys = [index.name for index in found.indexes if index.constraint] if isinstance(found, Table) else ()
+    return found.name, getattr(found, "schema_id", 0), [(part.id, part.name) for part in parts], keys
+
+
+def _texts(part: View | Rule | Routine) -> tuple[str, ...]:
+    if isinstance(part, View):
+        return part.query, *part.search_path
+    return (part.condition or "", *part.actions) if isinstance(part, Rule) else (part.source,)
+
+
+class _Conversion:
+    """Converts by the names of the catalog `before`, or else of the current one."""
+
+    def __init__(self, ddl: Ddl, before: CatalogSnapshot | None) -> None:
+        self._ddl = ddl
+        self._before = before
+        self._unbound: list[str] = []
+
+    async def store(self, holder: Holder) -> list[str]:
+        """Convert an object, and return the definitions that do not bind. Its readers and writers go on meanwhile."""
+        ddl, change = self._ddl, self._ddl.change(holder)
+        new = self._converted(holder)
+        if new != holder:
+            await ddl.acquire(change, TableLockMode.SHARE_UPDATE_EXCLUSIVE, holder.name)
+            now = ddl.current(change)
+            if now is not holder:
+                return await self.store(now) if isinstance(now, Holder) else []
+            with ddl.permitted():  # it may be another role's
+                await ddl.revise(new)
+        return self._unbound
+
+    def _converted(self, holder: Holder) -> Holder:
+        reader, old, self._unbound = self._ddl.reader, self._ddl.current(self._ddl.change(holder), self._before), []
+        known = _former_parts(old)
+
+        def part(
+            found: Part, what: str, bound: Callable[[BindEnvironment, Part], Part], former: Callable[[Part], Part]
+        ) -> Part:
+            is_due = found.bindings is None and _texts(found) in map(_texts, known)  # else the statement has made it
+            return self._part(holder, found, what, bound, former) if is_due else found
+
+        def query(found: View, what: str) -> View:
+            return part(found, what, converted_query, partial(former_query, reader))
+
+        if isinstance(holder, Routine) and isinstance(old, Routine):
+            return part(
+                holder, f'routine "{holder.name}"', partial(self._body, old.name), partial(without_bindings, reader)
+            )
+        if isinstance(holder, Routine) or not isinstance(old, Table | View):
+            return holder
+        on, relation = f'on "{holder.name}"', holder
+
+        def bound_rule(environment: BindEnvironment, rule: Rule) -> Rule:
+            return converted_rule(environment, old if environment.catalog is self._before else relation, rule)
+
+        printed = partial(former_rule, reader, holder)
+        rules = tuple(part(rule, f'rule "{rule.name}" {on}', bound_rule, printed) for rule in holder.rules)
+        triggers = tuple(self._trigger(holder, trigger) for trigger in holder.triggers)
+        if isinstance(holder, View):
+            return replace(query(holder, f'view "{holder.name}"'), rules=rules, triggers=triggers)
+        policies = []
+        for policy in holder.policies:
+            using, check = (one and query(one, f'policy "{policy.name}" {on}') for one in (policy.using, policy.check))
+            policies.append(replace(policy, using=using, check=check))
+        own = holder.query and query(holder.query, f'materialized view "{holder.name}"')
+        return replace(holder, query=own, rules=rules, triggers=triggers, policies=tuple(policies))
+
+    def _body(self, former_name: str, environment: BindEnvironment, routine: Routine) -> Routine:
+        name = former_name if environment.catalog is self._before else routine.name
+        return replace(with_bindings(environment, replace(routine, name=name)), name=routine.name)
+
+    def _part(
+        self,
+        holder: Holder,
+        found: Part,
+        what: str,
+        bound: Callable[[BindEnvironment, Part], Part],
+        former: Callable[[Part], Part],
+    ) -> Part:
+        ddl = self._ddl
+
+        def bound_in(catalog: CatalogSnapshot) -> Part | None:
+            try:
+                with ddl.ctx.labels_of(catalog):
+                    return bound(BindEnvironment(catalog, _path(ddl, catalog, holder, found), ddl.ctx.settings), found)
+            except QueryError as error:
+                if not is_unbound(error):
+                    raise
+                self._unbound.append(f"{what} (SQLSTATE {error.sqlstate})")
+                return None
+
+        meant = bound_in(self._before or ddl.catalog)
+        if meant is None or ddl.stores_bindings:
+            return meant or found
+        wanted, now = former(meant), bound_in(ddl.catalog)
+        return found if now is not None and _texts(former(now)) == _texts(wanted) else wanted
+
+    def _trigger(self, holder: Table | View, trigger: Trigger) -> Trigger:
+        if self._before is not None or trigger.condition is None or not _WHOLE_ROW.search(trigger.condition):
+            return trigger
+        table = holder if isinstance(holder, Table) else holder.as_table()
+        self._ddl.inside = _path(self._ddl, self._ddl.catalog, holder, trigger)
+        try:
+            node = stored_expression(trigger.condition)
+            return replace(trigger, condition=condition_text(self._ddl, table, node, row=trigger.row, events=""))
+        except QueryError as error:
+            if not is_unbound(error):
+                raise
+            self._unbound.append(f'trigger "{trigger.name}" on "{holder.name}" (SQLSTATE {error.sqlstate})')
+            return trigger
+
+
+def _path(ddl: Ddl, catalog: CatalogSnapshot, holder: Holder, part: View | Rule | Routine | Trigger) -> tuple[str, ...]:
+    """The search path for a text that has followed that of each caller.
+
+    A routine's own setting comes first. Then come the schemas of the sequences, functions and extensions that the text
+    has named when it was made, the default path of the database, and the object's own schema.
+    """
+    own = dict(holder.settings).get("search_path", "") if isinstance(holder, Routine) else ""
+    usual = catalog.database.settings.get(0, {}).get("search_path", "public")
+    oids = [] if isinstance(part, Trigger) else [oid for kind, oid in references(part) if kind is Kind.NAMED]
+    used = (
+        catalog.relation_by_id(oid) or catalog.routines.stored(oid) or catalog.extensions.owner_of(oid) for oid in oids
+    )
+
+    def homes(*objects: object) -> list[str]:
+        schemas = (catalog.schema_by_id(getattr(one, "schema_id", 0)) for one in objects)
+        return [schema.name for schema in schemas if schema is not None]
+
+    path = [
+        *listed_names(own),
+        *homes(*(one for one in used if not isinstance(one, Table | View))),
+        *listed_names(usual),
+        *homes(holder),
+    ]
+    return catalog.session_path(path, getattr(holder, "temporary_session", 0) or ddl.ctx.session_id)

@@ -1,0 +1,84 @@
+"""The controller's job that converts the definitions of earlier releases, after an upgrade or a restore."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+from shardforge.errors import DatabaseError
+from shardforge.ids import META_SHARD
+from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.scheduler.yielding import each, preemptible
+from shardforge.sql.catalog.sharing.journal import Revision
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.conversion import Holder, convert, may_need_conversion, unconverted
+from shardforge.sql.session.background.upkeep import upkeep_session
+from shardforge.sql.session.ddl.context import begin_ddl
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.session import Session
+from shardforge.versions import ClusterVersion
+
+POLL_SECONDS: Final = 1.0
+"""How often it asks whether the cluster's version has risen, or a standby was promoted, while there is work."""
+_LOCK_TIMEOUT: Final = "200ms"
+"""It gives way to a user's DDL before the search for deadlocks could end that."""
+
+log = logging.getLogger("shardforge.catalog")
+
+
+class Conversions:
+    """Converts one object in each transaction."""
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+        self._store = instance.catalog
+        self._due = asyncio.Event()
+        self._examined: dict[int, int] = {}
+        """The version of each object that stays as it is. So the log names it once."""
+
+    def job(self) -> Job:
+        """Begin to watch the catalog, and declare the job."""
+        self._store.listeners.append(self._published)
+        return Job("definitions", Lifetime.CONTROLLER, lambda: preemptible(self._round()), self._due.wait, at_once=True)
+
+    def _published(self, revision: Revision) -> None:
+        if any(may_need_conversion(change.descriptor) for change in revision.changes):
+            self._due.set()
+
+    def _waiting(self) -> list[tuple[CatalogSnapshot, Holder]]:
+        catalogs = [self._store.current(database.name) for database in self._store.databases()]
+        return [
+            (catalog, holder)
+            for catalog in catalogs
+            for holder in unconverted(catalog)
+            if self._examined.get(holder.id) != holder.version and not getattr(holder, "temporary_session", 0)
+        ]
+
+    async def _round(self) -> None:
+        self._due.clear()
+        if not self._waiting():
+            return
+        coordinator, failures = self._store.coordinator, []
+        while coordinator.cluster_version < ClusterVersion.V0_6 or META_SHARD in coordinator.frozen:
+            await self._instance.clock.sleep(POLL_SECONDS)
+        for catalog, holder in each(self._waiting()):
+            try:
+                session = upkeep_session(self._instance, catalog, lock_timeout=_LOCK_TIMEOUT)
+                await followed_by(self._convert(session, holder), session.close)
+            except DatabaseError as error:  # one locked object must not hold the others up
+                failures.append(error)
+        if failures:
+            raise failures[0]
+
+    async def _convert(self, session: Session, holder: Holder) -> None:
+        session.begin_statement("")
+        await self._store.catch_up()
+        ddl = Ddl(begin_ddl(session))
+        unbound = await convert(ddl, holder)
+        await session.commit()
+        self._examined[holder.id] = holder.version + ddl.has_applied
+        for what in unbound:
+            log.warning('in database "%s", %s no longer binds: replace it or drop it', session.database, what)
