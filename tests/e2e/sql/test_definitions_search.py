@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
-from bench.servers import postgres_folder, start_postgres
+from bench.servers import postgres_folder, start_postgres, start_shardforge
 from tests.combinations.definitions.compare import SEEDS_PER_WORLD, Pair, ask, compare, failed
 from tests.combinations.definitions.kinds import KINDS
 from tests.combinations.definitions.subjects import SUBJECTS
-from tests.combinations.definitions.worlds import COMMON_CHANGES, MIGRATOR, World
+from tests.combinations.definitions.worlds import COMMON_CHANGES, FUTURES, MIGRATOR, World
 
 pytestmark = pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
 
@@ -46,3 +47,13 @@ def test_no_term_kind_or_change_is_misspelt(postgres: str, subject: str) -> None
         answers = {text: ask(pair.servers[0], f"BEGIN; {text}", "ROLLBACK") for text in texts}
     intended = ("ERROR 2BP01", "ERROR 0A000 constant of the type regrole")
     assert not {text: answer for text, answer in answers.items() if failed(answer) and not answer.startswith(intended)}
+
+
+@pytest.mark.parametrize("worlds", [1, pytest.param(len(SUBJECTS), marks=pytest.mark.slow)])
+def test_definitions_keep_their_meaning_as_in_postgresql(postgres: str, worlds: int, tmp_path: Path) -> None:
+    seeds, futures = range(worlds * SEEDS_PER_WORLD), (0, 1, FUTURES - 2, FUTURES - 1)
+    with start_shardforge() as node:
+        counts = compare(postgres, node.dsn, seeds, per_world=8, futures=futures, scripts=tmp_path)
+    assert counts["differences"] == 0, "the output names a script for each group"
+    assert counts["combinations"] == worlds * 8 * len(futures)
+    assert counts["dumps restored"] == worlds
