@@ -8,6 +8,7 @@ PURE.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from itertools import product
 from typing import Final, TypeVar
 
 from msgspec import Struct
@@ -192,6 +193,10 @@ class Surroundings:
             assert isinstance(known, Table | View), "it has a namesake"
             wanted, there = fields_of(self._as_living(found)), fields_of(known)
             return [_column(one) for one in wanted] == [_column(one) for one in there[: len(wanted)]]
+        if isinstance(found, CompositeType):  # bindings know its attributes by their numbers
+            known = self._names.living(found, found.name)
+            assert isinstance(known, CompositeType), "it has a namesake"
+            return self._can_lend(oid) and [one.id for one in found.columns] == [one.id for one in known.columns]
         return self._can_lend(oid)
 
     def _namesake(self, oid: int) -> int | None:
@@ -213,8 +218,9 @@ class Surroundings:
             symbol = next((operator.name for operator in found.operators if operator.oid == oid), None)
             return next((operator.oid for operator in known.operators if operator.name == symbol), None)
         if isinstance(found, Table) and isinstance(known, Table):
-            name = next((index.name for index in found.indexes if index.id == oid), None)
-            return next((index.id for index in known.indexes if index.name == name), None)
+            for old, new in product(found.indexes, known.indexes):
+                if old.name == new.name and oid in (old.id, old.constraint_oid):
+                    return new.id if oid == old.id else new.constraint_oid or None
         return None
 
     def _as_living(self, found: S) -> S:
@@ -222,7 +228,7 @@ class Surroundings:
 
         def new_oid(reference: Reference) -> int:
             kind, oid = reference
-            if kind not in (Kind.USE, Kind.FORMER) or oid not in self._holders or is_built_in(oid):
+            if kind not in (Kind.USE, Kind.FORMER, Kind.NAMED) or oid not in self._holders or is_built_in(oid):
                 return oid
             if isinstance(self._holders[oid], Routine) and not isinstance(found, InSchema):
                 return oid  # a parameter's default is no part of a signature, and may call its own routine
@@ -250,6 +256,8 @@ def _is_alike(old: InSchema, known: object) -> bool:
         return _rules(old) == _rules(known)
     if isinstance(old, Table | View | CompositeType) and isinstance(known, Table | View | CompositeType):
         return _fields(old) == _fields(known)
+    if isinstance(old, Routine) and isinstance(known, Routine) and old.bindings and old.bindings != known.bindings:
+        return False
     fields = _OF_ROUTINE if isinstance(old, Routine) else set(old.__struct_fields__) - _WITHOUT_MEANING
     return all(getattr(old, field) == getattr(known, field) for field in fields)
 

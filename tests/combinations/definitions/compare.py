@@ -31,6 +31,7 @@ from psycopg.conninfo import make_conninfo
 
 from tests.combinations.compare import Server, main
 from tests.combinations.definitions.kinds import KINDS
+from tests.combinations.definitions.known import known_as
 from tests.combinations.definitions.report import Difference, report
 from tests.combinations.definitions.subjects import SUBJECTS
 from tests.combinations.definitions.worlds import FUTURES, MIGRATOR, PRESENT, Definition, Future, World
@@ -290,7 +291,9 @@ def compare(
                 trials.append(Trial(World(subjects[number % len(subjects)]), list(own), counts))
                 trials[-1].run(servers, kinds, dumps=dumps)
     finally:  # an interrupted search reports too
-        if differences := [one for trial in trials for one in trial.differences]:
+        found = [(one, known_as(one)) for trial in trials for one in trial.differences]
+        counts.update(f"known: {name}" for _, name in found if name)
+        if differences := [one for one, name in found if not name]:
             report(differences, scripts or Path(tempfile.mkdtemp(prefix="definitions-")))
     counts["differences"] = len(differences)
     return counts

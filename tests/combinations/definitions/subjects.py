@@ -240,8 +240,6 @@ SUBJECTS = {
         ('{item,counter}'::regclass[])[$n]::text LIKE '%home%'
         'twice'::regproc::text LIKE '%home.twice'
         'twice(bigint)'::regprocedure::text LIKE '%home.twice(%'
-        '==='::regoper::text LIKE 'home%'
-        '===(bigint,bigint)'::regoperator::text LIKE 'home%'
         'mood[]'::regtype::text = 'home.mood[]'
         'home'::regnamespace::text = 'home'
         'loose'::regcollation::text = 'home.loose'

@@ -49,11 +49,14 @@ class Definition:
         """What a name has meant."""
         return self._names.get((sort, tuple(written), types, details)) if self.is_fixed else None
 
+    def namesakes(self, sort: Sort, written: Sequence[str]) -> list[Binding]:
+        """What a name has meant for any types. ALTER TABLE may have changed the types."""
+        names = self._names.values() if self.is_fixed else ()
+        return [name for name in names if (name.sort, name.written) == (sort, tuple(written))]
+
     def overloads(self, sort: Sort, written: Sequence[str]) -> list[int]:
-        """The functions or operators that a name has meant for any types. ALTER TABLE may have changed the types."""
-        return sorted(
-            {name.oid for name in self._names.values() if (name.sort, name.written) == (sort, tuple(written))}
-        )
+        """The oids of those."""
+        return sorted({name.oid for name in self.namesakes(sort, written)})
 
     def record(self, binding: Binding) -> None:
         """Keep the result of a look-up, if the definition is new."""

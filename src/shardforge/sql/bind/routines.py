@@ -166,6 +166,8 @@ def _resolve_as_in_15(
         wanted = name[-1] if stored is None else stored.proname
         among = sources(scope.shared, name) if stored is None else frozenset({pgdata.source_of(stored.oid)})
         built_in = resolve_function(wanted, actual, names, expand, among)
+        if built_in is MISSING and stored is not None:  # ALTER TABLE has changed the type of an argument
+            return resolve_function(wanted, actual, names, expand)
         if not own or (len(name) == 1 and built_in is not MISSING):  # 0.5.0 has stored some WHEN as it was typed
             return built_in
     by_types: dict[tuple[int, ...], FunctionCandidate] = {}

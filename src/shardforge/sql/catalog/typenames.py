@@ -18,6 +18,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import own_oid
 from shardforge.sql.catalog.descriptors import (
     DOMAIN_OIDS,
+    FIRST_USER_OID,
     CompositeType,
     Domain,
     Routine,
@@ -56,6 +57,7 @@ _SPELLINGS: Final = (STORED_ENUM, STORED_RANGE, STORED_COMPOSITE, STORED_DOMAIN,
 _NAMED: Final = re.compile(rf"(?:{'|'.join(map(re.escape, _SPELLINGS))})(\d+)(?:_\d+)?")
 _OPERATOR: Final = re.compile(rf"OPERATOR\({re.escape(STORED_EXTENSION)}(\d+)\.([^)]+)\)")
 REGCLASS_CONSTANT: Final = re.compile(r"(?<!')'(\d+)'::regclass")
+REG_CONSTANT: Final = re.compile(r"(?<!')'(\d+)'::(reg[a-z]+)")
 _READ_AS_JSON: Final = ("json_array", "json_exists", "json_query", "json_value")
 """A call of a user's function needs quotes around these names, or it could be read as SQL/JSON."""
 _ROUTINE: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_\d+")
@@ -205,6 +207,13 @@ def relations_named(text: str) -> frozenset[int]:
     return frozenset(int(match[1]) for match in REGCLASS_CONSTANT.finditer(text))
 
 
+def oids_named(text: str) -> set[int]:
+    """The oids of all objects of users and extensions that a stored expression names."""
+    constants = {int(match[1]) for match in REG_CONSTANT.finditer(text) if match[2] != "regrole"}
+    own = (type_below(oid) or {oid} for oid in constants if oid >= FIRST_USER_OID)
+    return types_named(text).union(routines_named(text), *own)
+
+
 def texts_of(relation: Table | View) -> set[str]:
     """The stored expressions of a table's or view's columns, indexes and checks."""
     columns = [column for column in relation.columns if not column.dropped]
@@ -229,7 +238,9 @@ def visible_row(text: str, table: Table) -> str:
 
 
 def expressions_of(descriptor: Descriptor) -> set[str]:
-    """The stored expressions of a table, view or domain. Other objects have none."""
+    """The stored expressions of a table, view or domain, and a routine's defaults. Other objects have none."""
+    if isinstance(descriptor, Routine):
+        return {parameter.default for parameter in descriptor.parameters if parameter.default}
     if isinstance(descriptor, Domain):
         return {descriptor.default or "", *(check.expression for check in descriptor.checks)}
     return texts_of(descriptor) if isinstance(descriptor, Table | View) else set()

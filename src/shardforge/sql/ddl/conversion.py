@@ -38,9 +38,10 @@ from shardforge.sql.ddl.routines.bodies import with_bindings, without_bindings
 from shardforge.sql.ddl.routines.triggers import condition_text
 from shardforge.sql.ddl.views.query import converted_query
 from shardforge.sql.ddl.views.rule_texts import converted_rule
-from shardforge.sql.stored.printer.former import former_query, former_rule
+from shardforge.sql.stored.printer.former import former_query, former_rule, of_policy
 from shardforge.sql.stored.references import Kind, own_oids, references
 from shardforge.sql.stored.routines import listed_names
+from shardforge.sql.stored.shown import Reader
 
 Holder: TypeAlias = Table | View | Routine
 Part = TypeVar("Part", View, Rule, Routine)
@@ -94,12 +95,21 @@ async def keep_meanings(ddl: Ddl) -> None:
     oids = {oid for old in renamed for oid in own_oids(old)}
     schemas = (ddl.before.schema_by_id(old.schema_id) for old in renamed if isinstance(old, Extension))
     words = {old.name.split('"')[0] for old in (*renamed, *schemas) if old is not None}
-    for holder in each(unconverted(ddl.catalog)):
-        for part in _former_parts(holder):
-            is_used = holder.id in oids or any(oid in oids for _, oid in references(part))
-            if is_used or any(word in text for word in words for text in _texts(part)):
-                await _Conversion(ddl, ddl.before).store(holder)
-                break
+
+    def is_concerned(holder: Holder, part: View | Rule | Routine) -> bool:
+        is_used = holder.id in oids or any(oid in oids for _, oid in references(part))
+        return is_used or any(word in text for word in words for text in _texts(part))
+
+    holders = [
+        one for one in each(unconverted(ddl.catalog)) if any(is_concerned(one, part) for part in _former_parts(one))
+    ]
+    conversion = _Conversion(ddl, ddl.before)
+    if holders and not ddl.stores_bindings:
+        # To print a definition, the views below it must have their meanings already.
+        views = [ddl.change(conversion.converted(one)) for one in holders if isinstance(one, View)]
+        conversion = _Conversion(ddl, ddl.before, ddl.catalog.with_changes(views))
+    for holder in holders:
+        await conversion.store(holder)
 
 
 def _names(found: Descriptor) -> object:
@@ -116,17 +126,21 @@ def _texts(part: View | Rule | Routine) -> tuple[str, ...]:
 
 
 class _Conversion:
-    """Converts by the names of the catalog `before`, or else of the current one."""
+    """Converts by the names of the catalog `before`, or else of the current one.
 
-    def __init__(self, ddl: Ddl, before: CatalogSnapshot | None) -> None:
+    With `after`, the result has no bindings, and is printed by the names of that catalog where it has to change.
+    """
+
+    def __init__(self, ddl: Ddl, before: CatalogSnapshot | None, after: CatalogSnapshot | None = None) -> None:
         self._ddl = ddl
         self._before = before
+        self._after = after
         self._unbound: list[str] = []
 
     async def store(self, holder: Holder) -> list[str]:
         """Convert an object, and return the definitions that do not bind. Its readers and writers go on meanwhile."""
         ddl, change = self._ddl, self._ddl.change(holder)
-        new = self._converted(holder)
+        new = self.converted(holder)
         if new != holder:
             await ddl.acquire(change, TableLockMode.SHARE_UPDATE_EXCLUSIVE, holder.name)
             now = ddl.current(change)
@@ -136,8 +150,13 @@ class _Conversion:
                 await ddl.revise(new)
         return self._unbound
 
-    def _converted(self, holder: Holder) -> Holder:
-        reader, old, self._unbound = self._ddl.reader, self._ddl.current(self._ddl.change(holder), self._before), []
+    def converted(self, holder: Holder) -> Holder:
+        """The descriptor with its definitions converted."""
+        ddl, self._unbound = self._ddl, []
+        reader, old = (
+            Reader(self._after or ddl.catalog, (), ddl.ctx.settings),
+            ddl.current(ddl.change(holder), self._before),
+        )
         known = _former_parts(old)
 
         def part(
@@ -168,7 +187,7 @@ class _Conversion:
         policies = []
         for policy in holder.policies:
             using, check = (one and query(one, f'policy "{policy.name}" {on}') for one in (policy.using, policy.check))
-            policies.append(replace(policy, using=using, check=check))
+            policies.append(replace(policy, using=using and of_policy(using), check=check and of_policy(check)))
         own = holder.query and query(holder.query, f'materialized view "{holder.name}"')
         return replace(holder, query=own, rules=rules, triggers=triggers, policies=tuple(policies))
 
@@ -197,9 +216,9 @@ class _Conversion:
                 return None
 
         meant = bound_in(self._before or ddl.catalog)
-        if meant is None or ddl.stores_bindings:
+        if meant is None or self._after is None:
             return meant or found
-        wanted, now = former(meant), bound_in(ddl.catalog)
+        wanted, now = former(meant), bound_in(self._after)
         return found if now is not None and _texts(former(now)) == _texts(wanted) else wanted
 
     def _trigger(self, holder: Table | View, trigger: Trigger) -> Trigger:
@@ -221,23 +240,19 @@ def _path(ddl: Ddl, catalog: CatalogSnapshot, holder: Holder, part: View | Rule 
     """The search path for a text that has followed that of each caller.
 
     A routine's own setting comes first. Then come the schemas of the sequences, functions and extensions that the text
-    has named when it was made, the default path of the database, and the object's own schema.
+    has named when it was made, the object's own schema, those of its tables, and the database's default path.
     """
     own = dict(holder.settings).get("search_path", "") if isinstance(holder, Routine) else ""
     usual = catalog.database.settings.get(0, {}).get("search_path", "public")
     oids = [] if isinstance(part, Trigger) else [oid for kind, oid in references(part) if kind is Kind.NAMED]
-    used = (
+    used = [
         catalog.relation_by_id(oid) or catalog.routines.stored(oid) or catalog.extensions.owner_of(oid) for oid in oids
-    )
+    ]
 
     def homes(*objects: object) -> list[str]:
         schemas = (catalog.schema_by_id(getattr(one, "schema_id", 0)) for one in objects)
         return [schema.name for schema in schemas if schema is not None]
 
-    path = [
-        *listed_names(own),
-        *homes(*(one for one in used if not isinstance(one, Table | View))),
-        *listed_names(usual),
-        *homes(holder),
-    ]
+    first = [one for one in used if not isinstance(one, Table | View)]
+    path = [*listed_names(own), *homes(*first, holder, *used), *listed_names(usual)]
     return catalog.session_path(path, getattr(holder, "temporary_session", 0) or ddl.ctx.session_id)

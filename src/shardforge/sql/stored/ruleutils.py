@@ -2,7 +2,7 @@
 
 `expression_text` prints a bound expression: every implicit cast is written out, so binding the text again gives the
 same meaning whatever the search path. Each operator has parentheses around it.
-A regclass constant is printed as its oid, so that stored text survives a rename; `visible_names` turns it into a
+A regclass constant is printed as its oid, so that stored text survives a rename; `shown` turns it into a
 name for people.
 Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_rule_expr, get_const_expr).
 """
@@ -18,6 +18,7 @@ from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, ROW_OIDS,
 from shardforge.errors import unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
+from shardforge.sql.bind.expressions.coercion import REG_TYPES, element_of
 from shardforge.sql.bind.expressions.range_calls import is_constructor
 from shardforge.sql.bind.tree.sqljson import JsonExpression
 from shardforge.sql.catalog.collations import own_oid
@@ -25,11 +26,12 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.extensions import EVERY, STORED_EXTENSION, STORED_NEWER
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.routines import STORED_ROUTINE
-from shardforge.sql.catalog.typenames import REGCLASS_CONSTANT, STORED_DOMAIN, STORED_ROW, stored_cast, stored_field
+from shardforge.sql.catalog.typenames import STORED_DOMAIN, STORED_ROW, stored_cast, stored_field
 from shardforge.sql.stored.json_syntax import JsonSyntax
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import STORED_RANGE, is_array, output_function, type_by_oid
 from shardforge.sql.types.registry import format_type as plain_format
+from shardforge.sql.types.values import Array, Record
 from shardforge.sql.types.xml import sql_name
 
 UNKNOWN, BOOL, INT4, NUMERIC, REGCLASS, RECORD, ANY = 705, 16, 23, 1700, 2205, 2249, 2276
@@ -107,16 +109,6 @@ def expression_text(
     return _BEFORE_CASE.sub("\n", _Printer(columns, whole_rows).show(expression))
 
 
-def visible_names(text: str, name_of: Callable[[int], str | None]) -> str:
-    """`text` with regclass constants by name; `name_of` gives a relation's name as it may be written here."""
-
-    def named(match: re.Match[str]) -> str:
-        name = name_of(int(match[1]))
-        return match[0] if name is None else f"{quote_literal(name)}::regclass"
-
-    return REGCLASS_CONSTANT.sub(named, text)
-
-
 class _Printer:
     def __init__(self, columns: Mapping[int, str] | Mapping[int, tuple[str, str]], whole_rows: bool) -> None:
         self._columns = columns
@@ -125,6 +117,7 @@ class _Printer:
         """The number of CASE expressions around the current one."""
 
     def show(self, e: tree.Expression) -> str:
+        e = _spellable(e)
         match e:
             case tree.Const():
                 return constant_text(e.value, e.type, e.typmod)
@@ -313,6 +306,37 @@ class _Printer:
             else:
                 text += f"[{high}]"
         return text
+
+
+def _spellable(e: tree.Expression) -> tree.Expression:
+    """The same expression in a syntax that has a place for each identity."""
+    match e:
+        case tree.Const(value=Array(dims=(_,), lower=(1,)) | Record()) if _names_objects(e.type):
+            return _by_parts(e.value, e.type)
+        case tree.DistinctTest() | tree.NullIf() if e.proc >= FIRST_USER_OID:
+            return _by_function(e)
+    return e
+
+
+def _names_objects(oid: int) -> bool:
+    """Whether the text of an array or a row could hide labels and oids from a restore."""
+    return oid in COMPOSITE_OIDS or element_of(oid) in REG_TYPES
+
+
+def _by_parts(value: Array | Record, oid: int) -> tree.Expression:
+    if isinstance(value, Record):
+        return tree.RowExpr(tuple(map(tree.Const, value, value.types)), value.names, oid)
+    return tree.ArrayExpr(tuple(tree.Const(element, element_of(oid)) for element in value.elements), oid)
+
+
+def _by_function(e: tree.DistinctTest | tree.NullIf) -> tree.Expression:
+    """The same with a call for a user's `=`, because their syntax has no place to name it."""
+    left, right = tree.NullTest(e.left, negated=False), tree.NullTest(e.right, negated=False)
+    whens = ((left, right), (right, tree.Const(False, BOOL)))
+    equal = tree.Case(whens, tree.Call(e.proc, (e.left, e.right), BOOL), BOOL)
+    if isinstance(e, tree.NullIf):
+        return tree.Case(((equal, tree.Const(None, e.type)),), e.left, e.type)
+    return equal if e.negated else tree.BoolOp("not", (equal,))
 
 
 def _quoted(value: Any, oid: int) -> str:

@@ -4,20 +4,40 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, ROW_OIDS, is_composite
+from shardforge.errors import QueryError
 from shardforge.sql import pgdata
+from shardforge.sql.bind import BindEnvironment, resolve_type_name
 from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
-from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
+from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot, Relation
 from shardforge.sql.catalog.typenames import catalog_table_of, extension_name, user_type_name, visible_types
-from shardforge.sql.stored.ruleutils import visible_names
-from shardforge.sql.types.registry import UNNAMED, codec, find_type, format_type, type_by_oid
+from shardforge.sql.parse.statements import parse_type_name
+from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.registry import (
+    STORED_RANGE,
+    UNNAMED,
+    codec,
+    find_type,
+    format_type,
+    input_function,
+    output_function,
+    type_by_oid,
+)
 
 _STRING: Final = re.compile(r"""(?<![\w"$])E'((?:[^'\\]|\\.|'')*)'|'(?:[^']|'')*'|"(?:[^"]|"")*\"""", re.DOTALL)
+
+_CONSTANT: Final = re.compile(
+    r"'([^']*)'::(reg[a-z]+|(?:(?:ts|tstz|date)(?:multi)?range|date|interval|timestamp with(?:out)? time zone"
+    rf"|{re.escape(STORED_RANGE)}\d+)\b(?:\[\])?)|{_STRING.pattern}",
+    re.DOTALL,
+)
+"""A constant that is printed by the session's settings, or else any other string, which may look like one inside."""
 
 
 def plain_strings(text: str) -> str:
@@ -81,4 +101,21 @@ class Reader:
 
     def visible(self, text: str) -> str:
         """Stored text with names instead of oids."""
-        return plain_strings(visible_types(visible_names(text, self.name_by_id), self.catalog, self.search_path))
+        return self.with_names(_CONSTANT.sub(self._constant, text) if "'::" in text else text)
+
+    def with_names(self, text: str) -> str:
+        """The same for text that is bound again. Its times stay, because a zone's abbreviation may be ambiguous."""
+        return plain_strings(visible_types(text, self.catalog, self.search_path))
+
+    def _constant(self, found: re.Match[str]) -> str:
+        """A stored oid by its name, and a stored time in the session's zone and style."""
+        text, written = found[1], found[2]
+        if written is None or written in ("regconfig", "regdictionary", "regcollation"):  # `visible_types` has those
+            return found[0]
+        if written == "regclass":
+            text = (self.name_by_id(int(text)) if text.isdecimal() else None) or text
+        else:
+            with suppress(QueryError):  # the text of a definition that no longer binds may be anything
+                oid = resolve_type_name(parse_type_name(written), BindEnvironment(self.catalog)).oid
+                text = output_function(oid, self.settings)(input_function(oid, STORED_TEXT)(text))
+        return f"{quote_literal(text)}::{written}"

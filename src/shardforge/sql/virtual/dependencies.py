@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from shardforge.sql import pgdata
+from shardforge.sql.catalog.bindings import Bindings, Sort
 from shardforge.sql.catalog.collations import own_oid
 from shardforge.sql.catalog.descriptors import (
     FIRST_USER_OID,
@@ -20,14 +21,19 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.grants import AccessList
 from shardforge.sql.catalog.named_objects import ExtendedStatistics, NamedObject, SearchConfiguration
-from shardforge.sql.catalog.object_names import dictionaries_of, objects_named
+from shardforge.sql.catalog.object_names import dictionaries_of
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, OF_EXTENSIONS
 from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routine_parts import Uses
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
-from shardforge.sql.catalog.typenames import relations_named, routines_named, type_below, types_named
+from shardforge.sql.catalog.typenames import (
+    expressions_of,
+    oids_named,
+    relations_named,
+    type_below,
+)
 from shardforge.sql.extensions.built_in import PLPGSQL_OID
 from shardforge.sql.extensions.members import objects_by_oid
 from shardforge.sql.stored.definitions import columns_in
@@ -113,7 +119,7 @@ def pg_depend(ctx: VirtualContext) -> Iterator[Record]:
         rule = rewrite_oid(relation.id)
         yield _depends(REWRITE, rule, CLASS, relation.id, "i")
         yield from _query_depends(ctx, REWRITE, rule, view)
-        for key in meaning(ctx, relation.id, view).keys:
+        for key in () if view.bindings else meaning(ctx, relation.id, view).keys:
             yield _depends(REWRITE, rule, CONSTRAINT, key, "n")
         if view.extension and (extension := ctx.snapshot.extensions.named(view.extension)) is not None:
             yield _depends(CLASS, view.id, EXTENSION, extension.id, "e")
@@ -158,8 +164,6 @@ def type_depends(ctx: VirtualContext, found: UserType) -> Iterator[Record]:
             yield _depends(TYPE, found.id, TYPE, used, "n")
         for check in found.checks:
             yield _depends(CONSTRAINT, check.oid, TYPE, found.id, "a")
-            for used in sorted(filter(ctx.snapshot.type_by_id, types_named(check.expression) - {found.id})):
-                yield _depends(CONSTRAINT, check.oid, TYPE, used, "n")
             yield from _calls(ctx, CONSTRAINT, check.oid, check.expression)
         yield from _calls(ctx, TYPE, found.id, found.default)
 
@@ -168,7 +172,7 @@ def _rule_depends(ctx: VirtualContext) -> Iterator[Record]:
     for relation, rule in ruled(ctx.snapshot):
         yield _depends(REWRITE, rule.oid, CLASS, relation.id, "a")
         uses = Uses(rule.depends_on, rule.depends_on_columns, rule.depends_on_types)
-        yield from _uses(ctx, REWRITE, rule.oid, uses)
+        yield from _uses(ctx, REWRITE, rule.oid, uses, rule.bindings)
 
 
 def _trigger_depends(ctx: VirtualContext) -> Iterator[Record]:
@@ -187,10 +191,12 @@ def _query_depends(ctx: VirtualContext, classid: int, oid: int, query: View, own
     """The dependencies of a view's or policy's query. A policy's `own_table` counts only by its columns."""
     relations = tuple(used for used in query.depends_on if used != own_table)
     others = (*query.depends_on_types, *query.depends_on_routines)
-    return _uses(ctx, classid, oid, Uses(relations, query.depends_on_columns, others))
+    return _uses(ctx, classid, oid, Uses(relations, query.depends_on_columns, others), query.bindings)
 
 
-def _uses(ctx: VirtualContext, classid: int, oid: int, uses: Uses) -> Iterator[Record]:
+def _uses(
+    ctx: VirtualContext, classid: int, oid: int, uses: Uses, bindings: Bindings | None = None
+) -> Iterator[Record]:
     """The dependencies of a definition. A relation is listed as a whole only if none of its columns is."""
     with_columns = {relation for relation, _ in uses.columns}
     for relation, column in (*uses.columns, *((one, 0) for one in uses.relations if one not in with_columns)):
@@ -203,20 +209,15 @@ def _uses(ctx: VirtualContext, classid: int, oid: int, uses: Uses) -> Iterator[R
             yield _depends(classid, oid, PROC, used, "n")
         elif ctx.snapshot.type_by_id(used) or ctx.snapshot.row_type(used):
             yield _depends(classid, oid, TYPE, used, "n")
-        elif used in ctx.snapshot.parts.constraints:
-            yield _depends(classid, oid, CONSTRAINT, used, "n")
-        elif any(operator.oid == used for _, operator in ctx.snapshot.routines.operators()):
-            yield _depends(classid, oid, OPERATOR, used, "n")
+    for sort, table in ((Sort.CONSTRAINT, CONSTRAINT), (Sort.OPERATOR, OPERATOR)):
+        for used in sorted(bindings.oids(sort).intersection(uses.others)) if bindings else ():
+            yield _depends(classid, oid, table, used, "n")
 
 
 def _calls(ctx: VirtualContext, classid: int, oid: int, text: str | None) -> Iterator[Record]:
-    """The functions and objects of text search that stored text names, which have to be there before it."""
-    for used in routines_named(text or ""):
-        yield _depends(classid, oid, PROC, used, "n")
-    for used in objects_named(text or ""):
-        found = ctx.snapshot.objects.get(used)
-        if found is not None:
-            yield _depends(classid, oid, TABLES[type(found)], used, "n")
+    """The objects that a stored expression names, which have to be there before it."""
+    named = sorted(oids_named(text or "") - relations_named(text or "") - {oid})
+    return _uses(ctx, classid, oid, Uses(tuple(sorted(relations_named(text or ""))), (), tuple(named)))
 
 
 @kept_rows_of("pg_depend")
@@ -263,7 +264,8 @@ def _routine_depends(ctx: VirtualContext, routine: Routine) -> Iterator[Record]:
         for used in type_below(oid) or ([oid] if ctx.snapshot.row_type(oid) is not None else []):
             yield _depends(PROC, routine.id, TYPE, used, "n")
     if routine.uses is not None:
-        yield from _uses(ctx, PROC, routine.id, routine.uses)
+        yield from _uses(ctx, PROC, routine.id, routine.uses, routine.bindings)
+    yield from _calls(ctx, PROC, routine.id, " ".join(expressions_of(routine)))
     domains = {parameter.domain & ~1 for parameter in routine.parameters} | {routine.result_domain & ~1}
     for domain in sorted(domains - {0}):
         yield _depends(PROC, routine.id, TYPE, domain, "n")
@@ -298,8 +300,6 @@ def _table_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
             continue
         oid = column_oid(table.id, column.id)
         yield _depends(ATTRDEF, oid, CLASS, table.id, "a", refsub=column.id)
-        for used in relations_named(text):
-            yield _depends(ATTRDEF, oid, CLASS, used, "n")
         yield from _calls(ctx, ATTRDEF, oid, text)
     for index in visible_indexes(table):
         if index.constraint:

@@ -30,8 +30,11 @@ async def test_an_attribute_stays_while_a_definition_names_it(session: Session) 
         await run(session, "BEGIN")
         await run(session, statement)
         error = await failure(session, "ALTER TYPE pair DROP ATTRIBUTE x")
-        assert error.sqlstate == "0A000"
-        assert (f'{kind} "user_of_it"' if kind else 'attribute "x"') in error.message
+        if kind in ("view", "policy", "rule"):
+            assert (error.sqlstate, error.detail.split()[:2]) == ("2BP01", [kind, "user_of_it"])
+        else:
+            assert error.sqlstate == "0A000"
+            assert (f'{kind} "user_of_it"' if kind else 'attribute "x"') in error.message
         await run(session, "ROLLBACK")
 
 

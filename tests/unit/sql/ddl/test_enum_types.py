@@ -133,19 +133,18 @@ async def test_a_read_only_transaction_changes_no_type(one: Session, two: Sessio
     assert await labels(two) == ["sad", "ok", "happy"]
 
 
-async def test_a_view_refuses_what_would_change_its_text(one: Session, two: Session) -> None:
+async def test_a_view_follows_the_renames_of_its_type_and_labels(one: Session, two: Session) -> None:
     await run(one, "CREATE VIEW v AS SELECT m, 'sad'::mood AS s FROM t WHERE m <> 'ok'")
     for sql in (
         "ALTER TYPE mood RENAME VALUE 'ok' TO 'fine'",
+        "ALTER TYPE mood RENAME VALUE 'happy' TO 'glad'",
         "ALTER TYPE mood RENAME TO feeling",
-        "ALTER TYPE mood SET SCHEMA pg_temp",
         "ALTER SCHEMA public RENAME TO other",
+        "INSERT INTO other.t VALUES (1, 'glad'), (2, 'fine')",
     ):
-        assert (await failure(one, sql)).sqlstate in ("0A000", "3F000"), sql
-    await run(one, "ALTER TYPE mood RENAME VALUE 'happy' TO 'glad'")
-    await run(one, "INSERT INTO t VALUES (1, 'glad'), (2, 'ok')")
+        await run(one, sql)
     await run(two, "SET search_path = pg_catalog")
-    assert (await run_text(two, "SELECT * FROM public.v"))[0] == [["glad", "sad"]]
+    assert (await run_text(two, "SELECT * FROM other.v"))[0] == [["glad", "sad"]]
 
 
 async def test_explain_and_errors_name_types_and_labels(one: Session) -> None:

@@ -20,6 +20,8 @@ MADE = (
     "CREATE TABLE log (k int)",
     "INSERT INTO item VALUES (0, 1, 'sad'), (0, 2, 'glad')",
     "CREATE VIEW seen AS SELECT twice(b) FROM item i (a, b) WHERE m = 'sad' AND nextval('counter') > 0",
+    "CREATE VIEW later AS SELECT k FROM item",
+    "CREATE RULE looks AS ON UPDATE TO item DO ALSO SELECT * FROM later",
     "CREATE POLICY own ON item USING (m = 'sad')",
     "CREATE RULE noted AS ON DELETE TO item WHERE m = 'sad' DO ALSO INSERT INTO log (k) VALUES (twice(old.k))",
     "CREATE PROCEDURE forget(wanted int) BEGIN ATOMIC DELETE FROM item WHERE k = wanted; END",
@@ -112,6 +114,43 @@ async def test_a_new_attribute_does_not_take_the_place_of_a_dropped_one(session)
     assert await run(session, "TABLE v") == [("(1,)",)]
 
 
+async def test_constants_and_fields_keep_their_meaning_after_a_new_type_and_a_new_overload(session):
+    await run_each(
+        session,
+        "CREATE TABLE t AS SELECT 1 AS a, date '2020-01-15' AS d",
+        "CREATE FUNCTION a(int) RETURNS int RETURN 10",
+        "CREATE FUNCTION f() RETURNS int RETURN (SELECT a(t) + a(1) FROM t WHERE d > '01/02/2020')",
+        "ALTER TABLE t ALTER d TYPE timestamp",
+        "CREATE FUNCTION a(t) RETURNS int RETURN 100",
+        "SET datestyle = dmy",
+    )
+    assert await run(session, "SELECT f()") == [(11,)]
+
+
+async def test_what_a_constant_or_a_default_names_is_not_dropped_alone(session):
+    await run_each(
+        session,
+        "CREATE TABLE t (a int GENERATED ALWAYS AS IDENTITY)",
+        "CREATE INDEX i ON t (a)",
+        "CREATE VIEW v AS SELECT 'i'::regclass, nextval('t_a_seq')",
+        "CREATE FUNCTION one() RETURNS int RETURN 1",
+        "CREATE FUNCTION f(x int DEFAULT one()) RETURNS int RETURN x",
+    )
+    for sql in ("DROP INDEX i", "ALTER TABLE t ALTER a DROP IDENTITY", "DROP FUNCTION one"):
+        assert (await failure(session, sql)).sqlstate == "2BP01", sql
+
+
+async def test_a_cascade_takes_the_check_of_a_domain_and_leaves_its_columns(session):
+    await run_each(
+        session,
+        "CREATE TYPE mood AS ENUM ('sad')",
+        "CREATE DOMAIN word AS text CHECK (VALUE <> 'sad'::mood::text)",
+        "CREATE TABLE t (w word)",
+        "DROP TYPE mood CASCADE",
+    )
+    assert await run(session, "INSERT INTO t VALUES ('sad') RETURNING w") == [("sad",)]
+
+
 @pytest.fixture
 def upgraded(tmp_path, monkeypatch):
     go_back_to(FORMAT_5, monkeypatch)
@@ -124,7 +163,7 @@ async def test_definitions_keep_their_meanings_before_the_raise_and_are_converte
         await run(session_of(node), "CREATE DATABASE held")
         held = session_of(node, database="held")
         await run_each(held, *MADE, *MIGRATIONS)
-        assert names_without_bindings(held) == ["double", "forget", "seen", "thing"]
+        assert names_without_bindings(held) == ["double", "forget", "later", "seen", "thing"]
         await check_meanings(held)
     async with running_node(upgraded) as node:
         held, drifted = session_of(node, database="held"), session_of(node, database="drifted")

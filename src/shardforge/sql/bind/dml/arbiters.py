@@ -68,7 +68,7 @@ def arbiters_of(
             assumptions = _implied(scope, table, index, wanted, ids) if fits else None
             if assumptions is not None:
                 found[index.id] = (index, assumptions)
-    if not found:
+    if not found and not scope.shared.env.defines:  # a dump makes its indexes after its routines
         raise QueryError(NO_ARBITER, "42P10")
     return found
 

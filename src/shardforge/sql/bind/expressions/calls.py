@@ -37,6 +37,7 @@ from shardforge.sql.bind.routines import record_call, resolve, stored_parameters
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import ArrayExpr, Call, Expression, Param, RowExpr
 from shardforge.sql.bind.typenames import lookup_type, record_type, strings, type_below_domain
+from shardforge.sql.catalog.bindings import Sort
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -218,7 +219,11 @@ def _as_field(scope: Scope, name: Sequence[str], arguments: Arguments) -> Expres
     for offset, (own, type_oid, typmod) in enumerate(known_fields(scope.shared, row) or ()):
         if own == name[0]:
             function = resolve(scope, name, arguments.types, (), expand=True)
-            return named_field(scope.shared, row, offset, type_oid, typmod) if _gives_way(function) else None
+            definition = scope.shared.definition
+            is_field = _gives_way(function) or (
+                definition.is_fixed and not definition.recall(Sort.FUNCTION, name, arguments.types)
+            )
+            return named_field(scope.shared, row, offset, type_oid, typmod) if is_field else None
     return None
 
 

@@ -14,7 +14,6 @@ from shardforge.sql.bind.definitions import NewDefinition, definition_of
 from shardforge.sql.bind.dispatch import bind, binds, location_of
 from shardforge.sql.bind.expressions.calls import call_on_row
 from shardforge.sql.bind.expressions.casts import field_of, named_field, type_name
-from shardforge.sql.bind.expressions.coercion import is_row_type
 from shardforge.sql.bind.expressions.rows import known_fields, relation_fields
 from shardforge.sql.bind.expressions.subscripts import subscript
 from shardforge.sql.bind.meanings import Meanings, Referent
@@ -36,6 +35,7 @@ from shardforge.sql.catalog.inheritance import OWNER_COLUMN
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import STORED_FIELD, stored_field
 from shardforge.sql.types import oids
+from shardforge.sql.types.registry import is_row_type
 from shardforge.sql.types.tid import Tid
 
 

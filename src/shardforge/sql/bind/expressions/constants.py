@@ -71,6 +71,9 @@ def _read(shared: Shared, text: str | None, target: int, typmod: int) -> Express
     known = shared.definition.recall(Sort.CONSTANT, (text,), (target,), details)
     if known is not None:
         return Const(input_function(target, STORED_TEXT)(known.value), target)
+    for known in shared.definition.namesakes(Sort.CONSTANT, (text,)) if target in DATETIMES else ():
+        if known.types[0] in DATETIMES:  # ALTER TABLE has given its column another of these types
+            return Const(input_function(target, shared.env.settings)(known.value), target)
     value = input_function(target, shared.env.settings, typmod)(text)
     shared.definition.record(
         Binding(Sort.CONSTANT, (text,), (target,), details, value=output_function(target, STORED_TEXT)(value))

@@ -71,7 +71,7 @@ def _bind_parameter(scope: Scope, node: Node) -> Expression:
     shared = scope.shared
     number = node.get("number", 0)
     location = node.get("location", 0)
-    if shared.silent or not 1 <= number <= 65535:
+    if shared.silent or shared.env.keep_conversions or not 1 <= number <= 65535:
         raise shared.error(f"there is no parameter ${number}", "42P02", location)
     types = shared.env.parameter_types
     while len(types) < number:

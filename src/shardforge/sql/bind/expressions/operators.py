@@ -71,7 +71,7 @@ def _resolve(
         return resolve_among(name, own, left, right, STORED)
     among, own = sources(shared, names), own_operators(scope, names)
     built_in = resolve_operator(name, left, right, among)
-    # The expression of a table calls the function of a user's operator, unless its syntax only implies the operator.
+    # The expression of a table calls the function of a user's operator. Only 0.5.0 has left an implied one as it was.
     if not own or (shared.definition is EXPRESSION and not is_implied and built_in is not MISSING):
         return built_in
     return resolve_among(name, own, left, right, among or pgdata.CORE)

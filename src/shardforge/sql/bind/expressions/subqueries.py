@@ -25,6 +25,7 @@ _FORBIDDEN = {
     "statistics": "statistics expression",
     "generated": "column generation expression",
     "parameter": "EXECUTE parameter",
+    "trigger": "trigger WHEN condition",
     "copy_where": "COPY FROM WHERE condition",
 }
 

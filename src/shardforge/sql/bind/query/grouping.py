@@ -26,6 +26,7 @@ from shardforge.sql.bind.tree import (
     Subquery,
 )
 from shardforge.sql.bind.walk import EXPRESSIONS, has_set, nodes, references
+from shardforge.sql.catalog.bindings import Binding, Sort
 from shardforge.sql.catalog.relations import VirtualTable
 
 if TYPE_CHECKING:
@@ -218,6 +219,7 @@ class Regrouping:
         }
         if not wanted <= held:
             return False
+        self.scope.shared.definition.record(Binding(Sort.CONSTRAINT, (), (table.type_oid,), oid=primary.constraint_oid))
         asked = self.scope.shared.env.grouping_keys
         if asked is not None:
             asked.add(primary.constraint_oid)

@@ -8,8 +8,10 @@ Source: PostgreSQL 15, src/backend/catalog/dependency.c (performMultipleDeletion
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from typing import Any
+
+from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
@@ -18,6 +20,7 @@ from shardforge.sql.bind.inheritance import descendants
 from shardforge.sql.catalog.collations import own_oid
 from shardforge.sql.catalog.descriptors import (
     Column,
+    Domain,
     Extension,
     ForeignKey,
     Index,
@@ -30,28 +33,25 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
-from shardforge.sql.catalog.kinds import KIND_OF
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration, SearchDictionary
-from shardforge.sql.catalog.object_names import dictionaries_of, object_by_id, object_name
+from shardforge.sql.catalog.object_names import dictionaries_of, object_by_id
 from shardforge.sql.catalog.operator_classes import class_of
-from shardforge.sql.catalog.routine_parts import Operator, Parameter
-from shardforge.sql.catalog.routines import inputs
+from shardforge.sql.catalog.routine_parts import Operator
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
 from shardforge.sql.catalog.trigger_functions import trigger_function
 from shardforge.sql.catalog.typenames import (
     cast_name,
     extension_name,
-    routines_named,
+    oids_named,
     type_below,
-    types_named,
     types_of,
     types_of_domain,
-    user_type_name,
 )
 from shardforge.sql.catalog.usertypes import base_of, named_types
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.drop.descriptions import describe, describe_operator, visible_name
 from shardforge.sql.ddl.drop.plan import DropPlan
 from shardforge.sql.ddl.drop.reverse_index import Mentions, used_by
 from shardforge.sql.ddl.tables.partition_keys import is_in_key
@@ -59,47 +59,6 @@ from shardforge.sql.parse import parse_expression
 from shardforge.sql.stored.expressions import columns_of
 from shardforge.sql.types.registry import find_type, format_type, type_by_oid
 from shardforge.sql.types.textsearch_names import UNACCENT
-
-WORD = {Table: "table", View: "view", Sequence: "sequence"}
-
-
-def visible_name(ddl: Ddl, relation: StoredRelation) -> str:
-    """The relation's name, with its schema when its bare name would not find it."""
-    if ddl.catalog.is_visible(relation, ddl.search_path):
-        return relation.name
-    schema, name = ddl.catalog.qualified_name(relation)
-    return f"{schema}.{name}"
-
-
-def describe(ddl: Ddl, relation: StoredRelation | UserType | Routine | NamedObject) -> str:
-    """The object as messages name it: `table t`."""
-    if isinstance(relation, NamedObject):
-        return f"{KIND_OF[type(relation)]} {object_name(ddl.catalog, relation, ddl.search_path)}"
-    if isinstance(relation, Routine):
-        schema = ddl.catalog.schema_by_id(relation.schema_id)
-        found = [known for known in ddl.catalog.routines.named(relation.name) if known.routine.id == relation.id]
-        near = schema is not None and schema.name in ddl.search_path and bool(found)
-        place = "" if near or schema is None else f"{schema.name}."
-        signature = ",".join(_parameter_type(ddl, parameter) for parameter in inputs(relation))
-        return f"function {place}{relation.name}({signature})"
-    if isinstance(relation, UserType):
-        return f"type {user_type_name(relation, ddl.catalog, ddl.search_path)}"
-    materialized = isinstance(relation, Table) and relation.query is not None
-    return f"{'materialized view' if materialized else WORD[type(relation)]} {visible_name(ddl, relation)}"
-
-
-def describe_operator(catalog: CatalogSnapshot, operator: Operator, search_path: Collection[str]) -> str:
-    """The operator as messages name it: `operator ===(integer,integer)`."""
-    sides = [format_type(oid, None) if oid else "NONE" for oid in (operator.left, operator.right)]
-    schema = catalog.schema_by_id(operator.schema_id)
-    place = "" if schema is None or schema.name in search_path else f"{schema.name}."
-    return f"operator {place}{operator.name}({','.join(sides)})"
-
-
-def _parameter_type(ddl: Ddl, parameter: Parameter) -> str:
-    if domain := ddl.catalog.domain_by_id(parameter.domain & ~1):
-        return user_type_name(domain, ddl.catalog, ddl.search_path) + "[]" * (parameter.domain % 2)
-    return row.name if (row := ddl.catalog.row_type(parameter.type_oid)) else format_type(parameter.type_oid)
 
 
 class Dependents:
@@ -114,7 +73,7 @@ class Dependents:
         """Objects of text search, and routines, whose dependents are in the plan."""
 
     def of_name(self, oid: int, because: str, column: int = 0) -> None:
-        """Add the views, bodies, rules, policies and triggers that name an object, or one of its columns."""
+        """Add the definitions that name an object, or one of its columns."""
         plan, mentions = self._plan, self._mentions
 
         def names(columns: tuple[tuple[int, int], ...]) -> bool:
@@ -132,10 +91,33 @@ class Dependents:
         for table, policy, query in mentions.policies(oid):
             if names(query.depends_on_columns):
                 self._add_part(plan.policies, table, policy, because)
-        for relation in () if column else mentions.relations(oid):
+        if not column:
+            self._expressions(oid, because)
+
+    def _expressions(self, oid: int, because: str) -> None:
+        """Add the routines, domains and parts of tables whose expressions or types name an object."""
+        self._routines_of({oid}, because)
+        for domain in self._mentions.domains(oid):
+            self._of_domain(domain, oid, because)
+        for relation in self._mentions.relations(oid):
+            if isinstance(relation, Table):
+                self._naming_type(oid, relation, because)
             for trigger in relation.triggers:
                 if oid in used_by(trigger):
-                    self._add_part(plan.triggers, relation, trigger, because)
+                    self._add_part(self._plan.triggers, relation, trigger, because)
+
+    def _of_domain(self, domain: Domain, oid: int, because: str) -> None:
+        """Add a domain that uses an object. If only its constraints do, it stays, and so do the columns of it."""
+        if domain.id in self._plan.types:
+            return
+        if oid in types_of_domain(replace(domain, checks=())) | oids_named(domain.default or ""):
+            self._add_type(domain, because)
+            self._of_type(domain)
+            return
+        for check in domain.checks:
+            if oid in oids_named(check.expression) and check.oid not in self._plan.domain_checks:
+                self._plan.domain_checks[check.oid] = domain
+                self._plan.reports.append((f"constraint {check.name}", because))
 
     def _add_part(
         self, parts: dict[int, Any], relation: Table | View, part: Rule | Policy | Trigger, because: str
@@ -161,10 +143,13 @@ class Dependents:
         self._plan.add_partitions(self._catalog)
         for relation in list(self._plan.relations.values()):
             self._of_relation(relation)
-        for table, column in list(self._plan.columns.values()):
-            self.of_column(table, column)
         for routine in list(self._plan.routines.values()):
             self._of_routine(routine)
+        followed = 0
+        while followed < len(self._plan.columns):  # a column may take a routine along, and that a generated column
+            for table, column in list(self._plan.columns.values())[followed:]:
+                self.of_column(table, column)
+                followed += 1
         for ends, (kept, _) in self._catalog.routines.casts.items():
             needed = (*(self._plan.types.get(base_of(oid)) for oid in ends), self._plan.routines.get(kept.routine.id))
             because = next((describe(self._ddl, gone) for gone in needed if gone is not None), "")
@@ -221,6 +206,8 @@ class Dependents:
                     self._plan.relations[partition.id] = partition
                     self._of_relation(partition)
             self._descendants(relation)
+            for index in relation.indexes:
+                self.of_name(index.id, f"index {index.name}")
             self._owned_sequences(relation, None)
             keys = [
                 (key.oid, other, key)
@@ -233,10 +220,10 @@ class Dependents:
             for oid, other, key in sorted(keys, key=lambda item: item[0]):
                 self._views_on(relation.id, because, before=oid)
                 self._foreign_key(other, key, because)
-        self.of_name(relation.id, because)
         if isinstance(relation, Sequence):
             self._defaults_of(relation)
-        elif relation.type_oid:
+        self.of_name(relation.id, because)
+        if not isinstance(relation, Sequence) and relation.type_oid:
             users = self._mentions.row_users(relation.type_oid)
             self._users_of_type([relation.type_oid], users, f"type {visible_name(self._ddl, relation)}")
 
@@ -260,9 +247,9 @@ class Dependents:
             found = None if above is None or above.id in self._plan.relations else above
 
     def _views_on(self, oid: int, because: str, *, before: int) -> None:
-        """Add the views on a relation, those made before another object has its oid."""
-        for relation, view in self._mentions.queries(oid):
-            if relation.id < before and oid in view.depends_on:
+        """Add the views on an object, those made before another object has its oid."""
+        for relation, _ in self._mentions.queries(oid):
+            if relation.id < before:
                 self._add(relation, because)
 
     def _object(self, found: NamedObject, because: str) -> None:
@@ -278,10 +265,9 @@ class Dependents:
         because = describe(self._ddl, found)
         if isinstance(found, SearchDictionary):
             self._configurations_with(found.id, because)
-        for domain in self._mentions.domains(found.id):
-            self._add_type(domain, because)
         for relation in self._mentions.relations(found.id):
             if isinstance(relation, Table) and relation.id not in self._plan.relations:
+                self._views_on(found.id, because, before=relation.id)
                 self._collated(found.id, relation, because)
                 self._naming_type(found.id, relation, because)
         self.of_name(found.id, because)
@@ -338,10 +324,6 @@ class Dependents:
                         self._columns_of_type(relation, type_by_oid(oid).array, f"{because}[]")
                         self._columns_of_type(relation, oid, because)
                     self._naming_type(oid, relation, because)
-        for domain in self._mentions.domains_over_extension(extension.name):
-            for oid in sorted(types_of_domain(domain)):
-                if pgdata.extension_of(oid) == extension.name:
-                    self._add_type(domain, self._of_extensions(oid))
         self._of_classes(extension)
         types = (row.oid for row in pgdata.extension_types() if pgdata.extension_of(row.oid) == extension.name)
         for oid in (*types, *(row.oid for row in pgdata.procs(extension.name))):
@@ -427,9 +409,7 @@ class Dependents:
                 for oid in own:
                     self._columns_of_type(relation, oid + 1, f"{because}[]")
         for domain in self._mentions.domains(used):
-            if domain.id not in self._plan.types:
-                self._add_type(domain, because)
-                self._of_type(domain)
+            self._of_domain(domain, used, because)
         for composite in self._mentions.composites(used):
             for column in composite.columns if composite.id not in self._plan.types else ():
                 if used in type_below(column.type_oid) | type_below(column.domain):
@@ -463,7 +443,7 @@ class Dependents:
         """Whatever of the table names the type or function and does not go with a column."""
 
         def named(text: str | None) -> bool:
-            return text is not None and (used in types_named(text) or used in routines_named(text))
+            return text is not None and used in oids_named(text)
 
         if table.partitioning is not None and any(named(part.expression) for part in table.partitioning.columns):
             self._add(table, because)
@@ -474,7 +454,7 @@ class Dependents:
         for column in table.columns:
             if column.id in gone or column.dropped:
                 continue
-            if named(column.default):
+            if named(column.default) and (table.id, column.id) not in self._plan.defaults:
                 self._plan.defaults[table.id, column.id] = (table, column)
                 what = f"default value for column {column.name} of {place}"
                 self._plan.reports.append((what, because))
@@ -485,7 +465,7 @@ class Dependents:
             return named(text) and gone.isdisjoint(columns_of(expressions.bind(self._ddl, table, text)))
 
         for check in table.checks:
-            if stays(check.expression):
+            if check.oid not in self._plan.checks and stays(check.expression):
                 self._plan.checks[check.oid] = table
                 self._plan.reports.append((f"constraint {check.name} on {place}", because))
         for index in table.indexes:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import (
     Column,
+    Domain,
     Extension,
     ForeignKey,
     Index,
@@ -42,6 +43,7 @@ class DropPlan:
     foreign_keys: dict[int, tuple[Table, ForeignKey]] = field(default_factory=dict)
     checks: dict[int, Table] = field(default_factory=dict)
     """By the constraint's oid."""
+    domain_checks: dict[int, Domain] = field(default_factory=dict)
     defaults: dict[tuple[int, int], tuple[Table | View, Column]] = field(default_factory=dict)
     columns: dict[tuple[int, int], tuple[Table, Column]] = field(default_factory=dict)
     reports: list[tuple[str, str]] = field(default_factory=list)

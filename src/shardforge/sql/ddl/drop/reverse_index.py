@@ -30,12 +30,12 @@ from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Named, StoredRelation
 from shardforge.sql.catalog.typenames import (
+    expressions_of,
+    oids_named,
     relations_named,
-    routines_named,
     row_types_of,
     texts_of,
     types_below,
-    types_named,
     types_of,
 )
 from shardforge.sql.catalog.usertypes import base_of
@@ -97,12 +97,14 @@ class Mentions:
 
     def bound_rows(self, oid: int) -> list[BoundRow]:
         """The columns that definitions know of a composite type."""
-        queries = (query for holder in self.holders((oid,)) for query in (*_queries_in(holder), *holder.rules))
-        every = [*(query.bindings for query in queries), *(body.bindings for body in self.bodies(oid))]
+        every = [body.bindings for body in self.bodies(oid)]
+        for holder in self.holders((oid,)):
+            every += [query.bindings for query in _queries_in(holder)]
+            every += [rule.bindings for rule in holder.rules]
         return [row for bindings in every if bindings is not None for row in bindings.rows if row.oid == oid]
 
     def signatures(self, *types: int) -> list[Routine]:
-        """The routines that take or return one of the types."""
+        """The routines that take or return one of the types, or whose defaults name one of the oids."""
         return self._catalog.routines_referring(types, _in_signature)
 
     def bodies(self, *oids: int) -> list[Routine]:
@@ -123,10 +125,6 @@ class Mentions:
     def composites(self, *oids: int) -> list[CompositeType]:
         """The composite types with an attribute of one of the types."""
         return [one for one in self._catalog.types_referring(oids, _in_type) if isinstance(one, CompositeType)]
-
-    def domains_over_extension(self, name: str) -> list[Domain]:
-        """The domains that use a type or function of an extension."""
-        return self._domains([("user", name)])
 
     def extension_users(self, name: str) -> list[Table | View]:
         """The tables and views that use a type, a function or an operator class of an extension."""
@@ -159,7 +157,7 @@ def field_types(row: RowType) -> set[int]:
 def _in_relation(relation: StoredRelation) -> set[int]:
     if isinstance(relation, Sequence):
         return set()
-    found = types_of(relation).union(*map(routines_named, texts_of(relation)))
+    found = types_of(relation).union(*map(oids_named, texts_of(relation)))
     found.update(*map(used_by, relation.triggers))
     query = relation.query if isinstance(relation, Table) else relation
     return found if query is None else found.union(query.depends_on_types, query.depends_on_routines)
@@ -167,8 +165,7 @@ def _in_relation(relation: StoredRelation) -> set[int]:
 
 def used_by(trigger: Trigger) -> set[int]:
     """The function of a trigger, and all that its WHEN names."""
-    text = trigger.condition or ""
-    return {trigger.routine, *types_named(text), *routines_named(text), *relations_named(text)}
+    return {trigger.routine, *oids_named(trigger.condition or "")}
 
 
 def _in_query(query: View | Rule) -> Iterable[int]:
@@ -212,8 +209,7 @@ def _in_type(found: UserType) -> set[object]:
     below = types_below(found)
     keys: set[object] = {*below}
     if isinstance(found, Domain):
-        keys.add(found.parent & ~1)
-        keys.update(("user", name) for name in map(pgdata.extension_of, below) if name)
+        keys.update({found.parent & ~1}, *map(oids_named, expressions_of(found)))
     elif isinstance(found, CompositeType):
         keys.update(field_types(found))
     return keys - {0}
@@ -227,7 +223,8 @@ def _in_aggregate(known: Known) -> Iterable[int]:
 def _in_signature(known: Known) -> Iterable[int]:
     routine = known.routine
     taken = (oid for parameter in routine.parameters for oid in (parameter.type_oid, parameter.declared))
-    return (routine.result_type, routine.result_domain or routine.result_type, *taken)
+    defaults = (oid for text in expressions_of(routine) for oid in oids_named(text))
+    return (routine.result_type, routine.result_domain or routine.result_type, *taken, *defaults)
 
 
 def _in_body(known: Known) -> Iterable[int]:

@@ -25,7 +25,7 @@ from shardforge.sql.catalog.snapshot import (
 )
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
-from shardforge.sql.ddl.drop.dependencies import describe, describe_operator, visible_name
+from shardforge.sql.ddl.drop.descriptions import describe, describe_operator, visible_name
 from shardforge.sql.ddl.drop.if_exists import drop_absent, skipping
 from shardforge.sql.ddl.drop.plan import DropPlan, settle
 from shardforge.sql.ddl.drop.reverse_index import Mentions
@@ -132,7 +132,11 @@ async def drop(ddl: Ddl, node: Node) -> str:
         await _drop_schemas(ddl, node, cascade=cascade, missing_ok=missing_ok)
         return _TAGS[kind]
     if kind == "OBJECT_INDEX":
-        await drop_indexes(ddl, dropped_indexes(ddl, node), cascade=cascade)
+        indexes = list(dropped_indexes(ddl, node))
+        await drop_indexes(ddl, indexes, cascade=cascade)
+        for index in indexes:  # a regclass constant may name it
+            what = f"index {index.name}"
+            await drop_users(ddl, DropPlan(parts={(index.id, 0): what}), what, cascade=cascade)
         return _TAGS[kind]
     found = _relations(ddl, node)
     plan = DropPlan()
@@ -322,7 +326,7 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
         await ddl.lock_exclusively(other)
     for parent in [table for relation in plan.relations.values() for table in _parents(ddl, relation)]:
         await ddl.lock(parent, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # who reads its children has locked these
-    for gone in (*plan.types.values(), *plan.objects.values()):
+    for gone in (*plan.types.values(), *plan.objects.values(), *plan.domain_checks.values()):
         await ddl.lock_type(gone, TableLockMode.ACCESS_EXCLUSIVE)
     if ddl.may_repeat and ddl.catalog is not expanded:  # who held those locks may have made more dependents
         raise OutdatedError
@@ -367,6 +371,12 @@ async def remove(ddl: Ddl, plan: DropPlan) -> None:
     changes += [ddl.change(schema, gone=True) for schema in plan.schemas.values()]
     changes += [ddl.change(routine, gone=True) for routine in plan.routines.values()]
     changes += [ddl.change(table) for table in _survivors(ddl, plan)]
+    for domain in {one.id: one for one in plan.domain_checks.values() if one.id not in plan.types}.values():
+        checks = tuple(check for check in domain.checks if check.oid not in plan.domain_checks)
+        comments = {oid: text for oid, text in domain.constraint_comments.items() if oid not in plan.domain_checks}
+        changes.append(
+            ddl.change(replace(domain, checks=checks, constraint_comments=comments, version=domain.version + 1))
+        )
     database = ddl.catalog.database
     kept = tuple(entry for entry in database.default_acls if entry.schema not in plan.schemas)
     if kept != database.default_acls:

@@ -66,6 +66,7 @@ async def _add(ddl: Ddl, plan: DropPlan, extension: Extension) -> list[Member]:
         elif isinstance(member, Described):
             plan.objects[member.id] = member
         else:
+            plan.parts[member.oid, 0] = describe_member(ddl, member)
             parts.append(member)
     return parts
 

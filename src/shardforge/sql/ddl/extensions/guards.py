@@ -9,7 +9,7 @@ from shardforge.sql.catalog.descriptors import Schema
 from shardforge.sql.catalog.routine_parts import Cast, Operator
 from shardforge.sql.catalog.typenames import cast_name
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.drop.dependencies import describe, describe_operator
+from shardforge.sql.ddl.drop.descriptions import describe, describe_operator
 from shardforge.sql.extensions.members import Member, extension_with
 
 

@@ -11,7 +11,8 @@ from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.drop.dependencies import Dependents, describe
+from shardforge.sql.ddl.drop.dependencies import Dependents
+from shardforge.sql.ddl.drop.descriptions import describe
 from shardforge.sql.ddl.drop.plan import DropPlan, settle
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
 

@@ -29,7 +29,7 @@ from shardforge.sql.catalog.privileges import Securable, defaults, word_of
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.dependencies import describe_operator
+from shardforge.sql.ddl.drop.descriptions import describe_operator
 from shardforge.sql.ddl.drop.plan import DropPlan
 from shardforge.sql.ddl.drop.statements import carry_out
 from shardforge.sql.ddl.names import sql_words

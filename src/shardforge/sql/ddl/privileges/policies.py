@@ -19,6 +19,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, find_table, shown, split_name, strings
 from shardforge.sql.ddl.views.query import stored_query
+from shardforge.sql.stored.printer.former import of_policy
 
 _COMMANDS: Final = {"all": "*", "select": "r", "insert": "a", "update": "w", "delete": "d"}
 SWITCHES: Final = {
@@ -166,12 +167,7 @@ def _condition(ddl: Ddl, node: Node, clause: str) -> View | None:
     one = {"ResTarget": {"val": {"A_Const": {"ival": {"ival": 1}}}}}
     select = {"targetList": [one], "fromClause": [{"RangeVar": node["table"]}], "whereClause": node[clause]}
     query = {"SelectStmt": {**select, "limitOption": "LIMIT_OPTION_DEFAULT", "op": "SETOP_NONE"}}
-    stored, _ = stored_query(ddl, query)
-    if stored.bindings is None:  # 0.5.0 looks for the functions of a policy among its types
-        return replace(
-            stored, depends_on_types=stored.depends_on_types + stored.depends_on_routines, depends_on_routines=()
-        )
-    return stored
+    return of_policy(stored_query(ddl, query)[0])
 
 
 async def _replace(ddl: Ddl, table: Table, old: Policy, new: Policy) -> None:

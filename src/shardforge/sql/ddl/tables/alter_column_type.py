@@ -33,7 +33,8 @@ from shardforge.sql.ddl.backfill.conversion import Taken
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.backfill.verification import foreign_keys_over
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.dependencies import Dependents, describe
+from shardforge.sql.ddl.drop.dependencies import Dependents
+from shardforge.sql.ddl.drop.descriptions import describe
 from shardforge.sql.ddl.drop.plan import DropPlan
 from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.indexes.create_index import require_class
@@ -169,7 +170,7 @@ def _check_unused(ddl: Ddl, table: Table, retyped: Retyped) -> None:
     for relation, view in mentions.queries(table.id):
         if (table.id, column.id) in view.depends_on_columns:
             raise _used("by a view or rule", f"rule _RETURN on {describe(ddl, relation)}", column)
-    # PostgreSQL refuses the following too. Here they are kept as text, and earlier releases have accepted the change.
+    # PostgreSQL refuses the following too. But earlier releases have accepted the change.
     if _is_of_same_kind(column.type_oid, retyped.new.type_oid):
         return
     for holder, rule in mentions.rules(table.id):
@@ -180,8 +181,9 @@ def _check_unused(ddl: Ddl, table: Table, retyped: Retyped) -> None:
     for _, trigger in plan.triggers.values():
         if trigger.condition is not None:
             raise _used("in a trigger definition", f"trigger {trigger.name} on {describe(ddl, table)}", column)
-    for routine in plan.routines.values():
-        raise _used("by a function or procedure", describe(ddl, routine), column)
+    for routine in mentions.bodies(table.id):
+        if routine.uses is not None and (table.id, column.id) in routine.uses.columns:
+            raise _used("by a function or procedure", describe(ddl, routine), column)
 
 
 def _is_of_same_kind(old: int, new: int) -> bool:

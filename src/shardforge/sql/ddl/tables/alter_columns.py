@@ -27,9 +27,10 @@ from shardforge.sql.ddl.backfill.by_rows import (
 )
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.dependencies import Dependents, describe
+from shardforge.sql.ddl.drop.dependencies import Dependents
+from shardforge.sql.ddl.drop.descriptions import describe
 from shardforge.sql.ddl.drop.plan import DropPlan, settle
-from shardforge.sql.ddl.drop.statements import remove
+from shardforge.sql.ddl.drop.statements import drop_users, remove
 from shardforge.sql.ddl.replication.dependents import naming_column
 from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.tables import table_builder as build
@@ -249,7 +250,7 @@ async def drop_identity(ddl: Ddl, table: Table, command: Node) -> Table:
         return table
     sequence = ddl.catalog.parts.owned_sequences[table.id, column.id]
     table = await ddl.revise(build.replace_column(table, replace(column, identity="")))
-    plan = DropPlan()
-    plan.relations[sequence.id] = sequence
-    await remove(ddl, plan)
+    what = describe(ddl, sequence)
+    await drop_users(ddl, DropPlan(parts={(sequence.id, 0): what}), what, cascade=False)
+    await remove(ddl, DropPlan(relations={sequence.id: sequence}))
     return ddl.existing_table(table.id)

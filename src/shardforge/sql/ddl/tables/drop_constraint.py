@@ -14,7 +14,7 @@ from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.dependencies import describe
+from shardforge.sql.ddl.drop.descriptions import describe
 from shardforge.sql.ddl.drop.plan import DropPlan
 from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.drop.statements import drop_users
@@ -55,6 +55,8 @@ async def _drop_users(ddl: Ddl, table: Table, index: Index, what: str, *, cascad
     """Drop the definitions whose GROUP BY or ON CONFLICT relies on a constraint; 2BP01 under RESTRICT."""
     plan = DropPlan(parts={(index.constraint_oid, 0): what})
     for relation, view in Mentions(ddl.catalog).queries(table.id) if index.is_primary_key else ():
+        if view.bindings is not None:  # those name the constraint
+            continue
         keys: set[int] = set()
         environment = dataclasses.replace(expressions.environment(ddl), grouping_keys=keys).for_definition()
         try:

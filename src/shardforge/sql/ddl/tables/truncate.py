@@ -14,7 +14,7 @@ from shardforge.sql.bind.inheritance import children_of, is_private
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.dependencies import visible_name
+from shardforge.sql.ddl.drop.descriptions import visible_name
 from shardforge.sql.ddl.host import DdlContext
 from shardforge.sql.ddl.names import find_table
 from shardforge.sql.ddl.sequence_ddl import restarted

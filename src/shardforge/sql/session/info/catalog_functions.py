@@ -61,7 +61,7 @@ from shardforge.sql.stored.printer import (
     view_text,
 )
 from shardforge.sql.stored.routines import options_text, quoted_body
-from shardforge.sql.stored.shown import Reader
+from shardforge.sql.stored.shown import Reader, plain_strings
 from shardforge.sql.stored.triggers import trigger_text
 from shardforge.sql.types import oids
 from shardforge.sql.types.integers import regprocedure_text, written_oid
@@ -352,9 +352,14 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         function = extension_name(trigger.routine, self.snapshot, self.search_path)
         function = function or self.regprocedure_out(trigger.routine).partition("(")[0]
         referenced = self._reader.name_by_id(trigger.constraint_table) or ""
-        if pretty and trigger.condition is not None:
-            trigger = replace(trigger, condition=pretty_text(self._reader, table, trigger.condition, of_trigger=True))
-        return self.visible(trigger_text(table, trigger, on, function, referenced))
+        if trigger.condition is not None:
+            text = (
+                pretty_text(self._reader, table, trigger.condition, of_trigger=True)
+                if pretty
+                else self.visible(trigger.condition)
+            )
+            trigger = replace(trigger, condition=text)
+        return plain_strings(trigger_text(table, trigger, on, function, referenced))
 
     def get_ruledef(self, oid: int, pretty: bool = False) -> str | None:
         """A rule as a statement."""

@@ -19,7 +19,7 @@ from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
 from shardforge.sql.catalog.typenames import visible_types
-from shardforge.sql.ddl.drop.dependencies import describe_operator
+from shardforge.sql.ddl.drop.descriptions import describe_operator
 from shardforge.sql.extensions.built_in import PLPGSQL, PLPGSQL_OID
 from shardforge.sql.stored.holders import policy_by_oid, rule_by_oid, view_by_rule
 from shardforge.sql.stored.listed_not_nulls import not_null_by_oid

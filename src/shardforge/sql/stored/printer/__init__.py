@@ -110,7 +110,7 @@ def pretty_text(reader: Reader, table: Table, stored: str, *, of_trigger: bool =
     scope.shared.silent, env.keep_conversions = 1, True  # so a cast of ARRAY[...] does not move to the elements
     p.in_domain = not table.id
     try:
-        targets = parse(f"SELECT {reader.visible(stored)}")[0].node["SelectStmt"]["targetList"]
+        targets = parse(f"SELECT {reader.with_names(stored)}")[0].node["SelectStmt"]["targetList"]
         nodes = [item["ResTarget"]["val"] for item in targets]
         for node in nodes:
             resolve_unknown(scope, bind_in(scope, node, "check"), None)

@@ -35,6 +35,13 @@ def former_query(reader: Reader, view: View) -> View:
     )
 
 
+def of_policy(query: View) -> View:
+    """The query of a policy in either form. That release looks for its functions among its types."""
+    if query.bindings is not None:
+        return query
+    return replace(query, depends_on_types=query.depends_on_types + query.depends_on_routines, depends_on_routines=())
+
+
 def former_rule(reader: Reader, relation: Table | View, rule: Rule) -> Rule:
     """A rule. That release lends the owner's rights on all relations that it depends on."""
 

@@ -78,7 +78,9 @@ def _unique(name: str, *taken: Container[str]) -> str:
 class RangeNames:
     """The names in force, query by query."""
 
-    def __init__(self, meanings: Meanings) -> None:
+    def __init__(self, meanings: Meanings, *, keeps_namesakes: bool) -> None:
+        """`keeps_namesakes`: the columns of a subquery may share a name, which its whole row shows."""
+        self._keeps_namesakes = keeps_namesakes
         self._meanings = meanings
         self.levels: list[Level] = []
         self.former_names: Container[str] = ()
@@ -135,7 +137,7 @@ class RangeNames:
             if (entry.alias or "").startswith(SUBQUERY_ALIAS):
                 entry.alias = UNNAMED_SUBQUERY
         else:
-            entry.own = list(map(_current_name, entry.bound))
+            entry.own = [column.name or _current_name(column) for column in entry.bound]
         wanted = entry.alias or (item.alias if relation is None else relation.name)
         entry.name = "" if wanted is None else self._claim(wanted)
         entry.columns = [""] * len(entry.bound)
@@ -152,7 +154,7 @@ class RangeNames:
         for place, sources in enumerate(entry.sources):
             name, is_merged = entry.columns[place], None not in sources
             if is_merged and not name:
-                wanted = self._inherited(entry, place)
+                wanted = entry.bound[place].name
                 name = entry.columns[place] = _unique(wanted, entry.columns, level.merged, reserved)
                 if unique_using:
                     level.merged.add(name)
@@ -164,15 +166,6 @@ class RangeNames:
                         side.columns[source] = name
         for side in entry.sides:
             self._name_using(level, side, [*reserved, *entry.using], unique_using=unique_using)
-
-    def _inherited(self, entry: Entry, place: int) -> str:
-        """The name that a column has before any is made unique."""
-        if entry.given[place]:
-            return entry.given[place]
-        if not entry.sides:
-            return entry.own[place]
-        left, right = entry.sources[place]
-        return self._inherited(entry.sides[1], right or 0) if left is None else self._inherited(entry.sides[0], left)
 
     def _name_columns(self, level: Level, entry: Entry) -> None:
         if entry.sides:
@@ -187,7 +180,8 @@ class RangeNames:
             if not entry.columns[place]:
                 wanted = entry.given[place] or entry.own[place]
                 entry.columns[place] = _unique(wanted, taken, level.merged, entry.reserved)
-                taken.add(entry.columns[place])
+                if not (self._keeps_namesakes and entry.relation is None and known[place] and not entry.sides):
+                    taken.add(entry.columns[place])
 
     def entry_of(self, node: Node) -> Entry:
         """The entry of a node in FROM, without its wrapper."""

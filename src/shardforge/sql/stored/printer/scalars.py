@@ -64,6 +64,8 @@ def _cast_to(p: Printer, arg: Node, target: int, typmod: int, domain: int) -> Te
         return p.collated(_cast_to(p, arg["CollateClause"]["arg"], target, typmod, domain), arg)
     if source.type == oids.UNKNOWN and "A_Const" in arg:
         term = p.literal(arg["A_Const"], coerce_type(p.writer_scope, source, target, typmod, IMPLICIT))
+        if domain % 2:  # the array over a domain reads its literal itself
+            return Term(f"{term.core}::{p.reader.type_name(domain)}", Kind.CLOSED, domain=domain)
         return p.cast(term, target, target, typmod, domain) if domain or typmod >= 0 else term
     term = p.term(arg)
     if "RowExpr" in arg and p.reader.catalog.row_type(target) is not None:

@@ -424,7 +424,8 @@ def _functions(p: Printer, entry: Entry) -> str:
             texts += [f"unnest({array})" for array in some] if some else [_table_function(p, function) + typed]
         text, definitions = f"ROWS FROM({', '.join(texts)})", []
     text += " WITH ORDINALITY" if node.get("ordinality") else ""
-    columns = _typed_columns(p, definitions, entry.columns) if definitions else f"({names_text(entry.columns)})"
+    known = max((place for place, column in enumerate(entry.bound, 1) if column.name), default=None)
+    columns = _typed_columns(p, definitions, entry.columns) if definitions else f"({names_text(entry.columns[:known])})"
     return f"{'LATERAL ' * _is_lateral(p, entry)}{text} {quote_identifier(entry.name)}{columns}"
 
 

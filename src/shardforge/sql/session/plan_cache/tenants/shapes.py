@@ -75,6 +75,7 @@ class _Blanks:
 
     def view(self, view: View, *ignored: str) -> Any:
         """Its owner stays, because that role's rights and policies hold inside it."""
+        ignored += ("depends_on_routines",) if view.bindings else ()
         return self._without(
             view,
             ("id", "schema_id", "type_oid", "array_type_oid"),
@@ -87,15 +88,15 @@ class _Blanks:
         )
 
     def _bindings(self, bindings: Bindings) -> Any:
-        """Only relations and enums have partners. A conversion could hide the oid of a constant in any value."""
+        """Relations, their keys and enums have partners. A cast could hide the oid of a constant in any value."""
         self.is_known &= all(oid < FIRST_USER_OID for oid in bindings.oids(Sort.CONSTANT))
         names = [
             self._without(
                 name,
                 (),
                 written=[None if word == self._schema else word for word in name.written[:-1]] + [name.written[-1:]],
-                types=list(map(self._type, name.types)),
-                oid=self._oid(name.oid) if name.sort is Sort.RELATION else self._type(name.oid),
+                types=list(map(self._oid if name.sort is Sort.CONSTRAINT else self._type, name.types)),
+                oid=self._oid(name.oid) if name.sort in (Sort.RELATION, Sort.CONSTRAINT) else self._type(name.oid),
             )
             for name in bindings.names
         ]

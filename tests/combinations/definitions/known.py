@@ -1,0 +1,58 @@
+"""The differences that docs/sql.md names. The search counts each kind, and reports all others."""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from tests.combinations.definitions.report import Difference
+
+EXPRESSIONS = "when|when-rows|default|check|generated|index|predicate|domain|argument|partition-key|publication"
+"""The kinds that are stored as the expressions of tables are."""
+
+
+class Known(NamedTuple):
+    """Patterns for the beginnings of a difference's fields, and one for any place of its script."""
+
+    aspect: str = ""
+    kind: str = ""
+    theirs: str = ""
+    ours: str = ""
+    script: str = ""
+
+
+KNOWN = {
+    # Its meaning is still compared, also after its dump is restored.
+    "an expression is spelled otherwise": Known("print at once", f"({EXPRESSIONS})$", "SELECT", "SELECT"),
+    "a column gets another type of its kind": Known(
+        "DDL", "(?!view|mat|pol|check-)", "ERROR 0A000 cannot alter type of a", "ALTER"
+    ),
+    "an expression outlives its operator": Known(
+        kind=f"({EXPRESSIONS})$", ours="(?!ERROR (XX|42))", script="DROP OPERATOR"
+    ),
+    "an expression outlives a type that it has folded": Known(
+        kind=f"({EXPRESSIONS})$",
+        ours="(?!ERROR (XX|42))",
+        script=r"(?s)::(pair|item|diary|visit)\)\.\w.*DROP (TYPE|TABLE|ATTRIBUTE)",
+    ),
+    "an array of regclass has dependencies": Known(script=r"(?s)regclass\[\].*(DROP (TABLE item|SEQUENCE)|restored)"),
+    "a type in a composite type is not dropped": Known("DDL", "", "DROP TYPE", "ERROR 2BP01", "CREATE TYPE diary"),
+    "an attribute in an expression is not changed": Known(
+        "DDL", ours=r"ERROR 0A000 (dropping attribute|altering \w+ \S+ while (trigger|domain))"
+    ),
+    "an invalid definition gets another error": Known("refusal", ours="ERROR (0A|42)"),
+    "regrole is accepted": Known("refusal", theirs="ERROR 0A000 constant of the type regrole"),
+    "a row filter is judged otherwise": Known("refusal|creation", "publication", ours="CREATE|ERROR 0A000"),
+    "a feature is missing": Known(
+        "creation|DDL", ours=r"ERROR 0A000 (\S+ ANY is not|a unique index over an expression)"
+    ),
+    "PostgreSQL itself fails": Known(theirs="ERROR (XX000|42804 table row type and query-specified)"),
+}
+
+
+def known_as(difference: Difference) -> str | None:
+    fields = (difference.aspect, difference.kind, difference.theirs, difference.ours)
+    for name, known in KNOWN.items():
+        if all(map(re.match, known, fields)) and re.search(known.script, "\n".join(difference.statements)):
+            return name
+    return None
