@@ -16,10 +16,10 @@ from importlib.resources import files
 from typing import Any, Final
 
 from shardforge.sql.catalog.descriptors import Column, Schema
-from shardforge.sql.catalog.narrowing import schemas_with
 from shardforge.sql.catalog.relations import Find, Rows, VirtualContext, VirtualTable
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS, domain_oid
 from shardforge.sql.pgdata.releases import versions_in
+from shardforge.sql.plan.catalog_narrowing import schemas_with
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.virtual.audience import AUDIENCE, seen_by
 from shardforge.sql.virtual.kept_rows import Divided, Section, find_rows, listed, printed

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge.sql.catalog.narrowing import FINDERS, SCHEMA_COLUMNS, lists_schemas
+from shardforge.sql.plan.catalog_narrowing import FINDERS, SCHEMA_COLUMNS, lists_schemas
 from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
 from shardforge.sql.virtual import kept_rows, virtual_tables

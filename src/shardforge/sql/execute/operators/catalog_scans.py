@@ -11,7 +11,14 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.catalog.narrowing import (
+from shardforge.sql.catalog.relations import VirtualContext, Wanted
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.cursors import Cursor, Staged, chunks
+from shardforge.sql.execute.dml.rowwriter import picker
+from shardforge.sql.execute.expressions import Function, compile_expression
+from shardforge.sql.execute.operators.basic import FEW_ROWS, FEW_SCHEMAS, OF_FEW_SCHEMAS, Operator
+from shardforge.sql.execute.row_reader import TABLE_OID
+from shardforge.sql.plan.catalog_narrowing import (
     FINDERS,
     KEYS,
     SCHEMA_COLUMNS,
@@ -21,13 +28,6 @@ from shardforge.sql.catalog.narrowing import (
     schemas_with,
     searched_schemas,
 )
-from shardforge.sql.catalog.relations import VirtualContext, Wanted
-from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.cursors import Cursor, Staged, chunks
-from shardforge.sql.execute.dml.rowwriter import picker
-from shardforge.sql.execute.expressions import Function, compile_expression
-from shardforge.sql.execute.operators.basic import FEW_ROWS, FEW_SCHEMAS, OF_FEW_SCHEMAS, Operator
-from shardforge.sql.execute.row_reader import TABLE_OID
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, strategy_of, without_relabel
 from shardforge.sql.plan.lazy import may_run_early
 from shardforge.sql.plan.nodes import VirtualTableScan
