@@ -23,3 +23,13 @@ def test_numbers_grow_for_both_clusters_and_xids_for_one(ours: int, theirs: int,
     assert following >= max(ours, theirs + LEAP)
     assert following % 2
     assert (following - (theirs if replaces else ours)) % EPOCH < EPOCH // 2
+
+
+def test_xids_that_are_near_grow_for_both_clusters_in_any_epoch() -> None:
+    theirs = 9 * EPOCH + 5_000_001
+    assert continued(Counter(1, 1005), Counter(2, theirs), replaces=False).next == theirs + LEAP
+    assert continued(Counter(1, 5 * LEAP + 1), Counter(2, theirs), replaces=True).next == 9 * EPOCH + 5 * LEAP + 1
+
+
+def test_a_counter_that_was_set_back_goes_on_above_its_own_backup() -> None:
+    assert continued(Counter(1, 4001), Counter(1, 5001), replaces=False).next == 5001 + LEAP

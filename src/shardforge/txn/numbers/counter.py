@@ -149,10 +149,11 @@ def continued(ours: Counter, theirs: Counter, *, replaces: bool) -> Counter:
 
     A far jump can keep the order of only one cluster's xids. Those are theirs if this cluster `replaces` that one.
     """
-    if ours.origin == theirs.origin:
+    if ours.origin == theirs.origin and ours.next >= theirs.next:
         return ours
     beyond = _ordinary(theirs.next + LEAP)
     following = max(ours.next, beyond)
-    if abs(ours.next - beyond) >= _NEAR:
-        following += ((beyond if replaces else ours.next) - following) % EPOCH
+    lead = (beyond - ours.next) % EPOCH
+    takes_theirs = lead < _NEAR or (replaces and lead <= EPOCH - _NEAR)
+    following += ((beyond if takes_theirs else ours.next) - following) % EPOCH
     return replace(ours, next=following, oldest=max(ours.oldest, beyond))
