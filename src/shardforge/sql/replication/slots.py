@@ -51,6 +51,13 @@ async def _is_used(instance: Instance, slot: Slot) -> bool:
     return any(one.slot == slot.name and one.process_id == slot.user for one in found or ())
 
 
+def _refuse_electric(name: str) -> None:
+    """That program would miss changes without an error, and only its slot's name gives it away."""
+    if name.startswith("electric_slot_"):
+        hint = "It compares snapshots with the xids of the stream, which are other numbers here."
+        raise unsupported("a slot for Electric", hint=hint)
+
+
 def _lost(slot: Slot) -> QueryError:
     message = f'cannot read from logical replication slot "{slot.name}"'
     hint = "Drop the slot, and copy the tables again."
@@ -68,6 +75,7 @@ class SessionSlots:
         session, coordinator = self._session, self._session.coordinator
         self._require_rights()
         slots.check_name(name)
+        _refuse_electric(name)
         if plugin != PLUGIN:
             raise unsupported(f'output plugin "{plugin}"', hint=f"There is only {PLUGIN}.")
 
@@ -95,6 +103,7 @@ class SessionSlots:
         """Take a slot of this database, until `give_back`. Raises: 42704, 55006, 55000."""
         session = self._session
         self._require_rights()
+        _refuse_electric(name)
 
         async def taken(slot: Slot | None) -> Slot:
             slot = await self._require_free(name, slot)

@@ -106,6 +106,7 @@ async def test_a_wrong_command_gets_its_error_and_the_connection_goes_on():
     wrong = {
         "CREATE_REPLICATION_SLOT s LOGICAL pgoutput": "42710",
         "CREATE_REPLICATION_SLOT t LOGICAL wal2json": "0A000",
+        "CREATE_REPLICATION_SLOT electric_slot_default LOGICAL pgoutput": "0A000",
         "CREATE_REPLICATION_SLOT t PHYSICAL": "0A000",
         'CREATE_REPLICATION_SLOT "T" LOGICAL pgoutput': "42602",
         "CREATE_REPLICATION_SLOT t LOGICAL pgoutput (SNAPSHOT 'use')": "25001",
