@@ -120,9 +120,10 @@ def of_tables(source: Server, tables: dict[str, Table], left_out: Selection) -> 
         elif filtered:
             yield Finding(what, f"row security hides rows from the user. {other}", f"ALTER ROLE {user} BYPASSRLS")
     yield from of_identities(tables.values())
-    for (name,) in source.rows(f"SELECT oid::regclass::text FROM pg_class WHERE relkind = 'r' AND oid IN ({UNDUMPED})"):
-        why = "its rows do not move, because its extension has not marked it for dumps"
-        yield Finding(f"table {name}", why, blocks=False)
+    undumped = f"SELECT oid::regclass::text FROM pg_class WHERE oid IN ({UNDUMPED})"
+    for kind, noun, loss in (("r", "table", "its rows do not move"), ("S", "sequence", "it begins anew")):
+        for (name,) in source.rows(f"{undumped} AND relkind = '{kind}'"):
+            yield Finding(f"{noun} {name}", f"{loss}, because its extension has not marked it for dumps", blocks=False)
     if count := source.value("SELECT count(*) FROM pg_largeobject_metadata"):
         yield Finding(f"{count} large objects", "they do not move: dump and restore them at the switch", blocks=False)
 
