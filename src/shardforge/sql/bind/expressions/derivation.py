@@ -20,9 +20,9 @@ from shardforge.sql.bind.inheritance import attnums_by_name
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.walk import EXPRESSIONS, branches, references
-from shardforge.sql.catalog.collations import collatable, former_order_of, order_of
+from shardforge.sql.catalog.collations import collatable, former_order_of, order_of, own_oid
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, fields_of
-from shardforge.sql.catalog.object_names import collation_label
+from shardforge.sql.catalog.object_names import collation_label, collation_name
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.routines import outputs
 from shardforge.sql.catalog.sharing.libraries import older_orders
@@ -211,7 +211,10 @@ class Derivation:
         if not collatable(text.type):
             raise QueryError(f"collations are not supported by type {format_type(text.type, None)}", "42804")
         name, *others = self._of(text).names or ("default",)
-        return None if others else quote_identifier(self._label(name))
+        if others:
+            return None
+        shared = self._shared
+        return collation_name(shared.catalog, name, shared.session_path) if own_oid(name) else quote_identifier(name)
 
     def _label(self, name: str) -> str:
         return collation_label(self._shared.catalog, name)
