@@ -184,3 +184,27 @@ async def test_definitions_keep_their_meanings_before_the_raise_and_are_converte
         await run(drifted, "CREATE OR REPLACE VIEW unbound AS SELECT nextval('late')")
         await run(drifted, "ALTER POLICY unbound ON lamp USING (shade = 'bright')")
         assert not names_without_bindings(drifted)
+
+
+async def test_a_view_names_its_own_configuration_in_an_array(session) -> None:
+    await run(session, "CREATE TEXT SEARCH CONFIGURATION mine (COPY = english)")
+    await run(session, "CREATE VIEW v AS SELECT unnest('{public.mine,english}'::regconfig[])::text")
+    await run(session, "ALTER TEXT SEARCH CONFIGURATION mine RENAME TO ours")
+    assert await run(session, "TABLE v") == [("ours",), ("english",)]
+
+
+async def test_the_user_of_a_body_or_a_rule_needs_no_usage_of_the_schemas_in_it(session) -> None:
+    await run_each(
+        session,
+        "CREATE SCHEMA closed",
+        "CREATE FUNCTION closed.twice(int) RETURNS int RETURN 2 * $1",
+        "CREATE FUNCTION twice(x int) RETURNS int RETURN closed.twice(x)",
+        "CREATE TABLE item (k int)",
+        "CREATE TABLE log (k int)",
+        "CREATE RULE noted AS ON INSERT TO item DO ALSO INSERT INTO log VALUES (closed.twice(new.k))",
+        "CREATE ROLE guest",
+        "GRANT ALL ON item, log TO guest",
+        "SET ROLE guest",
+        "INSERT INTO item VALUES (twice(1))",
+    )
+    assert await run(session, "TABLE log") == [(4,)]

@@ -231,14 +231,15 @@ def _role(shared: Shared, text: str) -> int:
 
 
 def _object(kind: type[NamedObject], own: Callable[[str], int]) -> Callable[[Shared, str], int]:
-    """Looks a configuration or dictionary of text search up. Stored text names only PostgreSQL's own: by `own`."""
+    """Looks a configuration or dictionary of text search up. Without a catalog, `own` finds a built-in one."""
 
     def look_up(shared: Shared, text: str) -> int:
-        if shared.silent or shared.catalog is None:
+        if shared.catalog is None:
             return own(abridged(text.strip(BLANKS)))
         parts = split_name(text)
         require_usage(shared, parts)
-        return object_named(shared.catalog, kind, parts, shared.env.search_path).id
+        first = ("pg_catalog",) if shared.silent else ()  # stored text has bare names for the built-in ones
+        return object_named(shared.catalog, kind, parts, (*first, *shared.env.search_path)).id
 
     return look_up
 
