@@ -139,8 +139,11 @@ def unpacked(release: Path, folder: Path, archive: str = "data") -> Config:
     return replace(Config(), cluster=cluster)
 
 
-async def check_answers(session: Session, release: Path) -> None:
-    """Every question gets the answer that the release gave."""
-    answers = json.loads((release / "answers.json").read_text(encoding="utf-8"))
-    for question, answer in zip(statements_of(release / "questions.sql"), answers, strict=True):
-        assert (await run_text(session, question))[0] == answer, question
+async def check_answers(session: Session, release: Path, *corrections: tuple[str, str]) -> None:
+    """Every question gets the answer that the release gave. A correction is a wrong text in it, and the right one."""
+    answers = (release / "answers.json").read_text(encoding="utf-8")
+    for wrong, right in corrections:
+        answers = answers.replace(wrong, right)
+    for question, answer in zip(statements_of(release / "questions.sql"), json.loads(answers), strict=True):
+        found = (await run_text(session, question))[0]
+        assert found == answer, f"{question}: {found} is not {answer}"

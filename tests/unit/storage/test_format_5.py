@@ -20,6 +20,7 @@ from shardforge.backup.standby.roles import Roles
 from shardforge.backup.standby.source import open_source
 from shardforge.backup.state import moment_of
 from shardforge.node import Node
+from shardforge.sql.ddl.conversion import unconverted
 from shardforge.versions import NEWEST
 from tests.golden.format_5.record import DIARY, KEY
 from tests.golden.releases import FORMAT_4, FORMAT_5, check_answers, go_back_to, unpack, unpacked
@@ -28,6 +29,16 @@ from tests.three_nodes import until
 
 MOMENTS = json.loads((FORMAT_5 / "moments.json").read_text(encoding="ascii"))
 """Times in microseconds, each with the answer to `DIARY`."""
+CORRECTIONS = [
+    ("RETURN nextval('ticket')", "RETURN nextval('inn.ticket'::regclass)"),
+    ("NOT lower(old.open) <~> lower(new.open)", "(NOT (lower(old.open) OPERATOR(inn.<~>) lower(new.open)))"),
+    (
+        "old.* IS DISTINCT FROM new.* AND is_open(new.room) AND new.booked > '2023-12-01 10:00'",
+        "(old.* IS DISTINCT FROM new.*) AND inn.is_open((new.room)::bigint)"
+        " AND (new.booked > '2023-12-01 10:00:00+00'::timestamp with time zone)",
+    ),
+]
+"""A converted definition is printed as PostgreSQL prints it."""
 
 finds_the_place = pytest.mark.skipif(sys.platform != "linux", reason="the stored place is under /proc/self/cwd")
 
@@ -51,9 +62,17 @@ async def diary(node: Node, database: str = "shardforge") -> str:
     return (await run(session_of(node, database=database), DIARY))[0][0]
 
 
+def is_converted(node: Node) -> bool:
+    """A WHEN with a whole row keeps its table on the list for good."""
+    left = unconverted(node.instance.catalog.current("shardforge"))
+    return {one.name for one in left} == {"guest", "stay"} and "is_open(new.room)" not in repr(left)
+
+
 async def check_every_object(node: Node) -> None:
+    is_raised = node.peering.gate.version == NEWEST
+    await until(lambda: not is_raised or is_converted(node))
     for questions in (FORMAT_5, FORMAT_5 / "printed", FORMAT_5 / "writes"):
-        await check_answers(session_of(node), questions)
+        await check_answers(session_of(node), questions, *(CORRECTIONS if is_raised else ()))
     assert await diary(node) == MOMENTS[-1][1]
     assert await run(session_of(node, database="orphaned"), "SELECT * FROM orders, users") == [("old", 1, "new")]
     drifted = session_of(node, database="drifted")
