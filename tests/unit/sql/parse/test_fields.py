@@ -57,7 +57,11 @@ class Use(NamedTuple):
 
 EVERYWHERE_ALIKE = {"A_Const", "A_Expr", "A_Indirection", "Integer", "ParamRef", "String"}
 """Values and expressions, which one function reads wherever they stand."""
+DEFINITIONS = {"RuleStmt.actions", "ViewStmt.query"}
+"""A copy of each is bound, by the code that binds a statement."""
 UNSEEN_READS = {
+    Use("InsertStmt.selectStmt", "SelectStmt", "limitOption"): "plain VALUES has the default",
+    Use("InsertStmt.selectStmt", "SelectStmt", "op"): "plain VALUES has the default",
     Use("CommonTableExpr.ctequery", "SelectStmt", "all"): "read from a copy",
     Use("CreateFunctionStmt.returnType", "TypeName", "names"): "read from a copy",
     Use("FunctionParameter.argType", "TypeName", "arrayBounds"): "read from a copy",
@@ -156,7 +160,7 @@ def test_every_field_that_is_declared_as_read_is_read(uses: tuple[set[Use], set[
 def test_a_field_is_read_in_every_place_that_has_it(uses: tuple[set[Use], set[Use]]) -> None:
     given, asked = uses
     unread = {use for use in given - asked if (use.kind, use.field) in DECLARED and use.kind not in EVERYWHERE_ALIKE}
-    assert unread <= UNSEEN_READS.keys()
+    assert {use for use in unread if use.place not in DEFINITIONS} <= UNSEEN_READS.keys()
 
 
 def test_a_field_or_a_choice_that_a_newer_parser_adds_is_refused() -> None:
