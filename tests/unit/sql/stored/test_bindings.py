@@ -208,3 +208,13 @@ async def test_the_user_of_a_body_or_a_rule_needs_no_usage_of_the_schemas_in_it(
         "INSERT INTO item VALUES (twice(1))",
     )
     assert await run(session, "TABLE log") == [(4,)]
+
+
+async def test_the_former_text_keeps_a_newer_aggregate_and_the_brackets_of_is_document(upgraded) -> None:
+    async with running_node(replace(upgraded, cluster=replace(upgraded.cluster, hold_version=True))) as node:
+        session = session_of(node)
+        await run(session, "CREATE TABLE paper AS SELECT 1 AS n, '<a/>'::xml AS d")
+        await run(session, "CREATE VIEW one AS SELECT any_value(n) FROM paper")
+        await run(session, "CREATE VIEW whole AS SELECT true = (d IS DOCUMENT) AS yes FROM paper")
+        assert (await failure(session, "DELETE FROM one")).sqlstate == "55000"
+        assert await run(session, "TABLE whole") == [(True,)]
