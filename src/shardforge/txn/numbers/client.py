@@ -99,7 +99,8 @@ class NumberClient:
         missing = sorted({timestamp for timestamp in timestamps if timestamp not in known})
         for first in range(0, len(missing), TIMESTAMPS_A_CALL):
             some = missing[first : first + TIMESTAMPS_A_CALL]
-            known.update(zip(some, await self.ask(ENTRIES, some), strict=True))
+            entries = await self.ask(ENTRIES, some)
+            known.update(zip(some, entries, strict=True))
         return known
 
 

@@ -183,7 +183,8 @@ class NumberService:
             await coordinator.oracle.reach(INFINITY)
 
         async def ask(owner: int) -> None:
-            running[owner] = set(await membership.calls.to_process(owner, RUNNING, None))
+            listed = await membership.calls.to_process(owner, RUNNING, None)
+            running[owner] = set(listed)
 
         if asked := [coordinator.tasks.spawn(ask(owner)) for owner in owners if owner not in running]:
             await asyncio.wait(asked)
