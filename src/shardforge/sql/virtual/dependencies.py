@@ -263,6 +263,9 @@ def _routine_depends(ctx: VirtualContext, routine: Routine) -> Iterator[Record]:
     for oid in dict.fromkeys([*(parameter.type_oid for parameter in routine.parameters), routine.result_type]):
         for used in type_below(oid) or ([oid] if ctx.snapshot.row_type(oid) is not None else []):
             yield _depends(PROC, routine.id, TYPE, used, "n")
+    if (own := routine.aggregate) is not None:
+        parts = sorted({own.transition, own.final, own.state_type, *type_below(own.state_type)})
+        yield from _uses(ctx, PROC, routine.id, Uses((), (), tuple(oid for oid in parts if oid >= FIRST_USER_OID)))
     if routine.uses is not None:
         yield from _uses(ctx, PROC, routine.id, routine.uses, routine.bindings)
     yield from _calls(ctx, PROC, routine.id, " ".join(expressions_of(routine)))

@@ -218,3 +218,10 @@ async def test_the_former_text_keeps_a_newer_aggregate_and_the_brackets_of_is_do
         await run(session, "CREATE VIEW whole AS SELECT true = (d IS DOCUMENT) AS yes FROM paper")
         assert (await failure(session, "DELETE FROM one")).sqlstate == "55000"
         assert await run(session, "TABLE whole") == [(True,)]
+
+
+async def test_an_aggregate_depends_on_its_function(session) -> None:
+    await run(session, "CREATE FUNCTION plus(int, int) RETURNS int RETURN $1 + $2")
+    await run(session, "CREATE AGGREGATE total(int) (sfunc = plus, stype = int)")
+    listed = "SELECT deptype::text FROM pg_depend WHERE objid = 'total'::regproc AND refobjid = 'plus'::regproc"
+    assert await run(session, listed) == [("n",)]
