@@ -63,6 +63,7 @@ class Bench:
         self.workers = self.renewer = None
         self.bulk = Chooser(None)
         self.statement_us = 0
+        self.installing = 0
         self.catalog = store.current(database)
         self.notices: list[str] = []
         self.in_block = self.in_body = self.restricted = False
