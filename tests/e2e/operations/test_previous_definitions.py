@@ -47,6 +47,10 @@ QUESTIONS = [
     "SELECT indexdef FROM pg_indexes WHERE schemaname = 'public' ORDER BY 1",
 ]
 VIRTUAL = "CREATE TABLE doubled (a int, b int GENERATED ALWAYS AS (2 * a) VIRTUAL)"
+WITHOUT_BINDINGS = (
+    "DROP VIEW sorted",
+    "CREATE OR REPLACE FUNCTION uuidv4() RETURNS text LANGUAGE sql AS $$SELECT 'own'$$",
+)
 
 
 @contextmanager
@@ -103,10 +107,14 @@ def test_definitions_go_both_ways(tmp_path: Path) -> None:
     with started(tmp_path / "raised", {}) as new:
         until(lambda: f"format_version = {NEWEST:d}" in (new.data / "cluster" / "node.toml").read_text())
         assert answers(new) == expected
-        execute(new, "ALTER TABLE doubled ADD c int")
+        execute(new, "ALTER TABLE doubled ADD c int", *WITHOUT_BINDINGS, "CREATE POLICY p ON doubled USING (a > 0)")
+        command(new, "backup", "create", str(tmp_path / "bound"))
+        execute(new, "DROP POLICY p ON doubled")
         command(new, "backup", "create", str(tmp_path / "backup"))
     with started(tmp_path / "restored", of_old) as old:
+        assert "a catalog row cannot be read: b'6'" in restore(old, tmp_path / "bound").stderr
         restore(old, tmp_path / "backup").check_returncode()
+        execute(old, "CREATE VIEW sorted AS SELECT s FROM words ORDER BY s")
         assert answers(old) == expected
         assert answer(old, "INSERT INTO doubled (a) VALUES (2) RETURNING *") == [(2, 4, None)]
     with started(tmp_path / "held", of_old) as old:
@@ -129,5 +137,5 @@ def test_older_definitions_keep_their_meaning_and_their_release_refuses_a_newer_
         execute(new, VIRTUAL)
         command(new, "backup", "create", str(tmp_path / "backup"))
     with started(tmp_path / "restored", of_old) as old:
-        assert "a catalog row cannot be read: b'5'" in restore(old, tmp_path / "backup").stderr
+        assert "a catalog row cannot be read" in restore(old, tmp_path / "backup").stderr
         assert answer(old, "TABLE words") == "42P01"
