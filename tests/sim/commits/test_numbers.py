@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
@@ -12,6 +13,7 @@ from shardforge.backup import recovery
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
+from shardforge.errors import disk_full
 from shardforge.shard.calls.commits import Decide
 from shardforge.sim.run import simulate
 from shardforge.sim.workloads.backups import memory_archive
@@ -106,6 +108,19 @@ async def test_an_outdated_xmin_matches_nothing(cluster: Cluster) -> None:
     await until(lambda: cluster[1].store.metrics()["locks_waiting"])
     await two.run("COMMIT")
     assert not await editing, "the same bytes after a wait"
+
+
+@partial(played, nodes=1)
+async def test_a_full_disk_lets_xmins_be_read_but_not_matched_by_a_writer(cluster: Cluster) -> None:
+    client = await cluster.session(1)
+    mark = await client.value(MARK)
+    await client.run(*TABLE)
+    with patch.object(cluster[1].store.number_service, "_commit", side_effect=disk_full("no reserve is left")):
+        xmin = await client.value(XMIN)
+        assert await copied(client, mark) == 2
+        assert await client.outcome(f"DELETE FROM t WHERE xmin = '{xmin}'") == "53100"
+        assert await client.outcome(f"{XMIN} FOR UPDATE") == "53100"
+    assert not await edit(client, xmin)
 
 
 @partial(played, streaming=True)

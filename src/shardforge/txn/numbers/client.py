@@ -86,7 +86,7 @@ class NumberClient:
         transaction.is_counted = True
 
     async def next_seen(self) -> int:
-        """The next number, as far as a store of stale reads knows it without a call. No current row has it."""
+        """The next number, as far as this store knows it without the controller. No current row has it."""
         counter = counter_of(await self._coordinator.read_latest(COUNTER_KEY))
         return timed_number(self._clock.wall_us()) + 1 if counter is None else counter.next
 

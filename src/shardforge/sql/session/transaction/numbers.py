@@ -10,13 +10,14 @@ from typing import Final
 from zlib import crc32
 
 from shardforge.config.live import ClusterRole
-from shardforge.errors import ConsensusError, unsupported
+from shardforge.errors import ConsensusError, DatabaseError, unsupported
 from shardforge.ids import Timestamp, TxnId
 from shardforge.scheduler.yielding import each, takes_long, wait_here
 from shardforge.sql.catalog.codec import descriptor_key
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.sharing.journal import POSITION_KEY
+from shardforge.sql.catalog.tablelocks import TableLockMode, modes_of
 from shardforge.sql.plan.table_forms import codec_of
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.coordinator import LockStrength, Transaction
@@ -51,6 +52,16 @@ class SessionNumbers:
     @property
     def _is_standby(self) -> bool:
         return self._session.instance.live.role is ClusterRole.STANDBY
+
+    def _reads_on_after(self, error: DatabaseError) -> bool:
+        """Whether the next number may stand in for a cut that cannot be made.
+
+        Several versions of a row then share it, so a transaction that locks or writes must not see it.
+        """
+        if error.sqlstate == "53100":
+            held = self._session.lock_owner.held.values()
+            return all(mode is TableLockMode.ACCESS_SHARE for bits in held for mode in modes_of(bits))
+        return isinstance(error, ConsensusError) and self._session.instance.is_stale
 
     # ---- transactions ----------------------------------------------------------------------------
 
@@ -102,8 +113,8 @@ class SessionNumbers:
             return 0
         try:
             return await self._client.ask(NEXT, timestamp)
-        except ConsensusError:
-            if not self._session.instance.is_stale:
+        except DatabaseError as error:
+            if not self._reads_on_after(error):
                 raise
         return await self._client.next_seen() + 1
 
@@ -149,8 +160,8 @@ class SessionNumbers:
             known = await self._client.entries(times.values(), keeps=not is_standby)
             entries = {key: known[timestamp] for key, timestamp in times.items()}
             outdated = set(rows) if is_standby else set() if are_locked else await _replaced(transaction, entries)
-        except ConsensusError:
-            if not self._session.instance.is_stale:
+        except DatabaseError as error:
+            if not self._reads_on_after(error):
                 raise
             return dict.fromkeys(rows, await self._client.next_seen())
         return {key: entry.number - (key in outdated) for key, entry in entries.items()}
