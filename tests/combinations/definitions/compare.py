@@ -134,6 +134,8 @@ class Trial:
                     reached = self._together(together, alone, chosen, future)
                     if dumps and number == FUTURES - 1 and reached == chosen:
                         self._restore(servers, together, chosen, future)
+                    elif dumps and number == FUTURES - 1:
+                        self._counts["dumps left out after different DDL"] += 1
 
     def _agree(
         self, aspect: str, answers: Sequence[str], definitions: Sequence[Definition], future: Future, *last: str

@@ -134,8 +134,8 @@ def test_older_definitions_keep_their_meaning_and_their_release_refuses_a_newer_
         expected = define(old)
     with started(tmp_path / "upgraded", {}) as new:
         assert answers(new) == expected
-        execute(new, VIRTUAL)
+        execute(new, VIRTUAL, *WITHOUT_BINDINGS)
         command(new, "backup", "create", str(tmp_path / "backup"))
     with started(tmp_path / "restored", of_old) as old:
-        assert "a catalog row cannot be read" in restore(old, tmp_path / "backup").stderr
+        assert "a catalog row cannot be read: b'5'" in restore(old, tmp_path / "backup").stderr
         assert answer(old, "TABLE words") == "42P01"

@@ -56,4 +56,4 @@ def test_definitions_keep_their_meaning_as_in_postgresql(postgres: str, worlds: 
         counts = compare(postgres, node.dsn, seeds, per_world=8, futures=futures, scripts=tmp_path)
     assert counts["differences"] == 0, "the output names a script for each group"
     assert counts["combinations"] == worlds * 8 * len(futures)
-    assert counts["dumps restored"] > worlds / 2, "a known difference in its DDL ends a world before its dump"
+    assert counts["dumps restored"] == worlds - counts["dumps left out after different DDL"] > worlds / 2

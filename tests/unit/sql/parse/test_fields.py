@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from copy import deepcopy
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 import pytest
 from postgast import pg_query_pb2
@@ -22,6 +23,7 @@ from shardforge.sql.parse.clauses import SHAPES
 from shardforge.sql.parse.fields import READ
 from shardforge.sql.parse.without_effect import WITHOUT_EFFECT
 from shardforge.sql.session.session import Session
+from shardforge.sql.stored.recording import Recording
 from tests.inprocess import run_prepared, running_node, session_of
 from tests.paths import ROOT
 
@@ -57,11 +59,7 @@ class Use(NamedTuple):
 
 EVERYWHERE_ALIKE = {"A_Const", "A_Expr", "A_Indirection", "Integer", "ParamRef", "String"}
 """Values and expressions, which one function reads wherever they stand."""
-DEFINITIONS = {"RuleStmt.actions", "ViewStmt.query"}
-"""A copy of each is bound, by the code that binds a statement."""
 UNSEEN_READS = {
-    Use("InsertStmt.selectStmt", "SelectStmt", "limitOption"): "plain VALUES has the default",
-    Use("InsertStmt.selectStmt", "SelectStmt", "op"): "plain VALUES has the default",
     Use("CommonTableExpr.ctequery", "SelectStmt", "all"): "read from a copy",
     Use("CreateFunctionStmt.returnType", "TypeName", "names"): "read from a copy",
     Use("FunctionParameter.argType", "TypeName", "arrayBounds"): "read from a copy",
@@ -90,6 +88,16 @@ class Noting(dict):
     def get(self, field: str, default: Any = None) -> Any:
         self.asked.add(Use(self.place, self.kind, field))
         return super().get(field, default)
+
+
+def noting_like(tree: Any, copy: Any) -> Any:
+    """The copy of a tree, whose nodes note what those of the tree would."""
+    if isinstance(tree, list):
+        return [noting_like(*pair) for pair in zip(tree, copy, strict=True)]
+    if not isinstance(tree, dict):
+        return copy
+    node = copy | {field: noting_like(value, copy[field]) for field, value in tree.items() if field in copy}
+    return Noting(node, tree.place, tree.kind, tree.asked) if isinstance(tree, Noting) else node
 
 
 def nodes(holder: Node, key: str, kind: str, place: str = "") -> Iterator[tuple[Node, str, str, str]]:
@@ -148,7 +156,9 @@ def uses() -> tuple[set[Use], set[Use]]:
                     holder[key] = Noting(holder[key], place, kind, asked)
                 assert await outcome_of(session, statement) == sqlstate, text
 
-    asyncio.run(main())
+    own = Recording.own  # a definition is bound as a copy
+    with patch.object(Recording, "own", lambda recording, tree: noting_like(tree, own(recording, tree))):
+        asyncio.run(main())
     return given, asked
 
 
@@ -160,7 +170,7 @@ def test_every_field_that_is_declared_as_read_is_read(uses: tuple[set[Use], set[
 def test_a_field_is_read_in_every_place_that_has_it(uses: tuple[set[Use], set[Use]]) -> None:
     given, asked = uses
     unread = {use for use in given - asked if (use.kind, use.field) in DECLARED and use.kind not in EVERYWHERE_ALIKE}
-    assert {use for use in unread if use.place not in DEFINITIONS} <= UNSEEN_READS.keys()
+    assert unread <= UNSEEN_READS.keys()
 
 
 def test_a_field_or_a_choice_that_a_newer_parser_adds_is_refused() -> None:
