@@ -33,6 +33,7 @@ from msgspec.structs import replace
 from shardforge import limits
 from shardforge.backup import blocks
 from shardforge.backup.blocks import Block, Codec, FileIndex, Pairs
+from shardforge.backup.lineage import Lineage
 from shardforge.backup.listing import Listing, Names, Scope, by_folder
 from shardforge.backup.place import NoPlaceError, Place
 from shardforge.backup.process import Process, this_process
@@ -102,6 +103,7 @@ class Started(msgspec.Struct, frozen=True):
     """Whether it is a full backup that a series makes beside its incremental ones."""
     claim: int = 0
     """The number of the claim under which such a backup has begun."""
+    lineage: Lineage = Lineage()
 
 
 class File(msgspec.Struct, frozen=True):
@@ -140,6 +142,9 @@ class Backup(msgspec.Struct, frozen=True):
     """The timestamp of the newest backup at the place when the merge ended."""
     beside: bool = False
     """Whether it is a full backup that was made beside incremental ones, which go on from it."""
+    lineage: Lineage = Lineage()
+    ends: bytes = b""
+    """The `until` of each backup that was merged into this one (`lineage.ends_of`)."""
 
     @property
     def folder(self) -> str:

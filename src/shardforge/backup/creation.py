@@ -38,6 +38,7 @@ from shardforge.backup.cluster import (
 )
 from shardforge.backup.gauge import Gauge, Progress, silent
 from shardforge.backup.levels import base_in, is_outweighed
+from shardforge.backup.lineage import Lineage
 from shardforge.backup.ownership import admit, check_claim
 from shardforge.backup.patience import patient
 from shardforge.backup.process import Process
@@ -122,7 +123,7 @@ async def _make(cluster: Cluster, archive: Archive, asked: _Asked, progress: Pro
     survey = archive.warned(await (archive.survey() if asked.take_over else archive.recent()))
     held, has_changes = await holds.hold_present(cluster, hold, wants_changes=bool(asked.keep_seconds))
     try:
-        claim = await admit(archive, survey.usable, held, take_over=asked.take_over)
+        claim, lineage = await admit(archive, survey.usable, held, take_over=asked.take_over)
         # Another backup may have ended before the hold, and files may have gone in a long interval.
         if not _has_all(survey, held) or archive.is_long_unlisted(held.timestamp):
             survey = await archive.survey()
@@ -134,20 +135,20 @@ async def _make(cluster: Cluster, archive: Archive, asked: _Asked, progress: Pro
             held, has_changes = await holds.hold_present(cluster, hold, wants_changes=True)
         await holds.adopt_beside(cluster, archive, survey, held)
         unfinished = await archive.unfinished(survey)
-        place = await _unfinished(cluster, archive, held, unfinished, asked, progress)
+        place = await _unfinished(cluster, archive, held, unfinished, asked, lineage, progress)
     except QueryError:
         await patient(lambda: cluster.release(hold))
         raise
     beside = None
     if place is None:
         usable = (await archive.remembered()).usable
-        started, is_full_due = _planned(archive, usable, hold, held, asked, has_changes=has_changes)
+        started, is_full_due = _planned(archive, usable, hold, held, asked, lineage, has_changes=has_changes)
         begun = _own_full(archive.process, unfinished, held.cluster, scheduled=asked.scheduled)
         if is_full_due and not await _is_full_under_way(cluster, begun, _last_full(survey)):
             asked.on_full()
             beside = await _begin_full(cluster, archive, started, claim)
             held, has_changes = await holds.hold_present(cluster, hold, wants_changes=True)
-            started, _ = _planned(archive, usable, hold, held, asked, has_changes=has_changes)
+            started, _ = _planned(archive, usable, hold, held, asked, lineage, has_changes=has_changes)
         place = _Place(id_of(started.wanted.until), started, [], b"")
         await archive.write(f"{place.id}/started", started)
     else:
@@ -200,6 +201,7 @@ def _manifest(place: _Place, cluster: str, began: float) -> Backup:
         started.timeline,
         cluster,
         beside=started.beside,
+        lineage=started.lineage,
     )
 
 
@@ -325,6 +327,7 @@ async def _unfinished(
     held: Held,
     unfinished: Mapping[str, Started | None],
     asked: _Asked,
+    lineage: Lineage,
     progress: Progress,
 ) -> _Place | None:
     """The cluster's backup that was interrupted, if its moment can still be read. The others are discarded.
@@ -347,7 +350,12 @@ async def _unfinished(
         if folder is None or not folder.names.is_unfinished:
             continue  # its process has finished it since the first listing
         resumed = None
-        if not found and started is not None and _is_worth_resuming(started, folder.names.sizes, held, asked):
+        if (
+            not found
+            and started is not None
+            and name >= id_of(lineage.began)
+            and _is_worth_resuming(started, folder.names.sizes, held, asked)
+        ):
             resumed = await _resumed(cluster, archive, name, started, folder.names.sizes, progress)
         if resumed is None:
             await archive.discard_unfinished(name)
@@ -417,13 +425,22 @@ async def _check_stored(archive: Archive, place: _Place) -> None:
 
 
 def _planned(
-    archive: Archive, usable: Sequence[Backup], hold: str, held: Held, asked: _Asked, *, has_changes: bool
+    archive: Archive,
+    usable: Sequence[Backup],
+    hold: str,
+    held: Held,
+    asked: _Asked,
+    lineage: Lineage,
+    *,
+    has_changes: bool,
 ) -> tuple[Started, bool]:
     """The backup to make now, and whether a full one is due beside it."""
     backups = [backup for backup in usable if _is_own(backup.cluster, held)]
-    last, until = _reached(backups, held), held.timestamp
+    last, until = _reached([one for one in backups if one.until >= lineage.began], held), held.timestamp
     since = last if has_changes else until
     needed = [] if asked.full else _chain_to_continue(backups, held, last, since)
+    if needed and needed[0].until < lineage.began:  # a take-over was interrupted before its full backup
+        needed = []
     is_full_due = bool(needed) and _has_ended(needed, held, archive)
     # Backups that name no cluster could not be joined to the full one.
     if is_full_due and not (asked.in_series and held.cluster):
@@ -440,6 +457,7 @@ def _planned(
         held.cluster,
         asked.keep_seconds or held.keep_seconds,
         asked.scheduled,
+        lineage=lineage,
     )
     return started, is_full_due
 

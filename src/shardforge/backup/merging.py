@@ -27,6 +27,7 @@ from shardforge.backup.blocks import FILE_BYTES, FileWriter, Pairs, damaged
 from shardforge.backup.checking import problem_of
 from shardforge.backup.cluster import PAGE_BYTES
 from shardforge.backup.levels import Merge, next_merge
+from shardforge.backup.lineage import ends_of
 from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
 
@@ -175,6 +176,8 @@ def _merged(due: Merge, subfolder: str, files: Sequence[File]) -> Backup:
         last.cluster,
         due.level,
         subfolder,
+        lineage=last.lineage,
+        ends=ends_of(due.parts),
     )
 
 

@@ -17,6 +17,7 @@ import msgspec
 
 from shardforge.backup.archive import Archive, Backup
 from shardforge.backup.cluster import DELETIONS_SECONDS, Held
+from shardforge.backup.lineage import Lineage
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 
@@ -36,6 +37,7 @@ class Claim(msgspec.Struct, frozen=True):
 
     cluster: str
     """Empty: a node of release 0.4.0 was asked, which does not tell the id. Any cluster may claim the place then."""
+    lineage: Lineage = Lineage()
 
 
 class ForeignPlaceError(QueryError):
@@ -45,12 +47,13 @@ class ForeignPlaceError(QueryError):
         super().__init__(message, "55000", hint=_HINT)
 
 
-async def admit(archive: Archive, backups: Sequence[Backup], held: Held, *, take_over: bool) -> int:
-    """Let a cluster write to a place, and return the number of its claim. `backups` were listed before `held`.
+async def admit(archive: Archive, backups: Sequence[Backup], held: Held, *, take_over: bool) -> tuple[int, Lineage]:
+    """Let a cluster write to a place, and return its claim's number and lineage. `backups` were listed before `held`.
 
     Raises: ForeignPlaceError.
     """
-    claims, owner = await _owner(archive, backups)
+    claims, last = await _last_claim(archive, backups)
+    owner = last.cluster
     if take_over:
         _check_order(backups, held.timestamp)
     elif owner and not _is(owner, backups, held):
@@ -59,12 +62,24 @@ async def admit(archive: Archive, backups: Sequence[Backup], held: Held, *, take
         raise ForeignPlaceError("the place has a backup that this cluster did not make, but a copy of its disks did")
     elif backups and not owner and not (held.last or held.full):
         log.warning("this cluster does not know the backups there, which name no cluster: the place is its own now")
-    if owner == held.cluster and (claims or not owner):
-        return claims
-    if owner and not held.cluster and not take_over:
-        return claims
-    await _write_claim(archive, claims + 1, held.cluster)
-    return claims + 1
+    claim = Claim(held.cluster, _lineage(last, backups, held, take_over=take_over))
+    if (claim == last and (claims or not owner)) or (owner and not held.cluster and not take_over):
+        return claims, last.lineage
+    await _write_claim(archive, claims + 1, claim)
+    return claims + 1, claim.lineage
+
+
+def _lineage(last: Claim, backups: Sequence[Backup], held: Held, *, take_over: bool) -> Lineage:
+    """The lineage of a cluster that is admitted. It is a new one unless the cluster remembers the last backup."""
+    owned = [backup for backup in backups if backup.cluster and backup.cluster == last.cluster]
+    has_forgotten = held.cluster and any(backup.until > max(held.newest, last.lineage.began) for backup in owned)
+    if not take_over and not has_forgotten:
+        return last.lineage
+    if last.cluster == held.cluster:
+        return Lineage(held.timestamp, last.lineage.ancestors)
+    if held.newest >= max(1, last.lineage.began):  # a recovered cluster remembers the backups of its predecessor
+        return last.lineage.inherited(last.cluster, held.timestamp)
+    return Lineage(held.timestamp)
 
 
 async def inherit(
@@ -74,24 +89,27 @@ async def inherit(
 
     Raises: ForeignPlaceError if a third cluster has the place.
     """
-    claims, owner = await _owner(archive, backups)
+    claims, last = await _last_claim(archive, backups)
+    owner = last.cluster
     if claims and owner == cluster:
         return
     if owner not in ("", cluster, *predecessors):
         raise ForeignPlaceError(f"the place has gone to a cluster that this one has not followed, {owner}")
     _check_order(backups, now)
-    await _write_claim(archive, claims + 1, cluster)
+    await _write_claim(archive, claims + 1, Claim(cluster, last.lineage.inherited(owner, now)))
 
 
-async def _write_claim(archive: Archive, number: int, cluster: str) -> None:
-    await archive.write(_name(number), Claim(cluster), once=True)
-    if await archive.document(_name(number), Claim) != Claim(cluster):
+async def _write_claim(archive: Archive, number: int, claim: Claim) -> None:
+    await archive.write(_name(number), claim, once=True)
+    found = await archive.document(_name(number), Claim)
+    if not isinstance(found, Claim) or found.cluster != claim.cluster:
         raise ForeignPlaceError("another cluster has just taken the place")
 
 
 async def owner_of(archive: Archive) -> str:
     """The cluster that has a place; empty if none is named there."""
-    return (await _owner(archive, ()))[1] or (await _owner(archive, await archive.backups()))[1]
+    _, last = await _last_claim(archive, ())
+    return last.cluster or (await _last_claim(archive, await archive.backups()))[1].cluster
 
 
 async def check_claim(archive: Archive, claim: int, cluster: str) -> None:
@@ -101,8 +119,8 @@ async def check_claim(archive: Archive, claim: int, cluster: str) -> None:
         raise ForeignPlaceError(f"cluster {later.cluster} has taken the place over")
 
 
-async def _owner(archive: Archive, backups: Sequence[Backup]) -> tuple[int, str]:
-    """The number of the last claim, and its cluster. Where that is lost, the newest backup tells the cluster."""
+async def _last_claim(archive: Archive, backups: Sequence[Backup]) -> tuple[int, Claim]:
+    """The last claim, and its number. Where it is lost, the newest backup stands for it."""
     last: Claim | str | None = None
     for number in count():
         found = await archive.document(_name(number + 1), Claim)
@@ -110,8 +128,8 @@ async def _owner(archive: Archive, backups: Sequence[Backup]) -> tuple[int, str]
             break
         last = found
     if isinstance(last, Claim):
-        return number, last.cluster
-    return number, next((backup.cluster for backup in reversed(backups) if backup.cluster), "")
+        return number, last
+    return number, next((Claim(one.cluster, one.lineage) for one in reversed(backups) if one.cluster), Claim(""))
 
 
 def _is(owner: str, backups: Sequence[Backup], held: Held) -> bool:

@@ -1,0 +1,46 @@
+"""What a manifest says about the history that its backup belongs to. A standby checks it before each step. PURE.
+
+A cluster id does not name a history: a cluster keeps its id when a snapshot of its disks is put back.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from shardforge.ids import Timestamp
+
+if TYPE_CHECKING:
+    from shardforge.backup.archive import Backup
+
+_END: Final = struct.Struct(">Q")
+
+
+class Lineage(msgspec.Struct, frozen=True):
+    """The history under which a cluster writes to a place. Each take-over begins a new one."""
+
+    began: Timestamp = Timestamp(0)
+    """Earlier backups may have commits that this history lacks, so no backup continues them."""
+    ancestors: tuple[str, ...] = ()
+    """The ids of the clusters whose data this one has inherited, by `recover` or as a promoted standby."""
+
+    def inherited(self, owner: str, now: Timestamp) -> Lineage:
+        """The lineage of a cluster that goes on with the data of this history, whose cluster was `owner`."""
+        return Lineage(now, tuple(sorted({*self.ancestors, owner} - {""})))
+
+
+def ends_of(parts: Sequence[Backup]) -> bytes:
+    """`Backup.ends` of the backup that some parts are merged into. They are packed, because there may be thousands."""
+    if any(part.level and not part.ends for part in parts):
+        return b""
+    return b"".join(part.ends or _END.pack(part.until) for part in parts)
+
+
+def includes(backup: Backup, until: Timestamp) -> bool:
+    """Whether a backup is the one that has ended at a timestamp, or was merged from it."""
+    if not backup.level or not backup.since < until < backup.until:
+        return until == backup.until
+    return not backup.ends or (until,) in _END.iter_unpack(backup.ends)  # release 0.5.0 does not name the parts
