@@ -115,7 +115,7 @@ async def test_a_full_disk_lets_xmins_be_read_but_not_matched_by_a_writer(cluste
     client = await cluster.session(1)
     mark = await client.value(MARK)
     await client.run(*TABLE)
-    with patch.object(cluster[1].store.number_service, "_commit", side_effect=disk_full("no reserve is left")):
+    with patch.object(cluster[1].store.number_service, "_advance", side_effect=disk_full("no reserve is left")):
         xmin = await client.value(XMIN)
         assert await copied(client, mark) == 2
         assert await client.outcome(f"DELETE FROM t WHERE xmin = '{xmin}'") == "53100"
