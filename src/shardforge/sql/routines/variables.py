@@ -65,18 +65,19 @@ class Names:
     slots: dict[str, int] = field(default_factory=dict)
     relations: dict[str, tuple[int, int]] = field(default_factory=dict)
     """Transition tables: (slot that holds the rows, their type)."""
+    label_first: bool = False
+    """Whether `f.a` means the parameter `a` rather than a field of the parameter `f`, as in LANGUAGE sql."""
 
     def find(self, names: Sequence[str]) -> tuple[int, Sequence[str]] | None:
         """(slot, fields that follow) of a dotted name."""
         scope: Names | None = self
         while scope is not None:
             slot = scope.slots.get(names[0])
+            is_labelled = len(names) > 1 and scope.label == names[0] and names[1] in scope.slots
+            if is_labelled and (slot is None or scope.label_first):
+                return scope.slots[names[1]], names[2:]
             if slot is not None:
                 return slot, names[1:]
-            if len(names) > 1 and scope.label == names[0]:
-                slot = scope.slots.get(names[1])
-                if slot is not None:
-                    return slot, names[2:]
             scope = scope.parent
         return None
 

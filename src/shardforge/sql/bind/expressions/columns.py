@@ -132,7 +132,9 @@ def _or_variable(scope: Scope, names: list[str], column: Expression | None, loca
     if variables is None or (column is not None and variables.preferred == "column"):
         return column
     if scope.shared.definition.has_bindings and len(names) > 1:
-        row = _or_variable(scope, names[:-1], None, location)
+        is_labelled = names[:-1] == [scope.shared.definition.routine]
+        is_parameter = is_labelled and variables.find(names[1:], scope.shared.catalog) is not None
+        row = None if is_parameter else _or_variable(scope, names[:-1], None, location)
         if row is not None and is_row_type(row.type):
             return select_field(scope, row, names[-1], location)
     variable = variables.find(names, scope.shared.catalog)

@@ -9,7 +9,8 @@ from collections.abc import Sequence
 from typing import Any, TypeVar
 
 from shardforge.encoding.storedtypes import ENUM_OIDS, element_of, range_of, subtype_of
-from shardforge.errors import DatabaseError
+from shardforge.errors import DatabaseError, QueryError
+from shardforge.sql.bind.definitions import is_unbound
 from shardforge.sql.bind.expressions.coercion import (
     REG_TYPES,
     array_type_of,
@@ -106,14 +107,23 @@ def _row(shared: Shared, text: str, row: RowType) -> Expression:
     check_count(text, len(fields), count)
     args = []
     for column, field in by_column(shared, row, fields):
-        read = _read(shared, field, column.type_oid, column.typmod)
-        if isinstance(read, Const):
-            value = apply_typmod(column.type_oid, column.typmod, read.value, False)
-            read = Const(value, column.type_oid, column.typmod)
-        elif isinstance(read, IoCast) and column.typmod >= 0:
-            read = LengthCoercion(read, column.type_oid, column.typmod, False)
-        args.append(read)
+        try:
+            args.append(_field(shared, field, column))
+        except QueryError as error:
+            if not (shared.definition.is_fixed and is_unbound(error)):
+                raise
+            # The column has got a type without this value. It is NULL, as if it had been dropped and added.
+            args.append(_field(shared, None, column))
     return RowExpr(tuple(args), tuple(column.name for column in fields_of(row)), row.type_oid)
+
+
+def _field(shared: Shared, text: str | None, column: Column) -> Expression:
+    read = _read(shared, text, column.type_oid, column.typmod)
+    if isinstance(read, Const):
+        return Const(apply_typmod(column.type_oid, column.typmod, read.value, False), column.type_oid, column.typmod)
+    if isinstance(read, IoCast) and column.typmod >= 0:
+        return LengthCoercion(read, column.type_oid, column.typmod, False)
+    return read
 
 
 def by_column(shared: Shared, row: RowType, values: Sequence[T]) -> list[tuple[Column, T | None]]:

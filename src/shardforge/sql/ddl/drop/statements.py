@@ -347,14 +347,14 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
     await drop_parts_of(ddl, plan)
     await drop_operators_in(ddl, plan.schemas)
     await drop_casts_of(ddl, list(plan.types.values()))
-    for table, column in plan.columns.values():
-        left = ddl.catalog.table_by_id(table.id)
-        if left is not None:
-            await remove_column(ddl, left, column)
     for table, index in plan.indexes.values():
         left = ddl.catalog.table_by_id(table.id)
         if left is not None and index in left.indexes:
             await remove_index(ddl, left, index)
+    for table, column in plan.columns.values():
+        left = ddl.catalog.table_by_id(table.id)
+        if left is not None:
+            await remove_column(ddl, left, column)
     await ddl.remove(*plan.types.values(), *plan.extensions.values(), *plan.objects.values())
 
 

@@ -28,6 +28,7 @@ from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.privileges import Securable, defaults, word_of
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.descriptions import describe_operator
 from shardforge.sql.ddl.drop.plan import DropPlan
@@ -165,6 +166,10 @@ async def drop_owned(ddl: Ddl, node: Node) -> str:
             plan.objects[found.id] = found
         elif isinstance(found, Schema):
             plan.schemas[found.id] = found
+    for known, operator in ddl.catalog.routines.operators():
+        if operator.owner in roles:
+            await ddl.hold(known.routine, TableLockMode.ACCESS_EXCLUSIVE)  # a new user of it locks its function
+            plan.parts[operator.oid, 0] = describe_operator(ddl.catalog, operator, ddl.search_path)
     await leave_operators(ddl, roles, None)  # first, for they depend on their functions
     await carry_out(ddl, plan, "desired object(s)", cascade=node.get("behavior") == "DROP_CASCADE")
     await drop_large_objects(ddl, roles)

@@ -136,7 +136,6 @@ def _evaluator(ddl: Ddl, table: Table, column: Retyped) -> Evaluate:
 def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
     column = build.existing_column(table, command["name"])
     check_not_in_key(ddl, table, column, "alter")
-    check_not_filtered(ddl, table, column)
     node = command["def"]["ColumnDef"]
     type_oid, typmod, domain = column_type(ddl, node["typeName"], column.name)
     if column.generated is not None and "raw_default" in node:
@@ -165,6 +164,7 @@ def _retyped(ddl: Ddl, table: Table, command: Node) -> Retyped:
 def _check_unused(ddl: Ddl, table: Table, retyped: Retyped) -> None:
     """Raises: 0A000 if a definition reads the column, and may not keep its meaning over the new type."""
     column = retyped.old
+    check_not_filtered(ddl, table, column)
     mentions = Mentions(ddl.catalog)
     check_no_policy(table, column.id, column.name, [other for other, _, _ in mentions.policies(table.id)])
     for relation, view in mentions.queries(table.id):

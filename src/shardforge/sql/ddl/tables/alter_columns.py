@@ -7,6 +7,8 @@ rewrite the rows. Source: PostgreSQL 15, src/backend/commands/tablecmds.c.
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -14,8 +16,11 @@ from msgspec.structs import replace
 from shardforge.encoding.storedtypes import element_of
 from shardforge.errors import QueryError
 from shardforge.sql.bind import bind_default
+from shardforge.sql.bind.inheritance import children_of
+from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.bind.tables import column_default, identity_of
 from shardforge.sql.catalog.descriptors import Column, Table, fields_of
+from shardforge.sql.catalog.inheritance import Descent
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import (
     Evaluate,
@@ -27,17 +32,16 @@ from shardforge.sql.ddl.backfill.by_rows import (
 )
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.dependencies import Dependents
 from shardforge.sql.ddl.drop.descriptions import describe
-from shardforge.sql.ddl.drop.plan import DropPlan, settle
-from shardforge.sql.ddl.drop.statements import drop_users, remove
+from shardforge.sql.ddl.drop.plan import DropPlan
+from shardforge.sql.ddl.drop.statements import carry_out, drop_users, remove
 from shardforge.sql.ddl.replication.dependents import naming_column
 from shardforge.sql.ddl.sequence_ddl import change_sequence
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_foreign_key, add_key
 from shardforge.sql.ddl.tables.definition import ColumnDefinition, Definition, read_column
-from shardforge.sql.ddl.tables.drop_column import remove_column
 from shardforge.sql.ddl.tables.generated_columns import generator
+from shardforge.sql.ddl.tables.inheritance import column_descent
 from shardforge.sql.ddl.tables.not_null import with_not_nulls
 from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored, values_follow
@@ -147,21 +151,34 @@ async def drop_column(ddl: Ddl, table: Table, command: Node) -> Table:
         ddl.notice(f'column "{name}" of relation "{table.name}" does not exist, skipping')
         return table
     check_not_in_key(ddl, table, column, "drop")
-    cascade = command.get("behavior") == "DROP_CASCADE"
-    plan = DropPlan()
-    plan.columns[table.id, column.id] = (table, column)
-    Dependents(ddl, plan).expand()
-    dependent = expressions.generated_from(ddl, table, column)
     what = f"column {name} of {describe(ddl, table)}"
-    for other in dependent:
+    plan = DropPlan(columns={(table.id, column.id): (table, column)})
+    for other in expressions.generated_from(ddl, table, column):
+        plan.columns[table.id, other.id] = (table, other)
         plan.reports.append((f"column {other.name} of {describe(ddl, table)}", what))
     for publication in naming_column(ddl, table, column):
         plan.reports.append((f"publication of {describe(ddl, table)} in publication {publication.name}", what))
-    settle(ddl, plan, what, cascade=cascade)
-    await remove(ddl, plan)
-    for gone in (column, *dependent):
-        table = await remove_column(ddl, ddl.existing_table(table.id), gone)
-    return table
+    along = [] if command.get("only") else list(_dropped_along(ddl, table, name))
+    if (table.id, column.id) in ddl.catalog.parts.owned_sequences:
+        # These columns are dropped next, so their defaults do not keep the sequence.
+        plan.defaults = {(heir.id, own.id): (heir, own) for heir, own in along}
+    what = "desired object(s)" if along else what
+    await carry_out(ddl, plan, what, cascade=command.get("behavior") == "DROP_CASCADE")
+    return ddl.existing_table(table.id)
+
+
+def _dropped_along(ddl: Ddl, table: Table, name: str) -> Iterator[tuple[Table, Column]]:
+    """The partitions and descendants that lose a column when a table does, each with its own column."""
+    lost_parents: Counter[int] = Counter()
+    waiting = [table]
+    while waiting:
+        parent = waiting.pop()
+        for heir in (*partitions_of(ddl.catalog, parent), *children_of(ddl.catalog, parent)):
+            own = build.column_named(heir, name)
+            lost_parents[heir.id] += 1
+            if own and (heir.bound or column_descent(heir, own) == Descent(lost_parents[heir.id], local=False)):
+                yield heir, own
+                waiting.append(heir)
 
 
 # ---- defaults and identity -----------------------------------------------------------------------

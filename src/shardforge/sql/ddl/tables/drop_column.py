@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from shardforge.errors import unsupported
 from shardforge.sql.catalog.descriptors import Column, Index, Table, fields_of
-from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes.drop_index import remove_index
 from shardforge.sql.ddl.indexes.statistics import drop_statistics_with
@@ -20,12 +19,13 @@ from shardforge.sql.ddl.usertypes.attribute_changes import values_follow
 from shardforge.sql.stored.expressions import bind_stored, columns_of, named_columns
 
 
-def index_uses(ddl: Ddl, table: Table, index: Index, column_id: int) -> bool:
+def index_uses(table: Table, index: Index, column_id: int) -> bool:
     """Whether an index has the column in its key, its INCLUDE list or its expressions."""
     if column_id in index.include or any(p.column_id == column_id for p in index.columns):
         return True
     texts = [p.expression for p in index.columns] + [index.predicate]
-    return any(column_id in columns_of(expressions.bind(ddl, table, text)) for text in texts if text is not None)
+    # The same DROP may have taken their functions from the catalog.
+    return any(column_id in columns_of(bind_stored(table, text)) for text in texts if text is not None)
 
 
 async def remove_uses(ddl: Ddl, table: Table, column: Column) -> Table:
@@ -34,8 +34,8 @@ async def remove_uses(ddl: Ddl, table: Table, column: Column) -> Table:
         raise unsupported(f'dropping shard_key column "{column.name}"')
     await drop_statistics_with(ddl, table, column)
     await unpublish(ddl, naming_column(ddl, table, column), (table.id,))
-    for index in build.public_indexes(table):
-        if index_uses(ddl, table, index, column.id):
+    for index in sorted(build.public_indexes(table), key=lambda one: one.primary):  # that one rebuilds the others
+        if index_uses(table, index, column.id):
             if index.primary:
                 table = await drop_key(ddl, table, index)
             else:

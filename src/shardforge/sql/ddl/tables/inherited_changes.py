@@ -58,7 +58,7 @@ async def alter_with_descendants(ddl: Ddl, found: Table, node: Node, alter: Alte
     before = await ddl.lock(found, mode) if has_children(found) else found
     for descendant, _ in () if only else descendants(ddl.catalog, before):
         await ddl.lock(descendant, mode)  # before any change: it may get a child meanwhile
-    tag = await alter(ddl, node)
+    tag = await alter(ddl, {**node, "cmds": [{"AlterTableCmd": {**command, "only": only}} for command in commands]})
     with ddl.permitted():
         same = [command for command in commands if command["subtype"] in _SAME] + _not_null_by_key(commands)
         same += [one for one in commands if one["subtype"] in not_null.PASSED_DOWN and not_null.goes_down(before, one)]
