@@ -71,6 +71,10 @@ def _role(found: dict[str, Any]) -> list[tuple[str, str]]:
         delay = f" ({standby['delay_seconds']:.0f} s on purpose)" if standby["delay_seconds"] else ""
         rows.append(("has commits up to", shown_moment(standby["moment_us"])))
         rows.append(("behind", f"{standby['behind_seconds']:.0f} s{delay}"))
+    if standby.get("state") == "comparing":
+        rows.append(("state", "it compares all rows with the backups"))
+    if compared := standby.get("last_comparison"):
+        rows.append(("last comparison", f"at {shown_moment(compared['moment_us'])}, because {compared['reason']}"))
     if standby["failing"]:
         rows.append(("following fails", standby["error"] or "a superuser sees why"))
     return rows

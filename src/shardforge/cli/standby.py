@@ -92,6 +92,15 @@ def _awaited(standby: dict[str, Any], *, now: bool) -> str:
     return f"{having}, and waits for the backups that are left.{failure} {remedy}"
 
 
+def _lacking(remote: Remote) -> list[str]:
+    """The slots and subscriptions that a promotion has left behind. No failure may hold up the take-over."""
+    try:
+        return msgspec.msgpack.decode(_ask(remote, "standby.lacking"), type=list[str])
+    except DatabaseError as error:  # a node of release 0.5.0 does not know them
+        _notice(f"replication slots and subscriptions have to be created again, and cannot be named: {error.message}")
+        return []
+
+
 def shown_moment(time_us: int) -> str:
     """A moment in ISO 8601, exact enough for `--to`."""
     return (_EPOCH + timedelta(microseconds=time_us)).isoformat(timespec="microseconds")
@@ -104,10 +113,13 @@ def follow(
     place: Annotated[str, typer.Argument(help="The place of the backups, as the nodes reach it.")],
     delay: Annotated[str, typer.Option("--delay", help="Stay so far behind on purpose, as 1h.")] = "",
     key_file: Annotated[str, typer.Option("--key-file", help="The backups' key, as a path on every node.")] = "",
+    resync: Annotated[
+        bool, typer.Option("--resync", help="Replace a standby's rows with those at the place, whoever has made them.")
+    ] = False,
 ) -> None:
     """Make an empty cluster a standby: it applies each backup as it appears, and answers queries."""
     seconds = float(seconds_in(delay)) if delay else 0.0
-    _ask(remote, "standby.follow", msgspec.msgpack.encode((place, key_file, seconds)))
+    _ask(remote, "standby.resync" if resync else "standby.follow", msgspec.msgpack.encode((place, key_file, seconds)))
     typer.echo(f"the cluster is a standby, and follows {place}")
     _notice("the first backup replaces this cluster's roles, passwords and empty databases with the first cluster's")
 
@@ -140,6 +152,8 @@ def promote(
     typer.echo(f"the cluster takes writes{having}")
     if error:
         _notice(f"the place may have later commits, which were not applied: {error}")
+    for name in _lacking(remote):
+        _notice(f"the former primary had the {name}, which this cluster lacks: create it again")
     if take_over:
         place = msgspec.msgpack.decode(_ask(remote, "standby.take_over"))
         typer.echo(f"it backs up to {place}, which refuses the old cluster")

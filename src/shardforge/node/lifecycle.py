@@ -19,6 +19,8 @@ from shardforge.backup.archive import Archive
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.schedule.job import ScheduledBackups
 from shardforge.backup.standby.follower import Follower
+from shardforge.backup.standby.record import Record
+from shardforge.backup.standby.status import Activity
 from shardforge.cluster.members import Member
 from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
@@ -105,6 +107,7 @@ class Lifecycle:
         self._environment = environment
         self._backups: ScheduledBackups | None = None
         self._cluster_id = cluster_id
+        self._follower: Follower | None = None
         self._host = services.host
         self._peering = peering
         self._links = peering.link_watch
@@ -127,6 +130,10 @@ class Lifecycle:
     def controller(self) -> ClusterController | None:
         """The cluster's controller, while this node leads the meta shard."""
         return None if self._supervisor is None else self._supervisor.controller
+
+    def follower_activity(self, record: Record) -> Activity:
+        """What the follower of a standby cluster is doing."""
+        return Activity() if self._follower is None else self._follower.activity(record)
 
     def backup_status(self) -> dict[str, Any] | None:
         """The state of the cluster's backups, while this node is the controller."""
@@ -188,7 +195,8 @@ class Lifecycle:
             incarnation.store.start(backups.job())
             self._backups = ScheduledBackups(incarnation.instance, incarnation.store, self._open_archive)
             incarnation.store.start(self._backups.job())
-            incarnation.store.start(Follower(incarnation.instance, self._environment.open_followed).job())
+            self._follower = Follower(incarnation.instance, self._environment.open_followed)
+            incarnation.store.start(self._follower.job())
             self._sessions.serve(incarnation.instance)
             self._attempted(None)
 
@@ -248,7 +256,7 @@ class Lifecycle:
     async def _end(self, why: str) -> None:
         """Return when the incarnation has ended, which it does though the caller be cancelled."""
         incarnation, self.incarnation = self.incarnation, None
-        self._backups = None
+        self._backups = self._follower = None
         if incarnation is not None:
             log.info("the sessions end, because %s", why)
             self._closing = spawn(self._close(incarnation, why), name="end of incarnation")

@@ -142,7 +142,9 @@ class Parts:
     def _answer_operators(self) -> None:
         local, host, peering, sessions = self._local, self.host, self.peering, self._sessions
         live, clock = sessions.live, self._environment.clock
-        roles = standby.StandbyOperations(live, peering.calls, self._instance, self._environment.open_followed)
+        roles = standby.StandbyOperations(
+            live, peering.calls, self._instance, self._environment.open_followed, self.lifecycle.follower_activity
+        )
         self.operations = operations = Operations(
             live, self._identity, peering, clock, self.lifecycle, self._instance, roles
         )

@@ -11,10 +11,12 @@ from msgspec.structs import replace
 from shardforge.backup.standby.record import CALLED_OFF, PROMOTED_KEY, RECORD_KEY, Record, read_record, record_in
 from shardforge.backup.standby.roles import Roles
 from shardforge.backup.standby.source import OpenFollowed
+from shardforge.backup.standby.status import Activity, described
 from shardforge.config.live import ClusterRole, LiveConfig
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.rpc.calls import NOTHING, Calls, Method
 from shardforge.telemetry.counters import Labelled
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
@@ -26,7 +28,9 @@ FOLLOW: Final = Method("standby.follow", tuple[str, str, float], NOTHING)
 PROMOTE: Final = Method("standby.promote", tuple[int, bool, bool], tuple[int, str])
 TAKE_OVER: Final = Method("standby.take_over", NOTHING, str)
 DEMOTE: Final = Method("standby.demote", bool, int)
-METHODS: Final[tuple[Method[Any, Any], ...]] = (FOLLOW, PROMOTE, TAKE_OVER, DEMOTE)
+RESYNC: Final = Method("standby.resync", tuple[str, str, float], NOTHING, since=ClusterVersion.V0_6)
+LACKING: Final = Method("standby.lacking", NOTHING, list[str], since=ClusterVersion.V0_6)
+METHODS: Final[tuple[Method[Any, Any], ...]] = (FOLLOW, PROMOTE, TAKE_OVER, DEMOTE, RESYNC, LACKING)
 _HALF_PROMOTED: Final = "its promotion has not ended: run `shardforge standby promote` again"
 _HALF_FOLLOWING: Final = "it follows no place: run `shardforge standby follow` again, or `shardforge standby promote`"
 
@@ -35,14 +39,22 @@ class StandbyOperations:
     """Changes the cluster's role when an operator asks, and tells of it."""
 
     def __init__(
-        self, live: LiveConfig, calls: Calls, instance: Callable[[], Instance | None], open_followed: OpenFollowed
+        self,
+        live: LiveConfig,
+        calls: Calls,
+        instance: Callable[[], Instance | None],
+        open_followed: OpenFollowed,
+        activity: Callable[[Record], Activity],
     ) -> None:
+        self._activity = activity
         self._open_followed = open_followed
         self._live = live
         self._instance = instance
         self._record: Record | None = None
         """The record as it was last seen. It cannot be read at once while a backup is committed."""
         calls.answer(FOLLOW, lambda asked: self._carry_out(lambda roles: roles.follow(*asked)))
+        calls.answer(RESYNC, lambda asked: self._carry_out(lambda roles: roles.follow(*asked, resync=True)))
+        calls.answer(LACKING, lambda _: self._carry_out(Roles.lacking))
         calls.answer(PROMOTE, self._on_promote)
         calls.answer(TAKE_OVER, lambda _: self._carry_out(Roles.take_over))
         calls.answer(DEMOTE, lambda back_up: self._carry_out(lambda roles: roles.demote(back_up=back_up)))
@@ -94,7 +106,8 @@ class StandbyOperations:
             self._record = None
         elif (newest := coordinator.try_newest(RECORD_KEY)) is not None:
             self._record = record_in(newest[1]) or _halfway(coordinator.try_newest(PROMOTED_KEY))
-        return None if self._record is None else _described(self._record, instance.clock.wall_us())
+        record = self._record
+        return None if record is None else described(record, self._activity(record), instance.clock.wall_us())
 
 
 def _halfway(promoted: Entry | None) -> Record:
@@ -103,20 +116,6 @@ def _halfway(promoted: Entry | None) -> Record:
     if last is None or last == CALLED_OFF:
         return Record("", error=_HALF_FOLLOWING)
     return replace(last, error=_HALF_PROMOTED)
-
-
-def _described(record: Record, now_us: int) -> dict[str, Any]:
-    since_us = record.applied_us or record.begun_us  # a first backup that never lands must raise the alert too
-    return {
-        "place": record.place or None,
-        "moment_us": record.applied_us or None,
-        "newest_backup_us": record.newest_us or None,
-        "behind_seconds": round(max(0, now_us - since_us) / 1e6, 1) if since_us else None,
-        "delay_seconds": record.delay_seconds,
-        "promoting": record.promoting,
-        "failing": bool(record.error),
-        "error": record.error or None,
-    }
 
 
 async def replayed_us(instance: Instance) -> int:

@@ -212,10 +212,12 @@ def test_only_a_superuser_changes_the_role(fresh: ServerProcess, tmp_path: Path)
         assert connection.execute("SELECT pg_is_in_recovery()").fetchall() == [(True,)]
 
 
-def test_a_standby_is_promoted_although_its_place_is_lost(regions: Regions) -> None:
+def test_a_standby_whose_place_is_lost_is_promoted_only_by_now(regions: Regions) -> None:
     regions.first.kill()
     regions.place.rename(regions.place.with_name("lost"))
-    done = command_at(regions.second, "standby", "promote")
+    refused = command_at(regions.second, "standby", "promote")
+    assert (refused.returncode, "--now" in refused.stderr, status(regions.second)["role"]) == (1, True, "standby")
+    done = command_at(regions.second, "standby", "promote", "--now")
     assert "has the commits up to" in done.stdout
     assert "may have later commits" in done.stderr
     regions.await_sales()

@@ -14,28 +14,33 @@ from shardforge.backup.local import LocalCluster
 from shardforge.backup.standby import applying
 from shardforge.backup.standby.record import Record, ask_promotion, read_record, wait_for_promotion
 from shardforge.backup.standby.roles import Roles
+from shardforge.shard.oracle.timestamps import WINDOW_US
 from shardforge.sim.clients import rows_of
 from shardforge.sim.cluster import SimNode, end_all
+from shardforge.sim.disks import SimDisk
 from shardforge.sim.run import play
-from shardforge.sim.truth import leftovers
+from shardforge.sim.truth import broken_constraints, differences, dump, leftovers
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sim.world import World
+from shardforge.versions import NEWEST
 
 Scene = Callable[["Pair"], Awaitable[None]]
+PRIMARY, STANDBY = 0, 1
 
 
 class Pair:
     """A first cluster and a standby of one node each, and their place."""
 
-    def __init__(self, *, streaming: bool) -> None:
+    def __init__(self, *, streaming: bool, standbys: int = 1) -> None:
         self.archive = memory_archive()
         self.seen: Any = self.archive.place
         """The place as the standby reaches it."""
         worlds = World(1), World(2)
-        worlds[1].places["/place"] = self._open
-        self.nodes = [SimNode(worlds[0], 1, 1), SimNode(worlds[1], 1, 1, streaming=streaming)]
+        worlds[1].places["/place"] = worlds[1].places["/new"] = self.open
+        self.nodes = [SimNode(worlds[0], 1, 1)]
+        self.nodes += [SimNode(worlds[1], n + 1, standbys, streaming=streaming) for n in range(standbys)]
 
-    async def _open(self, *_: str) -> Archive:
+    async def open(self, *_: str) -> Archive:
         archive = self.archive
         return Archive(self.seen, archive.header, archive.codec, archive.run, archive.token)
 
@@ -44,7 +49,32 @@ class Pair:
             node.start()
         while not all(node.serves for node in self.nodes):  # noqa: ASYNC110
             await asyncio.sleep(0.1)
-        self.first, self.standby = (node.session() for node in self.nodes)
+        self.first, self.standby = (node.session() for node in self.nodes[:2])
+
+    def snapshot(self, side: int) -> SimDisk:
+        return self.nodes[side].disk.crash()
+
+    async def restart(self, side: int, snapshot: SimDisk | None = None, *, recovered: bool = False) -> None:
+        """Crash a node, and start it on its disk or on a snapshot. `recovered`: its cluster gets another id."""
+        node = self.nodes[side]
+        await node.crash()
+        if snapshot is not None:
+            node.disk = snapshot.crash()
+            await asyncio.sleep(2 * WINDOW_US / 1e6)  # the clock passes the timestamps of the lost history
+        if recovered:
+            node.disk.directory.found_new_cluster(NEWEST)
+        node.start()
+        while not node.serves:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+        setattr(self, "first" if side == PRIMARY else "standby", node.session())
+
+    @property
+    def roles(self) -> Roles:
+        return Roles(self.standby.instance, self.open)
+
+    @property
+    def status(self) -> Any:
+        return self.nodes[STANDBY].node.operations.standby.status()["standby"]
 
     async def run(self, script: str) -> None:
         for statement in script.split(";"):
@@ -56,7 +86,7 @@ class Pair:
         )
 
     async def follow(self, delay_seconds: float = 0.0) -> None:
-        await Roles(self.standby.instance, self._open).follow("/place", "", delay_seconds)
+        await self.roles.follow("/place", "", delay_seconds)
 
     async def moment(self) -> int:
         oracle = self.first.coordinator.oracle
@@ -93,17 +123,25 @@ class Pair:
         for query in queries:
             assert await rows_of(self.standby, query) == await rows_of(self.first, query), query
 
-    async def promote(self, to_us: int = 0) -> Record:
-        await ask_promotion(self.standby.coordinator, to_us)
+    async def assert_equal(self) -> None:
+        """Both clusters have the same relations and rows, and the standby's indexes fit them."""
+        assert not (found := await differences((await dump(self.first))[1], self.standby)), found
+        await self.assert_same(
+            "SELECT oid, relname FROM pg_class WHERE relnamespace = 'public'::regnamespace ORDER BY 1"
+        )
+        assert await broken_constraints(self.standby) == []
+
+    async def promote(self, to_us: int = 0, *, now: bool = False) -> Record:
+        await ask_promotion(self.standby.coordinator, to_us, now=now)
         async with asyncio.timeout(20):
             last = await wait_for_promotion(self.standby.instance)
-        await Roles(self.standby.instance, self._open).promote()  # it only allows the writes
+        await self.roles.promote()  # it only allows the writes
         return last
 
 
-def on_a_pair(scene: Scene, *, streaming: bool = True) -> Callable[[], None]:
+def on_a_pair(scene: Scene, *, streaming: bool = True, standbys: int = 1) -> Callable[[], None]:
     async def run() -> None:
-        pair = Pair(streaming=streaming)
+        pair = Pair(streaming=streaming, standbys=standbys)
         try:
             await pair.start()
             await scene(pair)
@@ -111,7 +149,7 @@ def on_a_pair(scene: Scene, *, streaming: bool = True) -> Callable[[], None]:
             await end_all(pair.nodes)
 
     def test() -> None:
-        assert play(0, run) == []
+        assert not (mistakes := play(0, run)), mistakes
 
     return test
 

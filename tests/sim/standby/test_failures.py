@@ -10,7 +10,7 @@ import pytest
 
 from shardforge.backup import state
 from shardforge.backup.merging import merge, remove_superseded
-from shardforge.backup.standby import applying, troubles
+from shardforge.backup.standby import applying, offer, status, troubles
 from shardforge.backup.standby.record import ask_promotion, read_record
 from shardforge.errors import DatabaseError, NetworkError, StorageError
 from shardforge.sim.clients import rows_of
@@ -19,15 +19,17 @@ from tests.sim.standby.pair import Pair, on_a_pair
 
 
 @on_a_pair
-async def test_a_damaged_backup_is_told_and_a_silent_place_holds_up_no_promotion(pair: Pair) -> None:
+async def test_a_damaged_backup_is_told_and_only_now_promotes_without_it(pair: Pair) -> None:
     await pair.follow()
     await pair.pass_on("CREATE TABLE t AS SELECT 1 AS n")
     await pair.run("DELETE FROM t")
     backup = await pair.back_up()
     await pair.archive.place.put(f"{backup.id}/{backup.files[0].name}", bytes(backup.files[0].size))
     assert "damaged" in (await pair.until(lambda record: record.error)).error
+    with pytest.raises(DatabaseError, match=r"is not promoted.*damaged"):
+        await pair.promote()
     pair.archive.place.names = lambda *_: asyncio.Event().wait()
-    assert "does not answer" in (await pair.promote()).error
+    assert "does not answer" in (await pair.promote(now=True)).error
     assert await rows_of(pair.standby, "SELECT n FROM t") == [(1,)]
 
 
@@ -146,14 +148,60 @@ async def test_a_promotion_to_a_moment_ends_at_no_earlier_one(pair: Pair) -> Non
 
 @pytest.mark.slow
 @on_a_pair
-async def test_the_backups_of_another_cluster_are_not_applied(pair: Pair) -> None:
+async def test_a_promotion_waits_for_a_slow_place_and_is_refused_without_one(pair: Pair) -> None:
     await pair.follow()
     await pair.pass_on("CREATE TABLE t AS SELECT 1 AS n")
-    await pair.run("DELETE FROM t")
-    pair.first.instance.cluster_id = "usurper"
-    await pair.back_up(take_over=True)
-    assert "usurper" in (await pair.until(lambda record: record.error)).error
-    assert await rows_of(pair.standby, "SELECT n FROM t") == [(1,)]
+    await pair.follow(delay_seconds=3600)
+    await pair.run("INSERT INTO t VALUES (2)")
+    backup, part = await pair.back_up(), pair.archive.place.part
+
+    async def slow(*arguments: Any) -> bytes:
+        await asyncio.sleep(12)
+        return await part(*arguments)
+
+    for fault in ({"side_effect": StorageError("away")}, {"return_value": {}}):
+        with patch.object(pair.archive.place, "names", **fault), pytest.raises(DatabaseError, match="is not promoted"):
+            await pair.promote()
+    with patch.object(pair.archive.place, "part", slow):
+        assert await pair.roles.promote() == (backup.time_us, "")
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_a_standby_whose_place_hangs_without_an_error_is_failing(pair: Pair) -> None:
+    await pair.follow()
+    await pair.pass_on("CREATE TABLE t ()")
+    await asyncio.sleep(status.STALL_SECONDS + 2)
+    assert not pair.status["failing"]
+    pair.archive.place.names = lambda *_: asyncio.Event().wait()
+    await asyncio.sleep(status.STALL_SECONDS + 2)
+    assert (pair.status["failing"], "no progress" in pair.status["error"]) == (True, True)
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_the_backups_of_a_later_release_wait_for_the_upgrade_of_the_standby(pair: Pair) -> None:
+    await pair.follow()
+    await pair.pass_on("CREATE TABLE t ()")
+    with patch.object(offer, "__version__", "0.5.9"):
+        backup = await pair.back_up()
+        await pair.until(lambda record: "upgrade this standby" in record.error)
+    await pair.until(lambda record: record.applied == backup.until and not record.error)
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_a_promotion_names_the_slots_and_subscriptions_that_it_lacks(pair: Pair) -> None:
+    slot = "SELECT pg_create_logical_replication_slot('{}', 'pgoutput');".format
+    await pair.follow()
+    await pair.pass_on(slot("early") + slot("gone") + "CREATE TABLE t ()")
+    await pair.pass_on(
+        slot("late") + "SELECT pg_drop_replication_slot('gone');"
+        "CREATE SUBSCRIPTION s CONNECTION 'host=127.0.0.1' PUBLICATION p WITH (connect = false)"
+    )
+    await pair.promote()
+    names = 'replication slot "early"', 'replication slot "late"', 'subscription "s"'
+    assert await pair.roles.lacking() == [f'{name} in database "shardforge"' for name in names]
 
 
 @pytest.mark.slow
@@ -218,5 +266,7 @@ async def test_sequences_go_past_those_of_a_backup_whose_rows_are_damaged(pair: 
     backup = await pair.back_up()
     name = f"{backup.id}/{backup.files[0].name}"
     await pair.archive.place.put(name, b"?" + (await pair.archive.place.get(name))[1:])
-    assert "cannot be applied" in (await pair.promote()).error
+    with pytest.raises(DatabaseError, match="cannot be applied"):
+        await pair.promote()
+    await pair.promote(now=True)
     assert await rows_of(pair.standby, "SELECT count(*), nextval('t_id_seq') > 300 FROM t") == [(0, True)]

@@ -96,6 +96,7 @@ async def a_reader_meets_ddl(pair: Pair, change: str) -> None:
     await pair.follow()
     await pair.pass_on("CREATE TABLE t AS SELECT 1 AS n")
     reader = await pair.reader("SELECT * FROM t")
+    assert await rows_of(pair.standby, "SHOW max_standby_streaming_delay") == [(f"{conflicts.GRACE_SECONDS:.0f}s",)]
     began = asyncio.get_running_loop().time()
     await pair.pass_on(
         "GRANT SELECT ON t TO PUBLIC; COMMENT ON TABLE t IS 'c'; INSERT INTO t VALUES (2);"
@@ -288,7 +289,8 @@ async def test_a_standby_goes_on_inside_a_merged_backup_and_purges_what_came_and
         await pair.back_up()
     [merged] = await merge(pair.archive)
     assert merged.after < (await read_record(pair.standby.coordinator)).applied < merged.until
-    assert (await pair.promote()).applied == merged.until
+    last = await pair.promote()
+    assert (last.applied, last.compared) == (merged.until, "")
     await pair.assert_same("SELECT n FROM t ORDER BY n")
     assert await leftovers(pair.standby.instance) == []
 

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from shardforge.backup.archive import FORMAT, Backup, Survey, id_of
-from shardforge.backup.standby.follower import _hindrance
+from shardforge.backup.lineage import Lineage
+from shardforge.backup.standby.history import Doubt, continues, followed_line
+from shardforge.backup.standby.offer import Offer, hindrance
 from shardforge.backup.standby.record import Record
-from shardforge.backup.standby.steps import Step, followed_line, next_step
+from shardforge.backup.standby.steps import Step, next_step
 
 
 def backup(after: int, until: int, cluster: str = "") -> Backup:
@@ -24,24 +28,34 @@ def test_a_promotion_has_an_error_if_the_controller_does_not_see_its_moment() ->
     line = [backup(0, 10), backup(10, 20)]
     survey = Survey(line, {}, [], {})
 
-    def hindrance(to_us: int) -> str:
-        return _hindrance(
-            survey, line, Record("/backups", applied=20, applied_us=20, promoting=True, promote_to_us=to_us), {}
-        )
+    def obstacle(to_us: int) -> str:
+        record = Record("/backups", applied=20, applied_us=20, promoting=True, promote_to_us=to_us)
+        return hindrance(survey, Offer(line, {}), record, can_advance=False)
 
-    assert not hindrance(20)
-    assert "shows no backup" in hindrance(30)
+    assert not obstacle(20)
+    assert "shows no backup" in obstacle(30)
+
+
+def test_a_backup_that_overlaps_the_last_one_continues_it_only_in_the_same_lineage() -> None:
+    last, overlapping, record = backup(10, 20), backup(10, 25), Record("/backups", applied=20, witness=20)
+    assert continues(overlapping, record, [last, overlapping])
+    assert not continues(overlapping, record, [overlapping])
+    assert not continues(overlapping, record, [replace(last, lineage=Lineage(15)), overlapping])
+    assert not continues(replace(backup(0, 30), since=10), record, [last])
+    assert continues(replace(backup(0, 30), since=20), record, [])
+    assert not continues(replace(backup(0, 30), since=20, lineage=Lineage(30)), record, [last])
 
 
 def test_a_damaged_backup_takes_away_its_changes_and_the_states_that_need_it() -> None:
     line = [backup(0, 10), backup(10, 20), backup(20, 30), backup(0, 40), backup(40, 50)]
 
     def step(applied: int, *damaged: int, landing: int = 0) -> Step | None:
-        return next_step(line, Record("/backups", applied=applied, landing=landing), 0, set(map(id_of, damaged)))
+        offer = Offer(line, dict.fromkeys(map(id_of, damaged), "damaged"))
+        return next_step(offer, Record("/backups", applied=applied, landing=landing), 0)
 
-    assert step(10, 20) == Step(line[4], 50, is_whole=True)
+    assert step(10, 20) == Step(line[4], 50, Doubt.GAP)
     assert step(10, 20, 40) is None
-    assert step(20, 10) == Step(line[2], 30, is_whole=False)
-    assert step(0, landing=30) == Step(line[2], 30, is_whole=True)
-    assert step(0, 20, landing=30) == Step(line[4], 50, is_whole=True)
-    assert step(0, 20, 40, landing=30) == Step(line[0], 10, is_whole=True)
+    assert step(20, 10) == Step(line[2], 30)
+    assert step(0, landing=30) == Step(line[2], 30)
+    assert step(0, 20, landing=30) == Step(line[4], 50, Doubt.GAP)
+    assert step(0, 20, 40, landing=30) == Step(line[0], 10, Doubt.GAP)

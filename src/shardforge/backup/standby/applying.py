@@ -3,6 +3,7 @@
     first step     the rows land as files, which nobody can name  ->  one transaction with the catalog
     later steps    many rows that no query reads yet land as files  ->  one transaction:
                    other changed rows  ->  definitions  ->  table locks  ->  the record
+    comparison     the purge ends  ->  the same transaction, with the differing rows  ->  the purge ends
 
 Each transaction first claims the *turn*, so those of two controllers never overlap, and rows need no locks.
 The record is locked last, because a promotion may be asked for while a large step is written.
@@ -22,11 +23,12 @@ from shardforge.backup.archive import Archive, Backup, chain
 from shardforge.backup.by_workers import FileLanding
 from shardforge.backup.plan import PLANS_PREFIX, Plan
 from shardforge.backup.recovery import BLOCKS_BYTES
+from shardforge.backup.standby.comparison import COMMIT_KEYS, differences
 from shardforge.backup.standby.conflicts import lock_changed
 from shardforge.backup.standby.definitions import (
     LANDED,
     SPANS,
-    landed_row,
+    left_behind,
     note_landed,
     plan_of,
     put_aside,
@@ -37,22 +39,32 @@ from shardforge.backup.standby.definitions import (
     without_unfinished,
     write_definitions,
 )
-from shardforge.backup.standby.record import Record, check_empty, end_record, locked_record, read_record, write_record
+from shardforge.backup.standby.record import (
+    Record,
+    Stage,
+    check_empty,
+    end_record,
+    locked_record,
+    read_record,
+    write_record,
+)
 from shardforge.backup.standby.steps import Step, is_still_wanted
 from shardforge.backup.state import Changes, State, Versions
-from shardforge.encoding.keys import BUCKETS, commit_key_prefix, meta_key, prefix_end
+from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.errors import QueryError, TransactionError
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.shard.state.descriptor import KEY_SPACE_START, META_START
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.purge import PAUSE_SECONDS
+from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.sharing.publisher import outcome_of
 from shardforge.sql.catalog.snapshot import Change
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.stored.copied_pairs import Keys
 from shardforge.sql.stored.numbers import Numbers
-from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
+from shardforge.txn.coordinator import Isolation, Transaction
 from shardforge.txn.internal import transact
 from shardforge.txn.store import Store
 
@@ -61,10 +73,9 @@ if TYPE_CHECKING:
 
 _TURN: Final = meta_key("standby", "turn")
 _ROWS: Final = [(KEY_SPACE_START, META_START)]
-_COMMIT_KEYS: Final = tuple(map(commit_key_prefix, range(BUCKETS)))
-_UNDECIDED_SECONDS: Final = 0.1
-_MIXED: Final = b"mixed"
-"""The position of a landing that was given up. The rows that are there have to be compared."""
+_DEFINITIONS: Final = sorted([*SPANS, (slots.PREFIX, prefix_end(slots.PREFIX))])
+"""Slots are only kept aside, so that a promotion can name them."""
+_POLL_SECONDS: Final = 0.1
 
 Parts = AsyncGenerator[Versions, None]
 
@@ -84,13 +95,17 @@ class Applier:
 
     async def apply(self, archive: Archive, usable: list[Backup], record: Record, step: Step) -> None:
         """Take the standby from its record to the step's moment. `usable` are the backups at the place."""
-        if step.is_whole:
-            await self._apply_state(State(archive, chain(usable, step.backup), step.at), record, step)
+        if record.stage is Stage.PURGING:
+            await self._wait_for_purge()
+        if step.doubt is not None:
+            await self._compare(State(archive, chain(usable, step.backup), step.at), record, step)
+        elif not record.applied:
+            await self._apply_first(State(archive, chain(usable, step.backup), step.at), record, step)
         else:
             await self._apply_changes(Changes(archive, step.backup, record.applied, step.at), record, step)
 
     async def _apply_changes(self, changes: Changes, record: Record, step: Step) -> None:
-        definitions = await _gathered(changes.versions(SPANS))
+        definitions = await _gathered(changes.versions(_DEFINITIONS))
         passed, rows = await _passed(changes, definitions), changes.versions(_ROWS)
         if self._landing.is_worth_files(step.backup.size):
             tables, read = await unreadable_tables(self._catalog, definitions)
@@ -102,35 +117,36 @@ class Applier:
                 rows = _not_landed(rows, keys)
         await self._commit_step(record, step, rows, definitions, passed)
 
-    async def _apply_state(self, state: State, record: Record, step: Step) -> None:
-        definitions = await _gathered(_as_versions(state, SPANS))
+    async def _apply_first(self, state: State, record: Record, step: Step) -> None:
+        definitions = await _gathered(_as_versions(state, _DEFINITIONS))
         plan = await run_preemptible(plan_of, tables_in(definitions))
         keys = await run_preemptible(Keys, plan.tables, Numbers({}))
-        if not record.applied:
-            record = await self._begin_landing(step, definitions)
-        if record.applied or record.position == _MIXED:
-            record = await self._end_landing(record) if record.landing > record.applied else record
-            rows = _differences(self._coordinator, state, keys)
-        else:
-            await self._land(state, plan, keys, record)
-            rows = _as_versions(state, [(prefix, prefix_end(prefix)) for prefix in _COMMIT_KEYS])
+        if record.stage is Stage.EMPTY:
+            record = await self._begin_first(record, step, definitions)
+        await self._land(state, plan, keys, record)
+        rows = _as_versions(state, [(prefix, prefix_end(prefix)) for prefix in COMMIT_KEYS])
         await self._commit_step(record, step, rows, definitions, [])
+
+    async def _compare(self, state: State, record: Record, step: Step) -> None:
+        definitions = await _gathered(_as_versions(state, _DEFINITIONS))
+        if record.stage in (Stage.LANDING, Stage.ABANDONED):
+            record = await self._end_landing(record)
+        await self._wait_for_purge()  # the state may still have a table that the standby's history has dropped
+        tables = await run_preemptible(lambda: list(tables_in(definitions)))
+        await self._commit_step(record, step, differences(self._catalog, state, tables), definitions, [])
+
+    async def _wait_for_purge(self) -> None:
+        while any(await stored_rows(self._coordinator, codec.DROPPED_PREFIX)):
+            await self._instance.clock.sleep(PAUSE_SECONDS)
 
     # ---- rows as files ---------------------------------------------------------------------------
 
-    async def _begin_landing(self, step: Step, definitions: Versions) -> Record:
+    async def _begin_first(self, before: Record, step: Step, definitions: Versions) -> Record:
         async def begin(transaction: Transaction) -> Record:
-            record = await locked_record(transaction)
-            if record is None or record.applied:
-                raise _overtaken()
-            if record.landing == step.at:
-                return record
-            if not record.landing:
-                await self._check_unused()
-                await put_aside(transaction, definitions)
-                await take_oids(transaction, definitions)
-            position = _MIXED if record.landing else b""
-            record = replace(record, cluster=step.backup.cluster, landing=step.at, position=position)
+            record = _unmoved(await locked_record(transaction), before).begin_landing(step.backup, step.at)
+            await self._check_unused()
+            await put_aside(transaction, definitions)
+            await take_oids(transaction, definitions)
             write_record(transaction, record)
             return record
 
@@ -147,10 +163,10 @@ class Applier:
         async def begin(transaction: Transaction) -> Record:
             await transaction.claim(_TURN)
             record = _unmoved(await locked_record(transaction), before)
-            if record.landing != step.at or record.position == _MIXED:
+            if record.landing != step.at or record.stage is not Stage.LANDING:
                 await note_landed(transaction, tables)
                 await take_oids(transaction, definitions)
-                record = replace(record, landing=step.at, position=b"")
+                record = record.begin_landing(step.backup, step.at)
                 write_record(transaction, record)
             return record
 
@@ -164,7 +180,7 @@ class Applier:
 
         async def end(transaction: Transaction) -> Record:
             await transaction.claim(_TURN)
-            record = replace(_unmoved(await locked_record(transaction), before), position=_MIXED)
+            record = _unmoved(await locked_record(transaction), before).abandon_landing()
             write_record(transaction, record)
             return record
 
@@ -207,15 +223,14 @@ class Applier:
                 async for part in parts:
                     transaction.put_all(list(part.items()), ())  # nobody else writes at a standby
                     await transaction.stream()
-            named = dict(definitions)
-            if before.landing > before.applied > 0:  # a later step may still need what has landed
-                named[LANDED] = await landed_row(self._catalog) if step.at < before.landing else None
-            changes = await write_definitions(self._catalog, transaction, named, passed, is_whole=step.is_whole)
+            named = definitions | {LANDED: None} if before.landing > before.applied else definitions
+            is_whole = step.doubt is not None or not before.applied
+            changes = await write_definitions(self._catalog, transaction, named, passed, is_whole=is_whole)
             await lock_changed(self._instance, owner, changes)
-            record = still(await locked_record(transaction))
-            cluster = record.cluster or step.backup.cluster
-            moved = replace(record, applied=step.at, applied_us=step.time_us, cluster=cluster, position=b"", error="")
-            write_record(transaction, moved)
+            record = still(await locked_record(transaction)).advance(step.backup, step.at, step.time_us)
+            if step.doubt is not None:
+                record = record.verify(self._instance.cluster_id, step.doubt.value)
+            write_record(transaction, record)
             return changes
 
         await self._publish(write)
@@ -227,12 +242,13 @@ class Applier:
             if await read_record(self._coordinator) != before:
                 raise _overtaken()
             await self._catalog.catch_up()
+            lacking = await left_behind(self._catalog)
             rows = await without_unfinished(self._catalog) | positions
             changes = await write_definitions(self._catalog, transaction, rows, [], is_whole=False)
             await lock_changed(self._instance, owner, changes)
             if await locked_record(transaction) != before:
                 raise _overtaken()
-            await end_record(transaction, replace(before, error=error))
+            await end_record(transaction, replace(before, error=error, lacking=lacking))
             await take_numbers(transaction)
             return changes
 
@@ -248,7 +264,7 @@ class Applier:
                 await self._catalog.publisher.commit(transaction, changes)
             finally:  # readers stay out until the outcome is known
                 while transaction.undecided:
-                    await self._instance.clock.sleep(_UNDECIDED_SECONDS)
+                    await self._instance.clock.sleep(_POLL_SECONDS)
                 locks.release_all(owner)
 
         try:
@@ -267,14 +283,15 @@ def _overtaken() -> TransactionError:
 
 
 def _unmoved(record: Record | None, before: Record) -> Record:
-    """Raises: 40001 if another controller has taken a step, or has begun or ended a landing."""
-    if record is None or _stage(record) != _stage(before):
+    """Raises: 40001 if another controller has taken a step, or an operator has chosen other backups."""
+    if record is None or _basis(record) != _basis(before):
         raise _overtaken()
     return record
 
 
-def _stage(record: Record) -> tuple[int, int, bool]:
-    return record.applied, record.landing, record.position == _MIXED
+def _basis(record: Record) -> tuple[object, ...]:
+    """All that a step relies on."""
+    return record.stage, record.applied, record.landing, record.witness, record.place, record.cluster, record.resync
 
 
 async def _passed(changes: Changes, definitions: Versions) -> list[Table]:
@@ -305,32 +322,3 @@ async def _as_versions(state: State, spans: list[tuple[bytes, bytes]]) -> Parts:
     async with aclosing(state.rows(spans)) as parts:
         async for rows in parts:
             yield dict(rows)
-
-
-async def _differences(coordinator: Coordinator, state: State, keys: Keys) -> Parts:
-    """The writes that make this cluster's rows those of a state. Rows of other tables are left to the purge."""
-
-    def wanted(rows: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
-        return {key: row for key, row in each(rows) if keys.key(key) is not None or key.startswith(_COMMIT_KEYS)}
-
-    async def stretches() -> AsyncGenerator[tuple[list[tuple[bytes, bytes]], bytes], None]:
-        async with aclosing(state.rows(_ROWS)) as parts:
-            async for rows in parts:
-                if rows:
-                    yield rows, rows[-1][0] + b"\x00"
-        yield [], META_START
-
-    start = KEY_SPACE_START
-    async with aclosing(stretches()) as theirs:
-        async for rows, end in theirs:
-            new = await run_preemptible(wanted, rows)
-            reader = coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
-            try:
-                async with aclosing(reader.scan(start, end)) as chunks:
-                    async for chunk in chunks:
-                        own = await run_preemptible(wanted, list(chunk))
-                        yield {key: row for key, old in own.items() if (row := new.pop(key, None)) != old}
-            finally:
-                await reader.rollback()
-            yield dict(new)
-            start = end

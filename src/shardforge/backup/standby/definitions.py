@@ -26,6 +26,7 @@ from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Database, Index, Schema, Table
 from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.keyspace import storage_number
+from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.snapshot import KIND_OF, Change, Descriptor
 from shardforge.sql.catalog.store import CatalogStore
@@ -109,6 +110,17 @@ async def take_numbers(transaction: Transaction) -> None:
     await continue_numbers(transaction, counter, is_promotion=True)
 
 
+async def left_behind(catalog: CatalogStore) -> tuple[str, ...]:
+    """Name the replication slots and subscriptions that are aside. A promoted cluster does not have them."""
+    slot_rows, described = await stored_rows(catalog.coordinator, _ASIDE + slots.PREFIX, _ASIDE + codec.CATALOG_PREFIX)
+    lasting = (slot for _, row in slot_rows if not (slot := slots.decode_slot(row)).temporary)
+    objects = await run_preemptible(lambda: [codec.decode_row(row) for _, row in each(described)])
+    found = [("replication slot", slot.name, slot.database) for slot in lasting]
+    found += [("subscription", one.name, database) for database, one in objects if isinstance(one, Subscription)]
+    databases = {database.id: database.name for database in catalog.databases()}
+    return tuple(f'{kind} "{name}" in database "{databases[oid]}"' for kind, name, oid in found if oid in databases)
+
+
 def plan_of(tables: Iterable[Table]) -> Plan:
     """The plan of a restore in which every table keeps its numbers."""
     return Plan((), tuple((table, table) for table in tables), {})
@@ -152,7 +164,7 @@ async def write_definitions(
     keys = [key for key in rows if key.startswith(codec.CATALOG_PREFIX)]
     transaction.begin_statement()
     stored = dict(zip(keys, await transaction.get_many(keys), strict=True))
-    translation = _Translation(catalog, aside, passed)
+    translation = _Translation(catalog, aside, passed, is_whole=is_whole)
     await run_preemptible(translation.take, rows, stored)
     writes = translation.writes
     for dropped in await run_preemptible(translation.lost):
@@ -170,7 +182,9 @@ async def write_definitions(
 class _Translation:
     """Turns changed rows of the first cluster into this one's writes and changes. Its methods yield."""
 
-    def __init__(self, catalog: CatalogStore, aside: Mapping[bytes, bytes], passed: list[Table]) -> None:
+    def __init__(
+        self, catalog: CatalogStore, aside: Mapping[bytes, bytes], passed: list[Table], *, is_whole: bool
+    ) -> None:
         self.writes: Versions = {}
         self.removed: list[Change] = []
         self.made: list[Change] = []
@@ -181,6 +195,7 @@ class _Translation:
         self._aside: Versions = dict(aside)
         self._names: Versions = {}
         self._passed = passed
+        self._is_whole = is_whole
         self._replaced: list[Table] = []
         """The tables as rows have named them that change now."""
 
@@ -212,7 +227,12 @@ class _Translation:
             new = replace(new, readable_from=old.readable_from)
         if old == new:
             return
-        if isinstance(new, Table):
+        # A whole state may be of another history, in which the same oid names another object.
+        is_other = self._is_whole and old is not None and KIND_OF[type(old)] not in ("database", "role", "schema")
+        if isinstance(new, Table) and is_other:
+            self.ahead.append(storage_number(new))
+            new = replace(new, readable_from={})
+        elif isinstance(new, Table):
             new = self._with_own_times(database, new, filled)
         names = [] if new is None else names_of(database, new)
         if old is not None:
@@ -221,7 +241,11 @@ class _Translation:
                 self._names.setdefault(name, None)
             kind = KIND_OF[type(old)]
             # Objects may have swapped their names. Only these kinds bear that without leaving first.
-            if new is None or (old_names != names and kind not in ("relation", "database", "role", "schema")):
+            if (
+                new is None
+                or is_other
+                or (old_names != names and kind not in ("relation", "database", "role", "schema"))
+            ):
                 self.removed.append(Change(kind, was_in, old.id, None))
             if isinstance(old, Table):
                 self._replaced.append(old)
@@ -251,6 +275,7 @@ class _Translation:
             living += [one for one in relations if isinstance(one, Table) and one.id not in changed]
         named = _places(living)
         guards = {(storage_number(one), key.constraint_oid) for one in living for key in one.indexes if key.guarded}
+        guards |= named  # in another history, the oid of a constraint may be the number of an index
         found = []
         for table in each(self._replaced):
             if places := _places([table]) - named:

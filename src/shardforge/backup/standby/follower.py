@@ -7,18 +7,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from shardforge.backup.archive import Archive, Backup, Survey, id_of, timeline_of
+from shardforge.backup.archive import Archive, Survey, id_of
 from shardforge.backup.standby.applying import Applier
+from shardforge.backup.standby.history import Doubt, own_doubt
+from shardforge.backup.standby.offer import RESYNC_HINT, Offer, hindrance, offer_of, readable, without_manifest
 from shardforge.backup.standby.record import RECORD_KEY, Record, locked_record, read_record, record_in, write_record
 from shardforge.backup.standby.sequences import further_positions
 from shardforge.backup.standby.source import OpenFollowed, watched
-from shardforge.backup.standby.steps import Step, followed_line, is_at_its_goal, is_still_wanted, next_step
+from shardforge.backup.standby.status import Activity
+from shardforge.backup.standby.steps import Step, is_at_its_goal, is_still_wanted, next_step
 from shardforge.backup.standby.troubles import (
     Damage,
     Failures,
@@ -43,7 +46,7 @@ LOOK_SECONDS: Final = 1.0
 FORGET: Final = Method("standby.forget", NOTHING, NOTHING)
 """Has a process give up the numbers that it reserved before its cluster was a standby."""
 
-_Orders = tuple[str, str, bool, int]
+_Orders = tuple[object, ...]
 
 log = logging.getLogger("shardforge.standby")
 
@@ -65,10 +68,27 @@ class Follower:
         self._position = b""
         """How far a landing was then."""
         self._lost_place = ""
-        """Why the promotion goes on without the place; empty: it does not."""
+        """Why `promote --now` goes on without the place; empty: it does not."""
         self._damaged: dict[str, Damage] = {}
         """The backups that are left out, by their folders. The next controller finds them again."""
+        self._doubt: Doubt | None = None
+        """Why the present step is a comparison."""
+        self._succeeded_ns: int | None = None
+        """When it has last made progress, or has begun to try."""
         self._coordinator.membership.calls.answer(FORGET, self._forget)
+
+    def activity(self, record: Record) -> Activity:
+        """What the status adds to the record. Only the controller's follower knows it."""
+        now_ns = self._instance.clock.monotonic_ns()
+        if self._succeeded_ns is None:  # the job may never get as far as its first attempt
+            self._succeeded_ns = now_ns
+        return Activity(self._own_doubt(record) or self._doubt, (now_ns - self._succeeded_ns) / 1e9)
+
+    def _own_doubt(self, record: Record) -> Doubt | None:
+        return own_doubt(record, self._instance.cluster_id, self._coordinator.cluster_version)
+
+    def _note_progress(self) -> None:
+        self._succeeded_ns = self._instance.clock.monotonic_ns()
 
     async def _forget(self, _sender: int = 0, _: None = None) -> None:
         self._instance.catalog.forget_reserved()
@@ -82,7 +102,7 @@ class Follower:
             pass
 
     async def _end(self) -> None:
-        self._orders = None
+        self._orders = self._doubt = self._succeeded_ns = None
 
     async def _pause(self) -> None:
         """Wait for the next attempt. The pause grows with the failures, but no operator waits for it."""
@@ -99,12 +119,14 @@ class Follower:
         rows = () if leader is None else leader.applied.newest_in(RECORD_KEY, prefix_end(RECORD_KEY))
         return next((record_in(row) for _, row in rows), None)
 
-    def _is_promoting(self) -> bool:
+    def _forfeits(self) -> bool:
         record = self._seen_record()
-        return record is not None and record.promoting
+        return record is not None and record.forfeits
 
     async def _advance(self) -> bool:
         """Take one step, or end a promotion. Return whether more may be done at once."""
+        if self._succeeded_ns is None:
+            self._note_progress()
         record = await read_record(self._coordinator)
         if record is None:
             return False
@@ -131,12 +153,9 @@ class Follower:
             return False
         archive = await self._archive(record)
         try:
-            # A full backup ends long after later ones. It matters only to a standby that they do not take on.
-            needs_all = record.promoting or record.error or self._damaged
-            survey = await (archive.survey(id_of(record.applied)) if needs_all else archive.recent())
-            return await self._go_on(archive, survey, record)
+            return await self._go_on(archive, await self._survey(archive, record), record)
         except UnreadableError as error:
-            backup = next((one for one in (await archive.survey()).usable if one.folder == error.folder), None)
+            backup = next((one for one in readable(await archive.survey()) if one.folder == error.folder), None)
             if backup is None:  # it is merged or pruned, or the survey leaves it out by now
                 return True
             if not is_damaged(backup, error, await archive.place.names(backup.id)):
@@ -145,33 +164,70 @@ class Follower:
             self._damaged[error.folder] = Damage(error.message, self._instance.clock.monotonic_ns())
             return True
 
+    async def _survey(self, archive: Archive, record: Record) -> Survey:
+        """List only the newest backups, as long as each begins just where the standby is.
+
+        Otherwise earlier folders matter too: a full backup ends long after later ones, and the witness may be gone.
+        """
+        if not (record.promoting or record.error or self._damaged or self._own_doubt(record)):
+            survey = await archive.recent()
+            step = next_step(offer_of(survey, record, {}), record, self._instance.clock.wall_us())
+            if step is None or (step.doubt is None and step.backup.after == record.witness):
+                return survey
+        return await archive.survey("" if record.resync else id_of(record.applied))
+
     async def _go_on(self, archive: Archive, survey: Survey, record: Record) -> bool:
-        line = followed_line(survey.usable, record)
-        if line and line[-1].time_us > record.newest_us:
-            await self._note(record, partial(replace, newest_us=line[-1].time_us))
-            record = replace(record, newest_us=line[-1].time_us)
-        step = next_step(line, record, self._instance.clock.wall_us(), self._damaged)
+        offer = offer_of(survey, record, {folder: damage.reason for folder, damage in self._damaged.items()})
+        if offer.backups and (last := offer.backups[-1]).until > record.newest:
+            await self._note(record, partial(replace, newest=last.until, newest_us=last.time_us))
+            record = replace(record, newest=last.until, newest_us=last.time_us)
+        step = next_step(offer, record, self._instance.clock.wall_us(), self._own_doubt(record))
+        if step is not None and step.doubt is not None and step.doubt is not self._doubt:
+            log.warning("all rows are compared with backup %s, because %s", step.backup.id, step.doubt.value)
+        self._doubt = None if step is None else step.doubt
         if step is not None:
             await self._take(archive, survey, record, step)
+            self._doubt = None
+        elif record.promoting:
+            await self._end_promotion(archive, survey, offer, record)
+        elif self._forget_damage():
             return True
-        if not record.promoting and self._forget_damage():
-            return True
-        hindrance = _hindrance(survey, line, record, self._damaged)
-        if not record.promoting:
-            await self._note_error(record, hindrance)
-        elif is_at_its_goal(line, record):
-            later = [Changes(archive, one, record.applied, one.until) for one in line if one.until > record.applied]
-            await self._promote(
-                record, await further_positions(self._instance.catalog, later, self._damaged), hindrance
-            )
         else:
-            await self._give_up(record, hindrance or "there is no backup of that moment")
-        return False
+            obstacle = self._obstacle(survey, offer, record)
+            await self._note_error(record, obstacle)
+            self._is_doubted = bool(obstacle) and not await archive.is_there()  # it may have been begun anew
+        self._note_progress()
+        return step is not None
+
+    def _obstacle(self, survey: Survey, offer: Offer, record: Record) -> str:
+        """Why a standby that has no step is not as far as the backups have been; empty if it is, or will be."""
+        doubt = self._own_doubt(record)
+        step = next_step(offer, replace(record, delay_seconds=0.0, promoting=False), 0, doubt)
+        found = hindrance(survey, offer, record, can_advance=step is not None)
+        if found or doubt is None or not doubt.is_break or record.forfeits:
+            return found
+        return f"no backup of a moment that the standby may show can be read whole. {RESYNC_HINT}"
+
+    async def _end_promotion(self, archive: Archive, survey: Survey, offer: Offer, record: Record) -> None:
+        """Promote a standby that has no step left, unless that would give up more than the operator has said."""
+        obstacle, doubt = self._obstacle(survey, offer, record), self._own_doubt(record)
+        if not obstacle and (lost := without_manifest(survey, record)):
+            if (await archive.survey(lost[0])).folders.get(lost[0]) != survey.folders[lost[0]]:
+                return  # a listing is no snapshot, and the backup was being finished
+            obstacle = f"backup {lost[0]} has lost its manifest"
+        is_complete = is_at_its_goal(offer.backups, record) and doubt is None and (record.promote_to_us or not obstacle)
+        if is_complete or record.forfeits:
+            later = [one for one in offer.backups if one.until > record.applied]
+            # The definitions of a later release may not be readable, but a damaged backup is read as far as it can be.
+            known = (one for one in later if one.folder in self._damaged or one.folder not in offer.refused)
+            changes = [Changes(archive, one, record.applied, one.until) for one in known]
+            positions = await further_positions(self._instance.catalog, changes, self._damaged)
+            await self._promote(record, positions, obstacle)
+        else:
+            await self._give_up(record, obstacle or "there is no backup of that moment")
 
     async def _take(self, archive: Archive, survey: Survey, record: Record, step: Step) -> None:
-        """Apply a step, unless an operator asks for an earlier moment meanwhile."""
-        if step.is_whole and record.applied:
-            log.warning("backup %s does not continue what the standby has: all rows are compared", step.backup.id)
+        """Apply a step, unless an operator asks for something else meanwhile."""
         catalog, clock = self._instance.catalog, self._instance.clock
         had_passwords = catalog.has_passwords
         applying = spawn(self._applier.apply(archive, survey.usable, record, step))
@@ -179,7 +235,7 @@ class Follower:
             while not (await asyncio.wait({applying}, timeout=LOOK_SECONDS))[0]:
                 seen = self._seen_record()
                 if seen is not None and not is_still_wanted(step, record, seen, clock.wall_us()):
-                    log.info("backup %s is not applied to its end: an earlier moment is wanted", step.backup.id)
+                    log.info("backup %s is not applied to its end: another moment is wanted", step.backup.id)
                     return
             if (error := applying.exception()) is not None:  # its task has logged a bug already
                 raise error if isinstance(error, DatabaseError | OSError) else internal_error(error)
@@ -202,17 +258,17 @@ class Follower:
         """The backups that are followed. They stay the same object where they can, because it knows the manifests."""
         name = record.place, record.key_file
         if self._opened is None or self._opened[0] != name or self._is_doubted:
-            archive = await watched(self._open(*name), self._is_promoting)
+            archive = await watched(self._open(*name), self._forfeits, self._note_progress)
             if self._opened is None or (self._opened[0], self._opened[1].header) != (name, archive.header):
                 self._opened, self._damaged = (name, archive), {}
             self._is_doubted = False
         return self._opened[1]
 
     async def _fail(self, record: Record, error: DatabaseError) -> None:
-        """Tell of an error. If it lasts, a promotion goes on without the place, or is given up."""
+        """Tell of an error. If it lasts, a promotion is given up. Only `--now` goes on without the place."""
         lasts = self._failures.add(error, self._instance.clock.monotonic_ns())
         self._is_doubted |= is_of_the_place(error)
-        if record.promoting and lasts and is_of_the_place(error) and is_at_its_goal([], record):
+        if record.forfeits and lasts and is_of_the_place(error):
             self._lost_place = error.message
         elif record.promoting and lasts:
             await self._give_up(record, error.message)
@@ -224,10 +280,12 @@ class Follower:
     async def _give_up(self, record: Record, error: str) -> None:
         """End a promotion without effect. The standby goes on following, so it can be asked for again."""
         log.warning("the standby is not promoted: %s", error)
-        await self._note(record, partial(replace, promoting=False, promote_to_us=0, error=error))
+        await self._note(record, partial(replace, promoting=False, promote_to_us=0, promote_now=False, error=error))
         self._orders = None  # the next promotion begins anew, although it may be asked for in the same words
 
     async def _promote(self, record: Record, positions: Versions, error: str) -> None:
+        if (doubt := self._own_doubt(record)) is not None:
+            error = "; ".join(filter(None, (f"the rows were not compared, although {doubt.value}", error)))
         await self._forget()
         await self._coordinator.membership.calls.everywhere(FORGET, None)
         await self._applier.promote(record, positions, error)
@@ -253,25 +311,4 @@ class Follower:
 
 
 def _orders(record: Record) -> _Orders:
-    return record.place, record.key_file, record.promoting, record.promote_to_us
-
-
-def _hindrance(survey: Survey, line: list[Backup], record: Record, damaged: Mapping[str, Damage]) -> str:
-    """Why a standby that has no step does not get the newest backup at its place; empty if it will in time."""
-    undelayed = replace(record, delay_seconds=0.0)
-    if damaged and next_step(line, undelayed, 0) is not None and next_step(line, undelayed, 0, damaged) is None:
-        folder = max(damaged)
-        return f"backup {folder} cannot be applied: {damaged[folder].reason}"
-    newest = max(line[-1].id if line else "", id_of(record.applied))
-    if unusable := [name for name in survey.unusable if name > newest]:
-        return f"backup {unusable[0]} cannot be applied: {survey.unusable[unusable[0]]}"
-    if survey.usable and survey.usable[-1].id > newest:
-        return f"another cluster, {survey.usable[-1].cluster}, has taken the place over"
-    if record.applied and not survey.usable:  # a folder that is not mounted looks like an empty one
-        return "the place has no backups any more"
-    if record.promoting and record.promote_to_us > (line[-1].time_us if line else record.applied_us):
-        return f"the place shows no backup up to {shown(record.promote_to_us)}"  # another node may see more of it
-    if line and not record.applied and not record.promoting:
-        first_us = min(timeline_of([backup]).time_of(backup.since) for backup in line)
-        return f"no backup is as old as the delay yet: the first moment is {shown(first_us)}"
-    return ""
+    return record.place, record.key_file, record.resync, record.promoting, record.promote_to_us, record.promote_now

@@ -8,6 +8,7 @@ Whoever changes a row locks the record first. The record moves in the transactio
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -23,12 +24,30 @@ from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.internal import transact
 
 if TYPE_CHECKING:
+    from shardforge.backup.archive import Backup
     from shardforge.sql.catalog.store import CatalogStore
     from shardforge.sql.session.instance import Instance
 
 RECORD_KEY: Final = meta_key("standby", "record")
 PROMOTED_KEY: Final = meta_key("standby", "promoted")
 _LOOK_SECONDS: Final = 0.1
+_ABANDONED: Final = b"mixed"
+"""The position that stands for `Stage.ABANDONED`, as release 0.5.0 reads it."""
+
+
+class Stage(Enum):
+    """Which rows a standby stores beside those that it shows. The methods of `Record` are the transitions."""
+
+    EMPTY = auto()
+    """It has taken no rows yet."""
+    LANDING = auto()
+    """The rows of the moment `landing` arrive as files. No query reads them until their step commits."""
+    ABANDONED = auto()
+    """A landing was given up, so no more files arrive. Some of its rows may be there."""
+    PURGING = auto()
+    """A comparison has dropped tables whose numbers later backups may use. No step begins until their rows are gone."""
+    SETTLED = auto()
+    """It stores the moment `applied`, and nothing later."""
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -56,6 +75,54 @@ class Record(msgspec.Struct, frozen=True):
     """The key up to which they are there."""
     begun_us: int = 0
     """When the cluster began to follow, by its own clock."""
+
+    # A node of release 0.5.0 drops the following fields when it writes the record.
+    witness: Timestamp = Timestamp(0)
+    """The end of the last backup from which rows were taken."""
+    verified_as: str = ""
+    """The standby's own cluster id when it was empty, or has last compared all rows. `recover` changes that id."""
+    resync: bool = False
+    """Whether an operator has asked for a comparison, which may also lead to an earlier moment."""
+    purging: bool = False
+    compared: str = ""
+    compared_us: int = 0
+    """The reason and the moment of the last comparison."""
+    newest: Timestamp = Timestamp(0)
+    """The timestamp of `newest_us`."""
+    promote_now: bool = False
+    lacking: tuple[str, ...] = ()
+    """The primary's replication slots and subscriptions, in words. Only the last record has them."""
+
+    @property
+    def stage(self) -> Stage:
+        """The stage that the stored fields stand for."""
+        if self.landing > self.applied:
+            return Stage.ABANDONED if self.position == _ABANDONED else Stage.LANDING
+        if not self.applied:
+            return Stage.EMPTY
+        return Stage.PURGING if self.purging else Stage.SETTLED
+
+    @property
+    def forfeits(self) -> bool:
+        """Whether an operator has given up all that the standby lacks. Release 0.5.0 names its moment instead."""
+        return self.promoting and (self.promote_now or (not self.witness and 0 < self.promote_to_us <= self.applied_us))
+
+    def begin_landing(self, backup: Backup, at: Timestamp) -> Record:
+        """The record under which the rows of a backup's moment may land."""
+        return replace(self, cluster=backup.cluster or self.cluster, witness=backup.until, landing=at, position=b"")
+
+    def abandon_landing(self) -> Record:
+        """The record under which no more files land."""
+        return replace(self, position=_ABANDONED)
+
+    def advance(self, backup: Backup, at: Timestamp, time_us: int) -> Record:
+        """The record that commits with the rows of a backup's moment. It ends any landing."""
+        return replace(self.begin_landing(backup, at), applied=at, applied_us=time_us, purging=False, error="")
+
+    def verify(self, cluster_id: str, reason: str) -> Record:
+        """The record of a standby that has just advanced by a comparison."""
+        compared = replace(self, compared=reason, compared_us=self.applied_us)
+        return replace(compared, verified_as=cluster_id, resync=False, purging=True)
 
 
 CALLED_OFF: Final = Record("")
@@ -99,10 +166,13 @@ async def write_promoted(transaction: Transaction, last: Record | None) -> None:
     await put_locked(transaction, {PROMOTED_KEY: None if last is None else msgspec.msgpack.encode(last)})
 
 
-async def begin_following(instance: Instance, place: str, key_file: str = "", delay_seconds: float = 0.0) -> Record:
-    """Make an empty cluster a standby. A standby of that place takes the new key file and delay.
+async def begin_following(
+    instance: Instance, place: str, key_file: str = "", delay_seconds: float = 0.0, resync_with: Backup | None = None
+) -> Record:
+    """Make an empty cluster a standby. A standby takes the new place, key file and delay.
 
-    Raises: QueryError 55000 if the cluster is not empty, follows another place, or is being promoted.
+    `resync_with`: a standby turns to the cluster of this backup, and compares all rows.
+    Raises: QueryError 55000 if the cluster is not empty, or is being promoted.
     """
 
     async def begin(transaction: Transaction) -> Record:
@@ -113,11 +183,12 @@ async def begin_following(instance: Instance, place: str, key_file: str = "", de
             await write_promoted(transaction, None)
         elif record.promoting:
             raise QueryError("this standby is being promoted", "55000")
-        elif record.place != place and (record.applied or record.landing):
-            raise QueryError("this cluster is the standby of another place", "55000")
-        if record is None or record.place != place:
-            record = Record(place, begun_us=instance.clock.wall_us())
-        record = replace(record, key_file=key_file, delay_seconds=delay_seconds)
+        if record is None or (record.stage is Stage.EMPTY and record.place != place):
+            record = Record(place, begun_us=instance.clock.wall_us(), verified_as=instance.cluster_id)
+        elif resync_with is not None and record.stage is not Stage.EMPTY:
+            newest, newest_us = resync_with.until, resync_with.time_us
+            record = replace(record, resync=True, cluster=resync_with.cluster, newest=newest, newest_us=newest_us)
+        record = replace(record, place=place, key_file=key_file, delay_seconds=delay_seconds)
         write_record(transaction, record)
         return record
 
@@ -154,7 +225,7 @@ async def ask_promotion(coordinator: Coordinator, to_us: int = 0, *, now: bool =
             )
             raise QueryError(message, "22023", hint=hint)
         wanted_us = record.applied_us if now else to_us
-        write_record(transaction, replace(record, promoting=True, promote_to_us=wanted_us, error=""))
+        write_record(transaction, replace(record, promoting=True, promote_to_us=wanted_us, promote_now=now, error=""))
 
     await transact(coordinator, ask)
 

@@ -11,17 +11,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from shardforge.backup import ownership
+from shardforge.backup.archive import Archive, Backup
 from shardforge.backup.schedule.job import back_up_now
 from shardforge.backup.schedule.record import iso
 from shardforge.backup.schedule.series import spans_of
 from shardforge.backup.standby import record as records
+from shardforge.backup.standby.history import descends, followed_line
+from shardforge.backup.standby.offer import RESYNC_HINT, readable
 from shardforge.backup.standby.source import OpenFollowed, watched
-from shardforge.backup.standby.steps import followed_line
 from shardforge.config import values
 from shardforge.config.live import ClusterRole
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.session.cluster.system_settings import change_role, change_settings, read_settings
 from shardforge.txn.coordinator import Transaction
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
@@ -44,11 +47,17 @@ class Roles:
 
     # ---- follow ----------------------------------------------------------------------------------
 
-    async def follow(self, place: str, key_file: str, delay_seconds: float) -> None:
-        """Make an empty cluster a standby, or give a standby another key file and delay. Raises: 55000."""
+    async def follow(self, place: str, key_file: str, delay_seconds: float, *, resync: bool = False) -> None:
+        """Make an empty cluster a standby, or give a standby another place, key file and delay. Raises: 55000.
+
+        `resync`: a standby replaces its rows with those of the newest backup there, whichever cluster has made it.
+        """
         instance, before = self._instance, ClusterRole.STANDBY
         _check_paths(place, key_file)
-        await self._open(place, key_file)
+        archive = await self._open(place, key_file)
+        resync_with = await self._newest_for_resync(archive) if resync else None
+        if not resync:
+            await self._check_move(archive, place)
 
         async def stop_writes(transaction: Transaction, role: ClusterRole) -> ClusterRole:
             nonlocal before
@@ -60,12 +69,30 @@ class Roles:
 
         await change_role(instance, stop_writes)
         try:
-            await records.begin_following(instance, place, key_file, delay_seconds)
+            await records.begin_following(instance, place, key_file, delay_seconds, resync_with)
         except QueryError:  # a client has made something in between, or a promotion has come
             if before is not ClusterRole.STANDBY:
                 await self._leave_standby(before)
             raise
         await change_role(instance, _standby_while_recorded)  # a promotion may have come between the two steps
+
+    async def _newest_for_resync(self, archive: Archive) -> Backup:
+        if self._coordinator.cluster_version < ClusterVersion.V0_6:
+            message = f"--resync needs cluster version {ClusterVersion.V0_6.label}"
+            raise QueryError(message, "55000", hint="Finish the upgrade of the standby.")
+        if not (backups := await archive.backups()):
+            raise QueryError("no backup at that place can be restored", "55000")
+        return backups[-1]
+
+    async def _check_move(self, archive: Archive, place: str) -> None:
+        """Raises: 55000 if a standby that has rows would turn to a place that is not its primary's."""
+        record = await records.read_record(self._coordinator)
+        if record is None or record.place == place or record.stage is records.Stage.EMPTY:
+            return
+        backups = await archive.backups()
+        if not record.cluster or (backups and not descends(backups[-1], record.cluster)):
+            message = "this cluster is the standby of another place, and its primary has not made these backups"
+            raise QueryError(message, "55000", hint=RESYNC_HINT)
 
     async def _leave_standby(self, then: ClusterRole) -> None:
         """Give a standby another role, unless it applies backups."""
@@ -103,9 +130,15 @@ class Roles:
         is_short = now and last.newest_us > last.applied_us
         return last.applied_us, last.error or (f"it has a backup of {iso(last.newest_us)}" if is_short else "")
 
+    async def lacking(self) -> list[str]:
+        """The former primary's replication slots and subscriptions, which a promoted cluster does not have."""
+        last = await records.read_promoted(self._coordinator)
+        return [] if last is None else list(last.lacking)
+
     async def _check_moment(self, record: records.Record, to_us: int) -> None:
         """Raises: 22023 unless the backups have a moment. The standby would run through its delay to find that out."""
-        spans = spans_of(followed_line(await (await self._open(record.place, record.key_file)).backups(), record))
+        archive = await self._open(record.place, record.key_file)
+        spans = spans_of(followed_line(readable(await archive.survey()), record))
         if not any(first <= to_us <= last for first, last in spans):
             earlier = max((last for _, last in spans if last < to_us), default=0)
             hint = f"The last one before it is {iso(earlier)}." if earlier else ""
@@ -171,7 +204,7 @@ class Roles:
         backups = await archive.backups()
         while backups and 0 <= backups[-1].until - await oracle.next() < _AHEAD_MAX_US:
             await instance.clock.sleep(_AGAIN_SECONDS)
-        followed = {last.cluster, *(backup.cluster for backup in followed_line(backups, last))}
+        followed = [last.cluster] if last.cluster else [backup.cluster for backup in followed_line(backups, last)]
         # The claim comes first, because the settings start the schedule, which another cluster's place would refuse.
         await ownership.inherit(archive, backups, instance.cluster_id, await oracle.next(), followed)
         chosen = {"backup.destination": last.place, "backup.key_file": last.key_file}

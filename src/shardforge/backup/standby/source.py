@@ -1,4 +1,4 @@
-"""The place that a standby reads. A slow one is waited for, except by a promotion."""
+"""The place that a standby reads. A slow one is waited for, except by `promote --now`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shardforge.errors import DatabaseError, StorageError, unsupported
 from shardforge.scheduler.waiting import spawn
 
 SILENCE_SECONDS: Final = 5.0
-"""A promotion goes on without a place that has failed, or has not answered, for this long."""
+"""`promote --now` goes on without a place that has failed, or has not answered, for this long."""
 
 T = TypeVar("T")
 OpenFollowed = Callable[[str, str], Awaitable[Archive]]
@@ -30,16 +30,24 @@ async def open_source(place: str, key_file: str) -> Archive:
     return await Archive.open(await on_place_thread(lambda: StoredPlace(place)), Path(key_file) if key_file else None)
 
 
-async def watched(opening: Awaitable[Archive], is_hurried: Callable[[], bool]) -> Archive:
-    """An archive that only reads. Its place raises SourceError, also after a silence while `is_hurried`."""
+async def watched(
+    opening: Awaitable[Archive], is_hurried: Callable[[], bool], on_rows: Callable[[], None] = lambda: None
+) -> Archive:
+    """An archive that only reads. Its place raises SourceError, also after a silence while `is_hurried`.
+
+    `on_rows` is called whenever a part of a backup's file has arrived.
+    """
     archive = await _answer(opening, is_hurried)
-    return Archive(_Watched(archive.place, is_hurried), archive.header, archive.codec, archive.run, archive.token)
+    return Archive(
+        _Watched(archive.place, is_hurried, on_rows), archive.header, archive.codec, archive.run, archive.token
+    )
 
 
 class _Watched:
     """The `Place` of `watched`."""
 
-    def __init__(self, place: Place, is_hurried: Callable[[], bool]) -> None:
+    def __init__(self, place: Place, is_hurried: Callable[[], bool], on_rows: Callable[[], None]) -> None:
+        self._on_rows = on_rows
         self._place = place
         self._is_hurried = is_hurried
 
@@ -47,7 +55,9 @@ class _Watched:
         return await _answer(self._place.get(name), self._is_hurried)
 
     async def part(self, name: str, start: int, length: int) -> bytes:
-        return await _answer(self._place.part(name, start, length), self._is_hurried)
+        data = await _answer(self._place.part(name, start, length), self._is_hurried)
+        self._on_rows()
+        return data
 
     async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
         return await _answer(self._place.names(prefix, start), self._is_hurried)

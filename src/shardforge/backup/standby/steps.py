@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from shardforge.backup.archive import Backup
-from shardforge.backup.standby.record import Record
+from shardforge.backup.standby.history import Doubt, continues, doubt_about
+from shardforge.backup.standby.offer import Offer
+from shardforge.backup.standby.record import Record, Stage
 from shardforge.backup.state import tells_changes
 from shardforge.ids import Timestamp
 from shardforge.shard.timeline.timeline import Timeline
@@ -21,31 +23,13 @@ class Step(NamedTuple):
 
     backup: Backup
     at: Timestamp
-    is_whole: bool
-    """Whether it takes the whole state at that moment, because the backup does not tell all changes that lead there."""
+    doubt: Doubt | None = None
+    """Why all rows are compared. Without a doubt the first step lands a whole state, and later ones apply changes."""
 
     @property
     def time_us(self) -> int:
         """The time of the moment, in microseconds since 1970."""
         return Timeline(self.backup.timeline).time_of(self.at)
-
-
-def line_of(backups: Sequence[Backup], cluster: str) -> list[Backup]:
-    """The backups that may be of a cluster. Those of release 0.4.0 name none."""
-    return [backup for backup in backups if not cluster or backup.cluster in ("", cluster)]
-
-
-def followed_line(backups: Sequence[Backup], record: Record) -> list[Backup]:
-    """The backups that a standby may apply."""
-    if record.cluster or not backups:
-        return line_of(backups, record.cluster)
-    if not record.applied:
-        return line_of(backups, backups[-1].cluster)
-    # It has followed release 0.4.0. After an upgrade the backups go on, but another cluster begins with a full one.
-    first = next((backup for backup in backups if backup.cluster), None)
-    if first is None or (first.full and first.since == first.until):
-        return [backup for backup in backups if not backup.cluster]
-    return line_of(backups, first.cluster)
 
 
 def limit_of(record: Record, now_us: int) -> int | None:
@@ -55,40 +39,55 @@ def limit_of(record: Record, now_us: int) -> int | None:
     return now_us - round(record.delay_seconds * 1e6) if record.delay_seconds else None
 
 
-def next_step(backups: Sequence[Backup], record: Record, now_us: int, damaged: Collection[str] = ()) -> Step | None:
-    """The step to take with the backups of the standby's line; None: it is as far as it can or may be.
-
-    `damaged` are the folders of backups with a file that cannot be read.
-    """
-    limit_us, applied, landing = limit_of(record, now_us), record.applied, record.landing
-    ahead = [(backup, at) for backup in backups if (at := _last_moment(backup, limit_us)) > applied]
-    bridges = [found for found in ahead if tells_changes(found[0], applied) and found[0].folder not in damaged]
-    broken = _without_state(backups, damaged)
-    states = [found for found in ahead if found[0].id not in broken]
-    if applied and bridges:
-        backup, at = max(bridges, key=lambda found: (found[0].after, found[1]))
-        # Rows that have landed for a later moment are no changes up to this one, so only a comparison finds them.
-        if at >= landing or backup.id not in broken:
-            step = Step(backup, at, is_whole=at < landing)
-            if _is_put_off(step, record):
-                return None
-            return step._replace(at=landing) if applied < landing and _has_up_to(backup, landing, at) else step
-    if not states:
+def next_step(offer: Offer, record: Record, now_us: int, doubt: Doubt | None = None) -> Step | None:
+    """The step to take; None: the standby is as far as it can or may be. `doubt` is that about its own rows."""
+    if record.forfeits:
         return None
-    if not applied:
-        begun = [(backup, landing) for backup, at in states if _has_up_to(backup, landing, at)]
-        return Step(*max(begun or states, key=lambda found: found[1]), is_whole=True)
-    step = Step(*max(states, key=lambda found: found[1]), is_whole=True)
-    return None if _is_put_off(step, record) else step
+    limit_us, with_state = limit_of(record, now_us), offer.with_state()
+    allowed = [Step(one, _last_moment(one, limit_us)) for one in offer.backups if one.folder not in offer.refused]
+    states = [step for step in allowed if step.backup.folder in with_state]
+    if doubt is not None and ((step := _verification(states, record, doubt)) is not None or doubt.is_break):
+        return step
+    states = [step for step in states if step.at > record.applied]
+    if not record.applied:
+        return _first(states, record, offer.backups)
+    step = _by_changes(allowed, record, offer.backups)
+    if step is None and (step := _latest(states)) is not None:
+        step = step._replace(doubt=doubt_about(step.backup, record, offer.backups))
+    if step is None or _is_put_off(step, record):
+        return None
+    is_landing = step.doubt is None and record.landing > record.applied and _has_landing(step, record)
+    return step._replace(at=record.landing) if is_landing else step
 
 
-def _without_state(backups: Sequence[Backup], damaged: Collection[str]) -> set[str]:
-    """The ids of the damaged backups, and of those that continue one. The latter still tell their own changes."""
-    broken: set[str] = set()
-    for backup in backups if damaged else ():
-        if backup.folder in damaged or backup.base in broken:
-            broken.add(backup.id)
-    return broken
+def _verification(states: Sequence[Step], record: Record, doubt: Doubt) -> Step | None:
+    """A comparison that needs no new backup. Only an operator's may lead to an earlier moment."""
+    present = [Step(step.backup, record.applied) for step in states if step.backup.has(record.applied)]
+    least = 1 if doubt is Doubt.ASKED else max(1, record.applied)
+    step = _latest([step for step in (*states, *present) if step.at >= least])
+    return None if step is None else step._replace(doubt=doubt)
+
+
+def _first(states: Sequence[Step], record: Record, listed: Sequence[Backup]) -> Step | None:
+    """The step of a standby that shows nothing yet. It ends the landing that was begun, if it can."""
+    for step in states if record.stage is Stage.LANDING else ():
+        if _has_landing(step, record) and continues(step.backup, record, listed):
+            return step._replace(at=record.landing)
+    last = _latest(states)
+    return last if last is None or record.stage is Stage.EMPTY else last._replace(doubt=Doubt.GAP)
+
+
+def _by_changes(allowed: Sequence[Step], record: Record, listed: Sequence[Backup]) -> Step | None:
+    """The step by the shortest backup that has all changes since the standby's moment, and continues its history."""
+    # Rows that have landed for a later moment are no changes up to an earlier one, so only a comparison finds them.
+    ahead = (step for step in allowed if step.at > record.applied and step.at >= record.landing)
+    bridges = (step for step in ahead if tells_changes(step.backup, record.applied))
+    proven = (step for step in bridges if continues(step.backup, record, listed))
+    return max(proven, key=lambda step: (step.backup.after, step.at), default=None)
+
+
+def _latest(steps: Sequence[Step]) -> Step | None:
+    return max(steps, key=lambda step: step.at, default=None)
 
 
 def _is_put_off(step: Step, record: Record) -> bool:
@@ -100,6 +99,10 @@ def _is_put_off(step: Step, record: Record) -> bool:
 
 def is_still_wanted(step: Step, before: Record, record: Record, now_us: int) -> bool:
     """Whether a step may go on. A promotion or a new delay may want an earlier moment than it was chosen for."""
+    if record.forfeits or (record.place, record.resync) != (before.place, before.resync):
+        return False
+    if record.promoting and step.doubt is Doubt.UPGRADED:  # a mere precaution must not prolong an outage
+        return False
     limit_us = limit_of(record, now_us)
     return limit_us is None or step.time_us <= limit_us or limit_of(record, 0) == limit_of(before, 0)
 
@@ -115,8 +118,8 @@ def is_at_its_goal(backups: Sequence[Backup], record: Record) -> bool:
     )
 
 
-def _has_up_to(backup: Backup, moment: Timestamp, last: Timestamp) -> bool:
-    return 0 < moment <= last and backup.has(moment)
+def _has_landing(step: Step, record: Record) -> bool:
+    return record.landing <= step.at and step.backup.has(record.landing)
 
 
 def _last_moment(backup: Backup, limit_us: int | None) -> Timestamp:

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 
 from shardforge.backup.archive import timeline_of
 from shardforge.backup.standby import record as records
+from shardforge.backup.standby.history import Doubt
 from shardforge.config.live import ClusterRole
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY
@@ -162,8 +163,8 @@ class Standby:
         if random.random() < 0.4 and not self._may_be_called_off:
             await _command(primary, DEMOTE, True)
             _, rows = await primary.insist(truth.dump)
-            if not (await _command(standby, PROMOTE, _PLAINLY))[1]:  # else it warns that it could not read all
-                self.wrong += await standby.insist(partial(truth.differences, rows))
+            await _command(standby, PROMOTE, _PLAINLY)
+            self.wrong += await standby.insist(partial(truth.differences, rows))
         else:
             await self._fail_over(primary, place)
         self._is_promoted = True
@@ -214,7 +215,8 @@ class Standby:
                 least = most = min(max(last.since, timeline.timestamp_at(wanted_us)), last.until)
             else:  # it has passed the moment
                 await _command(standby, PROMOTE, _PLAINLY)
-        elif not (await _command(standby, PROMOTE, _PLAINLY))[1]:
+        else:
+            await _command(standby, PROMOTE, _PLAINLY)
             least = last.until
         promoted = await standby.insist(lambda session: records.wait_for_promotion(session.instance))
         if not least <= promoted.applied <= most:
@@ -222,7 +224,10 @@ class Standby:
 
     async def _check_promoted(self, session: Session) -> None:
         await self._read(session)
-        moment = (await records.wait_for_promotion(session.instance)).applied
+        last = await records.wait_for_promotion(session.instance)
+        if last.compared in (Doubt.FORKED.value, Doubt.RECOVERED.value):
+            self.wrong.append(f"no history has broken, but the standby says that {last.compared}")
+        moment = last.applied
         if self._begun[self.seen] > moment or any(at <= moment for n, at in self._ended.items() if n > self.seen):
             self.wrong.append(f"the standby has {self.seen} transactions, which are not those up to its moment")
         if await rows_of(session, "SELECT WHERE nextval('trail_ticket_seq') <= (SELECT max(ticket) FROM trail)"):

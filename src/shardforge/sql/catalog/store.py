@@ -385,9 +385,12 @@ class CatalogStore:
     def _dated(self, revision: Revision, timestamp: Timestamp) -> list[Change]:
         """The changes that give the tables of an entry the time of its commit."""
         found, unseen = [], set(revision.unseen)
+        dropped = {(one.kind, one.database_id, one.id) for one in revision.changes if one.descriptor is None}
         for change in {change.id: change for change in revision.changes if change.kind == "relation"}.values():
             if isinstance(table := change.descriptor, Table):
-                known = _table_in(self._current, change)
+                # A standby may drop a table and make another of its oid, whose rows no older snapshot can read.
+                is_new = (change.kind, change.database_id, change.id) in dropped
+                known = None if is_new else _table_in(self._current, change)
                 self._note_redefined(known, table, timestamp)
                 if (dated := readability.committed(known, table, timestamp, unseen)) is not table:
                     found.append(change._replace(descriptor=dated))

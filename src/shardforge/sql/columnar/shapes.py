@@ -10,7 +10,7 @@ import hashlib
 
 import msgspec
 
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import Sharding, Table
 from shardforge.sql.columnar.layout import type_in_copy
 
 
@@ -25,11 +25,13 @@ class Shape(msgspec.Struct, frozen=True):
     """A digest of how each column is read, by its id."""
     last_column: int
     """The highest id that any column has had."""
+    sharding: Sharding | None = None
+    """At a standby, another table may get the same number. Release 0.5.0 has not noted this."""
 
     def becomes(self, table: Table) -> bool:
         """Whether a definition reads the rows of this shape alike, apart from added and dropped columns."""
         later = shape_of(table)
-        if later.key != self.key or later.last_column < self.last_column:
+        if later.key != self.key or later.last_column < self.last_column or self.sharding not in (None, later.sharding):
             return False
         kept = ((column, read) for column, read in later.columns.items() if column <= self.last_column)
         is_read_alike = all(self.columns.get(column) == read for column, read in kept)
@@ -44,6 +46,7 @@ def shape_of(table: Table) -> Shape:
         tuple(part.column_id for part in table.indexes[0].columns),
         {one.id: _digest((one.type_oid, type_in_copy(one), one.missing)) for one in table.columns if not one.dropped},
         max((column.id for column in table.columns), default=0),
+        table.sharding,
     )
 
 

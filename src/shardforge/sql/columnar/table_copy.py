@@ -72,7 +72,8 @@ def drop(number: int, cursor: duckdb.DuckDBPyConnection) -> None:
 def definition_of(table: Table) -> str:
     """A digest of all that decides which values a stored row stands for."""
     columns = [(column.id, column.type_oid, column.typmod, column.missing) for column in table.columns]
-    return hashlib.sha256(repr((number_of(table), table.layouts, columns)).encode()).hexdigest()
+    key = [part.column_id for index in table.indexes[:1] for part in index.columns]
+    return hashlib.sha256(repr((number_of(table), table.sharding, key, table.layouts, columns)).encode()).hexdigest()
 
 
 class TableCopy:

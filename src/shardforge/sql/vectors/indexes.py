@@ -7,7 +7,7 @@ when it has the index's file from an earlier run.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -109,17 +109,22 @@ class VectorIndexes:
         places = {(change.database_id, change.id): None for change in revision.changes if change.kind == "relation"}
         if any(change.kind == "database" for change in revision.changes):  # it may have gone, or have another name
             places.update(dict.fromkeys(self._by_table))
-        self._follow(list(places))
+        dropped = {(change.database_id, change.id) for change in revision.changes if change.descriptor is None}
+        self._follow(list(places), dropped)
 
-    def _follow(self, places: list[TablePlace]) -> None:
-        """Begin to build the new indexes of these tables, and to free those that are gone."""
+    def _follow(self, places: list[TablePlace], dropped: Collection[TablePlace] = ()) -> None:
+        """Begin to build the new indexes of these tables, and to free those that are gone.
+
+        At a standby, a `dropped` table may have given its numbers to one whose rows lie elsewhere.
+        """
+        void = {definition for place in dropped for definition in self._by_table.get(place, ())}
         former = [definition for place in places for definition in self._by_table.pop(place, ())]
         for definition in former:
             del self._defined[definition]
         wanted = [] if self._closed else [definition for place in places for definition in self._define(place)]
-        gone = [definition for definition in former if definition in self._indexes and definition not in self._defined]
+        gone = [one for one in former if one in self._indexes and (one in void or one not in self._defined)]
         if gone:  # there may be room now
-            refused = [one for one, index in self._indexes.items() if index.refused and one in self._defined]
+            refused = [one for one, index in self._indexes.items() if index.refused and one not in gone]
             self._tidy_soon([self._indexes.pop(definition) for definition in gone + refused])
             wanted += refused
         for definition in wanted if self._is_alone() else ():

@@ -44,6 +44,7 @@ function showRole({ role = "primary", standby }) {
       standby.moment_us
         ? `It has the commits up to ${new Date(standby.moment_us / 1000).toISOString()}, and is ${duration(Math.max(1, standby.behind_seconds))} behind${delay}.`
         : "It has applied no backup yet.",
+      standby.state === "comparing" && "It compares all rows with the backups.",
       standby.promoting && "It is being promoted.",
       standby.failing && `It fails: ${standby.error ?? "a superuser sees why"}.`,
     );

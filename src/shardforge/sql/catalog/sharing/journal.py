@@ -84,7 +84,7 @@ def _encode(revision: Revision) -> bytes:
     for change in revision.changes:
         yield_point()
         kind, database, oid, descriptor = change
-        if kind != "relation" or last[oid] is change:
+        if kind != "relation" or last[oid] is change or descriptor is None:  # a standby may use the oid again
             row = None if descriptor is None else codec.encode_row(database, descriptor, NEWEST)
             rows.append((kind, database, oid, row))
     statistics = list(revision.statistics.items())

@@ -1,0 +1,91 @@
+"""Whether a backup continues the history that a standby has. Without a proof, the standby compares all rows. PURE.
+
+The proof rests on `Record.witness`, the end of the last backup from which the standby has taken rows.
+Timestamps count microseconds, so two histories never end a backup at the same one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import Enum
+
+from shardforge.backup.archive import Backup
+from shardforge.backup.lineage import includes
+from shardforge.backup.standby.record import Record
+from shardforge.backup.state import tells_changes
+from shardforge.versions import ClusterVersion
+
+
+class Doubt(Enum):
+    """Why a standby compares its rows with a backup. Operators read the values."""
+
+    GAP = "no backup has just the changes since the standby's moment"
+    UPGRADED = "an earlier release has applied backups without checking their history"
+    ASKED = "an operator has asked for it"
+    FORKED = "the primary's history does not continue the standby's"
+    RECOVERED = "the standby was recovered, and may lack rows"
+
+    @property
+    def is_break(self) -> bool:
+        """Whether the standby may show what the primary does not have, until it has compared."""
+        return self not in (Doubt.GAP, Doubt.UPGRADED)
+
+
+def own_doubt(record: Record, cluster_id: str, version: ClusterVersion) -> Doubt | None:
+    """Why the standby's rows may not be those that its record claims. The id and version are the standby's."""
+    if record.resync:
+        return Doubt.ASKED
+    if record.verified_as:
+        return None if record.verified_as == cluster_id else Doubt.RECOVERED
+    # Until the version is raised, a node of release 0.5.0 may drop the proof from the record again.
+    return Doubt.UPGRADED if record.applied and version >= ClusterVersion.V0_6 and not record.promoting else None
+
+
+def followed_line(backups: Sequence[Backup], record: Record) -> list[Backup]:
+    """The backups that a standby may apply: those of its primary, and of the clusters that have inherited from it."""
+    if record.cluster or not backups:
+        return _line_of(backups, record.cluster)
+    if not record.applied:
+        return _line_of(backups, backups[-1].cluster)
+    # It has followed release 0.4.0. After an upgrade the backups go on, but another cluster begins with a full one.
+    first = next((backup for backup in backups if backup.cluster), None)
+    if first is None or (first.full and first.since == first.until):
+        return [backup for backup in backups if not backup.cluster]
+    return _line_of(backups, first.cluster)
+
+
+def _line_of(backups: Sequence[Backup], cluster: str) -> list[Backup]:
+    """Backups of release 0.4.0 name no cluster, so they may be of any."""
+    return [backup for backup in backups if not cluster or not backup.cluster or descends(backup, cluster)]
+
+
+def descends(backup: Backup, cluster: str) -> bool:
+    """Whether a backup is of a cluster, or of one that has inherited its data."""
+    return bool(cluster) and cluster in (backup.cluster, *backup.lineage.ancestors)
+
+
+def continues(backup: Backup, record: Record, listed: Sequence[Backup]) -> bool:
+    """Whether a backup's history has every commit that the standby has. `listed` are at the place now."""
+    witness = record.witness
+    if _is_taken_over(backup, record):
+        return False
+    if not witness:  # `own_doubt` has such a record compared
+        return True
+    if witness in (backup.after, backup.since) or includes(backup, witness):
+        return True
+    if backup.full and not backup.beside:  # it may be a take-over by release 0.5.0, which names no lineage
+        return False
+    # Two backups overlap if they were made at once. A cluster that had not known the other would have a new lineage.
+    return any(one.lineage == backup.lineage and includes(one, witness) for one in listed)
+
+
+def doubt_about(backup: Backup, record: Record, listed: Sequence[Backup]) -> Doubt:
+    """Why the standby has to compare, if it needs the whole state of a backup."""
+    overlapping = (one for one in listed if one.until > record.applied and tells_changes(one, record.applied))
+    is_contradicted = any(not continues(one, record, listed) for one in overlapping)
+    return Doubt.FORKED if is_contradicted or _is_taken_over(backup, record) else Doubt.GAP
+
+
+def _is_taken_over(backup: Backup, record: Record) -> bool:
+    is_foreign = bool(record.cluster) and backup.cluster not in ("", record.cluster)
+    return is_foreign or backup.lineage.began > (record.witness or record.applied or record.landing)

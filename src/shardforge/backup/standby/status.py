@@ -1,0 +1,46 @@
+"""The key `standby` of the status document. A standby is healthy only while it has had a recent success. PURE."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from shardforge.backup.standby.history import Doubt
+from shardforge.backup.standby.record import Record
+
+STALL_SECONDS: Final = 30.0
+
+
+class Activity(NamedTuple):
+    """What the controller's follower knows beyond the record."""
+
+    doubt: Doubt | None = None
+    """Why it compares all rows, or has yet to."""
+    quiet_seconds: float = 0.0
+    """For how long it has neither read rows of a backup, nor found that none is due."""
+
+
+def described(record: Record, activity: Activity, now_us: int) -> dict[str, Any]:
+    """The status of a standby, at a time of its own clock."""
+    since_us = record.applied_us or record.begun_us  # a first backup that never lands must raise the alert too
+    error = _error(record, activity)
+    return {
+        "place": record.place or None,
+        "state": "comparing" if activity.doubt else "following" if record.applied else "starting",
+        "moment_us": record.applied_us or None,
+        "newest_backup_us": record.newest_us or None,
+        "behind_seconds": round(max(0, now_us - since_us) / 1e6, 1) if since_us else None,
+        "delay_seconds": record.delay_seconds,
+        "promoting": record.promoting,
+        "failing": bool(error),
+        "error": error or None,
+        "last_comparison": {"moment_us": record.compared_us, "reason": record.compared} if record.compared else None,
+    }
+
+
+def _error(record: Record, activity: Activity) -> str:
+    doubt, error = activity.doubt, record.error
+    if not error and activity.quiet_seconds > STALL_SECONDS:
+        error = f"the standby has made no progress for {activity.quiet_seconds:.0f} s"
+    if doubt is None or not doubt.is_break:
+        return error
+    return f"all rows have to be compared, because {doubt.value}" + (f"; {error}" if error else "")

@@ -1,0 +1,319 @@
+"""When the history of either cluster breaks, the standby says so, compares, and equals its primary again."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from random import Random
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+from msgspec.structs import replace
+
+from shardforge.backup.merging import merge, remove_superseded
+from shardforge.backup.standby import applying, comparison, history
+from shardforge.backup.standby.history import Doubt
+from shardforge.backup.standby.record import locked_record, write_record
+from shardforge.errors import DatabaseError, NetworkError, StorageError
+from shardforge.sim import truth
+from shardforge.sim.clients import rows_of
+from shardforge.sim.workloads.backups import memory_archive
+from shardforge.sql.catalog import purge
+from shardforge.txn.coordinator import Transaction
+from shardforge.txn.internal import transact
+from tests.sim.mutation import mutated
+from tests.sim.standby.pair import PRIMARY, STANDBY, Pair, on_a_pair
+
+pytestmark = pytest.mark.interpreted
+
+SCHEMA = "CREATE TABLE t (id int PRIMARY KEY, email text UNIQUE); INSERT INTO t VALUES (1, 'a'), (2, 'b')"
+LOST = "INSERT INTO t VALUES (3, 'c'); DELETE FROM t WHERE id = 1"
+INSTEAD = "INSERT INTO t VALUES (4, 'c')"
+
+
+async def followed(pair: Pair, script: str = SCHEMA) -> None:
+    await pair.follow()
+    await pair.pass_on(script)
+
+
+async def assert_mended(pair: Pair, doubt: Doubt) -> None:
+    """The standby has compared for that reason, and goes on by changes."""
+    await pair.assert_equal()
+    compared = pair.status["last_comparison"]
+    await pair.pass_on("UPDATE t SET id = id + 100")
+    await pair.assert_equal()
+    assert compared["reason"] == doubt.value
+    assert [pair.status[key] for key in ("state", "failing", "last_comparison")] == ["following", False, compared]
+
+
+async def lose_rows(pair: Pair) -> None:
+    """Leave a data shard as `recover` may find it: behind the meta shard, or ahead of it."""
+    keys = await truth._stored_keys(pair.standby.instance)
+
+    async def write(transaction: Transaction) -> None:
+        transaction.put_all([*((key, None) for key in keys[::2]), (b"r\x00\x7f" + bytes(8), b"stray")], ())
+
+    await transact(pair.standby.coordinator, write)
+
+
+async def a_snapshot_is_put_back(pair: Pair) -> None:
+    await followed(pair)
+    snapshot = pair.snapshot(PRIMARY)
+    await pair.pass_on(LOST)
+    await pair.restart(PRIMARY, snapshot)
+    await pair.pass_on(INSTEAD, take_over=True)
+    await assert_mended(pair, Doubt.FORKED)
+
+
+async def the_place_is_put_back_too(pair: Pair, *, merged: bool = False) -> None:
+    """Nothing refuses the primary then, and its next backup is an ordinary one."""
+    await followed(pair)
+    snapshot, names = pair.snapshot(PRIMARY), await pair.archive.place.names()
+    await pair.pass_on(LOST)
+    await pair.archive.place.delete((await pair.archive.place.names()).keys() - names)
+    await pair.until(lambda record: "is missing" in record.error)
+    await pair.restart(PRIMARY, snapshot)
+    await pair.follow(delay_seconds=3600)
+    await pair.run(INSTEAD)
+    for _ in range(16 if merged else 1):
+        last = await pair.back_up()
+    if merged:
+        [last] = await merge(pair.archive)
+        await remove_superseded(pair.archive, await pair.archive.survey(), [last])
+    await pair.follow()
+    await pair.until(lambda record: record.applied == last.until)
+    await assert_mended(pair, Doubt.FORKED)
+
+
+async def a_merge_hides_the_fork(pair: Pair) -> None:
+    await the_place_is_put_back_too(pair, merged=True)
+
+
+async def a_take_over_is_interrupted(pair: Pair) -> None:
+    await followed(pair)
+    snapshot, put = pair.snapshot(PRIMARY), pair.archive.place.put
+    await pair.pass_on(LOST)
+    await pair.restart(PRIMARY, snapshot)
+
+    async def failing(name: str, data: bytes) -> None:
+        if name.endswith("/manifest"):
+            await pair.archive.remove(name.partition("/")[0])
+            raise StorageError("the line is cut")
+        await put(name, data)
+
+    with patch.object(pair.archive.place, "put", failing), pytest.raises(StorageError, match="is cut"):
+        await pair.back_up(take_over=True)
+    await pair.pass_on(INSTEAD)
+    await assert_mended(pair, Doubt.FORKED)
+
+
+async def the_primary_is_recovered(pair: Pair) -> None:
+    await followed(pair)
+    snapshot = pair.snapshot(PRIMARY)
+    await pair.pass_on(LOST)
+    await pair.restart(PRIMARY, snapshot, recovered=True)
+    await pair.pass_on(INSTEAD, take_over=True)
+    await assert_mended(pair, Doubt.FORKED)
+
+
+async def the_standby_is_recovered(pair: Pair) -> None:
+    await followed(pair)
+    await lose_rows(pair)
+    await pair.restart(STANDBY, recovered=True)
+    await pair.pass_on(INSTEAD)
+    await assert_mended(pair, Doubt.RECOVERED)
+    assert await truth.leftovers(pair.standby.instance) == [], "a copy of no table"
+
+
+async def release_050_has_written_the_record(pair: Pair) -> None:
+    async def drop_proof(transaction: Transaction) -> None:
+        write_record(transaction, replace(await locked_record(transaction), witness=0, verified_as=""))
+
+    await followed(pair)
+    await lose_rows(pair)
+    await transact(pair.standby.coordinator, drop_proof)
+    await pair.until(lambda record: record.compared)
+    await assert_mended(pair, Doubt.UPGRADED)
+
+
+async def the_backups_move_to_another_place(pair: Pair) -> None:
+    await followed(pair)
+    pair.archive = memory_archive()
+    pair.archive.header, pair.seen = replace(pair.archive.header, place="new"), pair.archive.place
+    await pair.run(LOST)
+    backup = await pair.back_up()
+    await pair.roles.follow("/new", "", 0.0)
+    await pair.until(lambda record: record.applied == backup.until)
+    await assert_mended(pair, Doubt.GAP)
+
+
+async def a_stranger_takes_the_place_over(pair: Pair) -> None:
+    empty = pair.snapshot(PRIMARY)
+    await followed(pair)
+    await pair.restart(PRIMARY, empty, recovered=True)
+    await pair.run("CREATE TABLE t AS SELECT 7 AS id")
+    backup = await pair.back_up(take_over=True)
+    await pair.until(lambda record: backup.cluster in record.error and "--resync" in record.error)
+    with pytest.raises(DatabaseError, match="standby of another place"):
+        await pair.roles.follow("/new", "", 0.0)
+    assert await rows_of(pair.standby, "SELECT count(*) FROM t") == [(2,)]
+    await pair.roles.follow("/place", "", 0.0, resync=True)
+    await pair.until(lambda record: record.applied == backup.until)
+    await assert_mended(pair, Doubt.ASKED)
+
+
+async def rows_of_the_lost_history_have_landed(pair: Pair) -> None:
+    await followed(pair)
+    await pair.run("CREATE TABLE loaded AS SELECT generate_series(1, 300) n")
+    snapshot = pair.snapshot(PRIMARY)
+    with patch.object(applying.Applier, "_commit_step", side_effect=NetworkError("lost", "08006")):
+        await pair.run("INSERT INTO loaded VALUES (0)")
+        lost = await pair.back_up()
+        await pair.until(lambda record: record.position)
+        await pair.archive.remove(lost.id)
+        await pair.restart(PRIMARY, snapshot)
+    backup = await pair.back_up()
+    await pair.until(lambda record: record.applied == backup.until)
+    await assert_mended(pair, Doubt.FORKED)
+
+
+async def a_table_comes_back_that_waits_for_the_purge(pair: Pair) -> None:
+    await followed(pair)
+    snapshot = pair.snapshot(PRIMARY)
+    await pair.standby.instance.store.protected_timestamps.begin("a backup of the standby", 45)
+    await pair.run("DROP TABLE t")
+    await pair.pass_on_the_purge()
+    await pair.restart(PRIMARY, snapshot)
+    await pair.pass_on(INSTEAD, take_over=True)
+    await truth.leftovers(pair.standby.instance)
+    await assert_mended(pair, Doubt.FORKED)
+
+
+async def a_later_table_gets_the_number_of_a_lost_one(pair: Pair) -> None:
+    await followed(pair)
+    snapshot = pair.snapshot(PRIMARY)
+    await pair.restart(PRIMARY)  # so both histories begin the same batch of oids
+    await pair.pass_on("CREATE TABLE lost AS SELECT generate_series(1, 9) n")
+    await pair.restart(PRIMARY, snapshot)
+    with patch.object(purge, "PAUSE_SECONDS", 5):
+        await pair.pass_on(INSTEAD, take_over=True)
+        await pair.pass_on("CREATE TABLE later AS SELECT 1 AS n")
+    await truth.leftovers(pair.standby.instance)
+    await assert_mended(pair, Doubt.FORKED)
+
+
+QUICK = [a_snapshot_is_put_back, the_standby_is_recovered]
+SLOW = [
+    the_place_is_put_back_too,
+    a_merge_hides_the_fork,
+    a_take_over_is_interrupted,
+    the_primary_is_recovered,
+    release_050_has_written_the_record,
+    the_backups_move_to_another_place,
+    a_stranger_takes_the_place_over,
+    rows_of_the_lost_history_have_landed,
+    a_table_comes_back_that_waits_for_the_purge,
+    a_later_table_gets_the_number_of_a_lost_one,
+]
+
+
+@pytest.mark.parametrize("scene", [*QUICK, *(pytest.param(scene, marks=pytest.mark.slow) for scene in SLOW)])
+def test_a_standby_mends_itself(scene: Any) -> None:
+    on_a_pair(scene)()
+
+
+@pytest.mark.slow
+@pytest.mark.mutant
+@pytest.mark.parametrize(
+    ("scene", "function", "old", "new"),
+    [
+        (a_snapshot_is_put_back, history.continues, "witness = record.witness", "return True"),
+        (a_merge_hides_the_fork, history.includes, "not backup.ends", "True"),
+        (the_standby_is_recovered, history.own_doubt, "Doubt.RECOVERED", "None"),
+        (the_standby_is_recovered, comparison.differences, "going.key(key) is None", "keys.key(key)"),
+        (a_table_comes_back_that_waits_for_the_purge, applying.Applier._compare, "await self._wait_for_purge()", ""),
+        (a_later_table_gets_the_number_of_a_lost_one, applying.Applier.apply, "Stage.PURGING", "None"),
+    ],
+)
+def test_a_build_that_mixes_two_histories_is_noticed(scene: Any, function: Any, old: str, new: str) -> None:
+    with mutated(function, old, new), pytest.raises(AssertionError, match="a copy of"):
+        on_a_pair(scene)()
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_a_recovered_standby_fails_and_is_not_promoted_until_it_has_compared(pair: Pair) -> None:
+    await followed(pair)
+    await pair.follow(delay_seconds=3600)
+    await lose_rows(pair)
+    with patch.object(pair.archive.place, "part", side_effect=StorageError("archived", "42501")):
+        await pair.restart(STANDBY, recovered=True)
+        assert (pair.status["state"], "was recovered" in pair.status["error"]) == ("comparing", True)
+        with pytest.raises(DatabaseError, match="is not promoted"):
+            await pair.promote(pair.status["moment_us"])
+    await pair.promote()
+    await pair.assert_equal()
+
+
+@pytest.mark.slow
+@partial(on_a_pair, standbys=2)
+async def test_an_oid_names_another_table_at_each_node_and_for_no_older_snapshot(pair: Pair) -> None:
+    await followed(pair)
+    snapshot, oid = pair.snapshot(PRIMARY), "SELECT 'u'::regclass::int"
+    await pair.restart(PRIMARY)
+    await pair.pass_on("CREATE TABLE u (a text PRIMARY KEY) WITH (shard_key = 'a'); INSERT INTO u VALUES ('x')")
+    before, readers = await rows_of(pair.first, oid), [node.session() for node in pair.nodes[STANDBY:]]
+    for reader in readers:
+        await reader.execute("TABLE u")
+        await reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+        await reader.execute("TABLE t")
+    await pair.restart(PRIMARY, snapshot)
+    await pair.pass_on("CREATE TABLE u (n int PRIMARY KEY, m int); INSERT INTO u VALUES (1, 2)", take_over=True)
+    assert await rows_of(pair.first, oid) == before
+    for reader in readers:
+        with pytest.raises(DatabaseError) as refused:
+            await reader.execute("TABLE u")
+        assert refused.value.sqlstate == "40001"
+        await reader.execute("ROLLBACK")
+        assert await rows_of(reader, "TABLE u") == [(1, 2)]
+    assert await truth.leftovers(pair.standby.instance) == []
+
+
+CHANGES = (
+    "INSERT INTO t VALUES (#, 'm#')",
+    "DELETE FROM t WHERE id % 3 = # % 3",
+    "ALTER TABLE t ADD COLUMN c# int DEFAULT #; UPDATE t SET email = email || 'x'",
+    "CREATE INDEX ON t (email, id)",
+    "TRUNCATE t",
+    "DROP TABLE IF EXISTS u; CREATE TABLE u AS SELECT generate_series(#, # + 150) n",
+    "CREATE TABLE s# (id serial PRIMARY KEY) WITH (shard_key = 'id'); INSERT INTO s# DEFAULT VALUES",
+    "CREATE TYPE e# AS ENUM ('v#'); CREATE TABLE of_e# AS SELECT 'v#'::e#",
+)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+def test_a_standby_follows_through_random_breaks_of_both_histories(seed: int) -> None:
+    random = Random(seed)
+
+    async def scene(pair: Pair) -> None:
+        await followed(pair)
+        snapshots = [pair.snapshot(side) for side in (PRIMARY, STANDBY)]
+        for number in range(10, 26):
+            side, chance = random.choice((PRIMARY, STANDBY)), random.random()
+            if is_broken := chance < 0.5:
+                await pair.restart(side, snapshots[side], recovered=chance < 0.2)
+            await pair.run(random.choice(CHANGES).replace("#", str(number)))
+            await pair.back_up(take_over=is_broken and side == PRIMARY)
+            await asyncio.sleep(random.uniform(0, 1.5))  # the next break may meet a comparison
+            if chance < 0.2 or chance > 0.8:
+                snapshots[side] = pair.snapshot(side)
+            if number % 4 == 0:
+                await pair.pass_on("SELECT 1")
+                await pair.assert_equal()
+        await pair.promote()
+        assert await truth.leftovers(pair.standby.instance) == []
+        await pair.assert_equal()
+
+    on_a_pair(scene)()
