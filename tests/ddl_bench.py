@@ -83,6 +83,9 @@ class Bench:
     def as_owner(self, table: Any) -> AbstractContextManager[None]:
         return nullcontext()  # there is one role
 
+    def audit_changes(self, before: object, after: object, changes: object) -> None:
+        """The bench has no audit log."""
+
     async def sessions_left(self, database: str) -> int:
         return 0
 

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+import logging
+from collections.abc import AsyncIterator, Iterator
 from typing import Any
+
+import pytest
 
 from shardforge.config import Config
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from tests.asynchronous import async_fixture
+from tests.audit_lines import Trail
 from tests.inprocess import run_each, running_node, session_of
 from tests.pairs import pair
 from tests.stores import LoneStore, running_store
@@ -49,3 +53,12 @@ async def store() -> AsyncIterator[LoneStore]:
         figures = store.metrics()
         for name in ("locks_held", "locks_waiting", "snapshots_active", "transactions_active"):
             assert figures[name] == 0, name
+
+
+@pytest.fixture
+def trail() -> Iterator[Trail]:
+    """The audit log during a test."""
+    found, log = Trail(), logging.getLogger("shardforge.audit")
+    log.addHandler(found)
+    yield found
+    log.removeHandler(found)

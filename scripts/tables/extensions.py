@@ -4,8 +4,8 @@
 
 The files have the columns of those that `catalogs.sql` writes. Objects get oids that are the same everywhere: each
 extension has a range of its own in `extension.tsv`, in which they are numbered in the order in which it creates them.
-What only GiST and GIN call is left out. So are domains: functions have the type below.
-The server must have pgvector 0.5.1. Run `vector` afterwards.
+What only GiST, GIN and event triggers call is left out. So are domains: functions have the type below.
+The server must have pgvector 0.5.1, and preload pgaudit. Run `vector` afterwards.
 """
 
 from __future__ import annotations
@@ -41,6 +41,7 @@ FIRST: Final = {
     "bloom": 15950,
     "intarray": 15200,
     "tsm_system_rows": 15290,
+    "pgaudit": 15940,
 }
 METHODS: Final = {"ivfflat": 15890, "hnsw": 15891, "bloom": 15892}
 """Access methods of extensions."""
@@ -53,7 +54,7 @@ SELECT d.objid FROM pg_depend d JOIN pg_extension e ON d.refobjid = e.oid AND d.
 WHERE d.deptype = 'e' AND e.extname = %s AND d.classid IN (
     'pg_type'::regclass, 'pg_proc'::regclass, 'pg_operator'::regclass, 'pg_cast'::regclass)
 AND (d.classid <> 'pg_proc'::regclass OR d.objid IN (
-    SELECT oid FROM pg_proc WHERE prorettype <> 2281 AND NOT 2281 = ANY (proargtypes)
+    SELECT oid FROM pg_proc WHERE prorettype NOT IN (2281, 3838) AND NOT 2281 = ANY (proargtypes)
     AND proname !~ '^gbt|^crosstab[2-4]$'))
 AND (d.classid <> 'pg_type'::regclass OR d.objid NOT IN (
     SELECT oid FROM pg_type WHERE typname ~ '^gbt' OR typtype IN ('c', 'd')))

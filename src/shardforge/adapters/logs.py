@@ -1,5 +1,6 @@
 """system.log, query.log and error.log: one JSON object a line, by structlog over logging.
 
+audit.log gets its lines as they are, and exists from the first of them on.
 system.log also goes to standard error in a form for people. The level can be changed while running.
 """
 
@@ -13,6 +14,7 @@ from pathlib import Path
 import structlog
 
 ROOT = "shardforge"
+AUDIT = "shardforge.audit"
 _EARLY = "early"
 FILES = {"shardforge.query": "query.log", "shardforge.error": "error.log"}
 _CHAIN: list[structlog.typing.Processor] = [
@@ -26,8 +28,8 @@ _CHAIN: list[structlog.typing.Processor] = [
 class _BoundedFile(WatchedFileHandler):
     """A file that gets the ending `.1` when it has `max_bytes`, unless that is 0. Others may move it away too."""
 
-    def __init__(self, path: Path, max_bytes: int) -> None:
-        super().__init__(path, encoding="utf-8")
+    def __init__(self, path: Path, max_bytes: int, *, delay: bool = False) -> None:
+        super().__init__(path, encoding="utf-8", delay=delay)
         self._path = path
         self._max_bytes = max_bytes
 
@@ -69,18 +71,20 @@ def speak_early() -> None:
 
 
 def open_logs(folder: Path, level: str, name: str = "", max_bytes: int = 0) -> list[logging.Handler]:
-    """Start writing the three logs into `folder`; the handlers are for `close_logs`. `name`: see `console`."""
+    """Start writing the logs into `folder`; the handlers are for `close_logs`. `name`: see `console`."""
     root = logging.getLogger(ROOT)
     root.propagate = False
     root.handlers = [handler for handler in root.handlers if handler.name != _EARLY]
     handlers = [_handler(folder / "system.log", max_bytes), console(name)]
     for handler in handlers:
         root.addHandler(handler)
-    for name, file in FILES.items():
+    files = {name: _handler(folder / file, max_bytes) for name, file in FILES.items()}
+    # With a bound, a user could push the lines about one statement out by running many others.
+    files[AUDIT] = _BoundedFile(folder / "audit.log", 0, delay=True)
+    for name, handler in files.items():
         logger = logging.getLogger(name)
         logger.propagate = False
         logger.setLevel(logging.INFO)
-        handler = _handler(folder / file, max_bytes)
         logger.addHandler(handler)
         handlers.append(handler)
     set_level(level)
@@ -94,7 +98,7 @@ def set_level(level: str) -> None:
 
 def close_logs(handlers: list[logging.Handler]) -> None:
     """Flush and close."""
-    for name in (ROOT, *FILES):
+    for name in (ROOT, AUDIT, *FILES):
         logger = logging.getLogger(name)
         for handler in handlers:
             logger.removeHandler(handler)

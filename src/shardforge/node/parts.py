@@ -6,6 +6,7 @@ They are made at once, without a wait. So a call from another node finds all of 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
@@ -33,6 +34,7 @@ from shardforge.node.space import DiskWatch
 from shardforge.rpc.calls import Method
 from shardforge.scheduler.jobs import Runner
 from shardforge.scheduler.waiting import cancel_all, spawn
+from shardforge.server.peer.opening import Standing
 from shardforge.server.sessions import Sessions
 from shardforge.shard.host.host import Host
 from shardforge.shard.services import ShardServices
@@ -40,6 +42,7 @@ from shardforge.shard.sharing.machine import NAME_BITS, Machine
 from shardforge.shard.sharing.mirrors import Mirroring
 from shardforge.sql.execute.remote_filter.reading import read_remote_filter
 from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.process import Origin
 from shardforge.storage.layout import NodeIdentity
 from shardforge.txn.hosts import engine_memory, mirroring_on_disk, open_host
 
@@ -162,7 +165,13 @@ class Parts:
         self._metrics = NodeMetrics(host, peering, local.network, operations)
         local.network.serve_strangers(STATUS.name, operations.status_for_stranger)
         for method in FOR_OPERATORS:
-            local.network.open_to_operators(method.name)
+            local.network.open_to_operators(method.name, self._audited)
+
+    def _audited(
+        self, method: str, standing: Standing, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]
+    ) -> Awaitable[bytes]:
+        """Carry out a command that has come without a role, and tell the audit log."""
+        return self._sessions.audit.operation(method, Origin(*address), "", {"standing": standing.name.lower()}, work)
 
     def _nodes(self) -> list[NodeId]:
         return sorted({self._local.id, *self._local.network.nodes})

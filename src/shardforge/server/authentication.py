@@ -19,6 +19,7 @@ from shardforge.config import SecurityConfig
 from shardforge.config.login_rules import CERTIFICATE, PASSWORD, REJECT, Login, rule_for
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ports import Blocking, Clock
+from shardforge.server.audit import AccessAudit
 from shardforge.server.failed_logins import FailedLogins
 from shardforge.server.statement_log import StatementLog
 from shardforge.sql.catalog.descriptors import Role
@@ -105,8 +106,9 @@ def is_trusted(security: SecurityConfig, origin: Origin) -> bool:
 class Logins:
     """The logins of one node."""
 
-    def __init__(self, errors: StatementLog, clock: Clock) -> None:
+    def __init__(self, errors: StatementLog, audit: AccessAudit, clock: Clock) -> None:
         self._errors = errors
+        self._audit = audit
         self._clock = clock
         self._failures = FailedLogins()
         self._key = secrets.token_bytes(32)
@@ -168,6 +170,8 @@ class Logins:
         """Count and write down a login that has failed."""
         self._errors.telemetry.logins_failed_total += error.sqlstate.startswith("28")
         self._errors.error(error, attempt)
+        if attempt is not None:
+            self._audit.log_refusal(error, *attempt)
 
     def _now(self) -> float:
         return self._clock.monotonic_ns() / 1e9

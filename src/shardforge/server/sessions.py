@@ -17,6 +17,7 @@ from shardforge.config import Config
 from shardforge.config.live import LiveConfig
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError, TransactionError
 from shardforge.ports import Clock
+from shardforge.server.audit import AccessAudit
 from shardforge.server.authentication import Attempt, Logins, system_user
 from shardforge.server.lock_wait_log import LockWaitLog
 from shardforge.server.redaction import redacted
@@ -108,7 +109,8 @@ class Sessions:
         self.live = live
         self.telemetry = telemetry
         self.log = StatementLog(telemetry, clock)
-        self.logins = Logins(self.log, clock)
+        self.audit = AccessAudit(live, clock, lambda: self.instances)
+        self.logins = Logins(self.log, self.audit, clock)
         self.stopping = False
         """Whether this node is about to stop, and wants no new clients."""
         self.instance: Instance | None = None

@@ -209,7 +209,7 @@ class DataDirectory:
 
     @property
     def logs(self) -> Path:
-        """The folder of system.log, query.log and error.log."""
+        """The folder of system.log, query.log, error.log and audit.log."""
         return self.path / "logs"
 
     @property

@@ -199,7 +199,14 @@ async def _in_session(
         user = caller.credentials.user
         if instance not in sessions.instances:
             raise TransactionError("another node leads the cluster now", "57P01")
-        return await sessions.log_in(instance, caller.role, Attempt(caller.origin, user, database or user), settings)
+        attempt = Attempt(caller.origin, user, database or user)
+        try:
+            session = await sessions.log_in(instance, caller.role, attempt, settings)
+        except DatabaseError as error:
+            sessions.audit.log_refusal(error, *attempt)
+            raise
+        sessions.audit.log_login(session, "grpc")
+        return session
 
     return await asyncio.create_task(_worked(sessions, begin, work))  # noqa: TID251
 

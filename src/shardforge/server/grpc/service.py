@@ -28,6 +28,7 @@ from shardforge.server.grpc.execution import (
     execute_transaction,
 )
 from shardforge.server.grpc.health import Health
+from shardforge.server.grpc.operations import PAGES, described
 from shardforge.server.grpc.requests import answer, check_superuser, read, read_large
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1.details import DETAILS, SQLSTATE, code_of, cut, details_of
@@ -193,7 +194,11 @@ class Service:
             database = message.database or given.user
         attempt = Attempt(client, given.user, database)
         role = await self._sessions.logins.by_password(instance, attempt, given.password, self._gateway.blocking)
-        return await work(instance, Caller(client, given, role), request)
+        call = partial(work, instance, Caller(client, given, role), request)
+        if method in _STATEMENTS or method == "GetClusterStatus" or (method in PAGES and role.superuser):
+            return await call()
+        command, details = described(method, request)
+        return await self._sessions.audit.operation(command, client, given.user, details, call)
 
     async def _follower(self, method: str, request: bytes, context: Context) -> Instance | None:
         """The instance that answers the call by follower reads, if it may and can."""

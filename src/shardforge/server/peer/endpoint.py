@@ -13,7 +13,7 @@ from shardforge.errors import NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CallHandler, Network
 from shardforge.server.peer.codec import Hello
-from shardforge.server.peer.incoming import Handlers, StrangerHandler, unknown
+from shardforge.server.peer.incoming import Handlers, OperatorWatch, StrangerHandler, unknown
 from shardforge.server.peer.opening import Standing
 from shardforge.server.tls import PeerContexts
 from shardforge.versions import OLDEST, ClusterVersion
@@ -100,7 +100,7 @@ class Endpoint(Network):
 
         self.serve_strangers(method, checked)
 
-    def open_to_operators(self, method: str) -> None:
+    def open_to_operators(self, method: str, watch: OperatorWatch) -> None:
         """Answer a method of members also for commands with the key or a certificate, and for trusted ones."""
 
         async def handler(standing: Standing, body: bytes) -> bytes:
@@ -110,6 +110,7 @@ class Endpoint(Network):
             return await self.operate(method, body)
 
         self._operations.add(method)
+        self._handlers.watches[method.encode()] = watch
         self.serve_strangers(method, handler)
 
     async def operate(self, method: str, body: bytes) -> bytes:

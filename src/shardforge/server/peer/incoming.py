@@ -29,6 +29,8 @@ UNREAD_BYTES_MAX = 64 * 1024 * 1024
 """Answers that a node has not read yet; past this, its calls are refused."""
 
 StrangerHandler = Callable[[Standing, bytes], Awaitable[bytes]]
+OperatorWatch = Callable[[str, Standing, tuple[str, int], Callable[[], Awaitable[bytes]]], Awaitable[bytes]]
+"""Takes a method, the standing and the address of its caller, and the work that answers it. It returns the answer."""
 
 log = logging.getLogger("shardforge.peer")
 
@@ -43,6 +45,7 @@ class Handlers:
         """Answers that have yet to come."""
         self.of_strangers: dict[bytes, StrangerHandler] = {}
         """These answer whoever belongs to no cluster, and decide themselves how far to believe it."""
+        self.watches: dict[bytes, OperatorWatch] = {}
 
     def of_stranger(self, method: bytes) -> StrangerHandler:
         """The handler for a node of no cluster. Raises NetworkError."""
@@ -146,13 +149,21 @@ class Incoming(asyncio.Protocol):
         self.transport.write(frames.frame(frames.FRAME, frame))
         return True
 
+    def _answer_stranger(self, method: bytes, body: bytes) -> Awaitable[bytes]:
+        work = partial(self._handlers.of_stranger(method), self.standing, body)
+        watch = self._handlers.watches.get(method)
+        if watch is None:
+            return work()
+        address = self.transport.get_extra_info("peername") or ("", 0)
+        return watch(method.decode(), self.standing, (address[0], address[1]), work)
+
     def _answer(self, call_id: int, method: bytes, body: bytes) -> None:
         try:
             if self._unsent_bytes > UNREAD_BYTES_MAX:
                 raise NetworkError("too many answers have not been read", "53300")
             answer: bytes | Awaitable[bytes]
             if self._stranger:
-                answer = self._handlers.of_stranger(method)(self.standing, body)
+                answer = self._answer_stranger(method, body)
             elif (handler := self._handlers.of_members.get(method)) is not None:
                 answer = handler(self.node, body)
             else:

@@ -71,6 +71,7 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str])
     long_secret = code >= frontend.PROTOCOL_3_2
     secret = secrets.token_bytes(LONG_SECRET_BYTES if long_secret else SECRET_BYTES)
     session = await sessions.log_in(instance, role, attempt, given, secret)
+    sessions.audit.log_login(session, "replication" if replication else "postgresql")
     connection.start_queries()
     sessions.telemetry.connections_total += 1
     if sessions.config.monitoring.log_connections:

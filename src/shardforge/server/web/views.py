@@ -96,6 +96,7 @@ class Views:
             "is_superuser": "on" if role.superuser else "off",
             "search_path": found.search_path,
             "default_transaction_read_only": "on",
+            **self._sessions.audit.settings_of(role.name, which.database),
         }
         begin = partial(Session, visitor.instance, user=role.name, database=which.database, settings=Settings(settings))
         lines = await self._in_session(begin, partial(_plan, found.text))

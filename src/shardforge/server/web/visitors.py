@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from shardforge.errors import NetworkError
+from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ports import Blocking
 from shardforge.server.authentication import Attempt, check_tls, log_login
 from shardforge.server.sessions import Sessions
@@ -66,7 +66,13 @@ class Visitors:
         elif not origin.tls and not _is_literal(site):
             # Another site can point its own name at this address, and would then be of the same origin.
             raise NetworkError("without a password, open the console by its numeric address or localhost", "28000")
-        await sessions.begin(instance, role, attempt, {}).close()  # the database may refuse the role
+        try:
+            session = sessions.begin(instance, role, attempt, {})  # the database may refuse the role
+        except DatabaseError as error:
+            sessions.audit.log_refusal(error, *attempt)
+            raise
+        sessions.audit.log_login(session, "console")
+        await session.close()
         if sessions.config.monitoring.log_connections:
             log_login(attempt)
         if len(self._logins) >= LOGINS_MAX:

@@ -62,8 +62,8 @@ class Needs:
 
     def catalog_table(self, found: VirtualTable) -> None:
         """SELECT on a catalog table."""
-        if found.name in FOR_SUPERUSERS and not self._off:
-            self._others[Need("s", found.id, "r", role=self.role)] = None
+        if not self._off:
+            self._others[Need("s" if found.name in FOR_SUPERUSERS else "c", found.id, "r", role=self.role)] = None
 
     def routine(self, oid: int) -> None:
         """EXECUTE on a function or procedure."""

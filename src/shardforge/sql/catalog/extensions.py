@@ -16,6 +16,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.catalog.grants import Grant
 from shardforge.versions import ClusterVersion, Declared
 
+PGAUDIT: Final = "pgaudit"
 STORED_EXTENSION: Final = "pg_catalog.extension_"
 STORED_NEWER: Final = "pg_catalog.newer_"
 """Stored text spells a function of PostgreSQL 16 to 18 by its oid, because a user's function may take its name."""

@@ -204,7 +204,7 @@ class Need(NamedTuple):
     """A right that a statement needs."""
 
     kind: str
-    """'r' relation, 'f' routine, 'n' schema, 's' a catalog table for superusers only."""
+    """'r' relation, 'f' routine, 'n' schema, 'c' a catalog table for everybody, 's' one for superusers only."""
     oid: int
     right: str
     columns: frozenset[int] = frozenset()
@@ -242,6 +242,8 @@ class Access:
         self._met[id(needs)] = needs
 
     def _check(self, need: Need) -> None:
+        if need.kind == "c":
+            return
         if need.role:
             other = access_of(self.catalog, self.catalog.role_by_id(need.role))
             if other is not None:

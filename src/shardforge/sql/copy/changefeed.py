@@ -24,6 +24,7 @@ from shardforge.ids import Timestamp
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.policies import limited_by
+from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
 from shardforge.sql.functions.json.build import json_writer
@@ -139,6 +140,7 @@ async def open_feed(session: SessionState, node: Node, options: Options) -> Outc
         await coordinator.past(options.cursor, await coordinator.oracle.next())
         if catalog.redefined.get(table.id, 0) > options.cursor:
             raise unsupported(f'changes of table "{name}" from before its definition changed')
+    session.audit_use("select", (Need("r", table.id, "r"),))
     batches = _rows(session.instance, session.settings, table, options)
     await anext(batches)
     return Outcome("SELECT", COLUMNS, batches=batches)

@@ -374,7 +374,9 @@ class Ddl:
                 self.transaction.delete(key)
         self.before = self.before if self.changes else self.catalog
         self.changes += changes
-        self.ctx.catalog = self.catalog.with_changes(changes)
+        former = self.catalog
+        changed = self.ctx.catalog = former.with_changes(changes)
+        self.ctx.audit_changes(former, changed, ((one, self.current(one, former)) for one in changes))
 
     async def _with_members(self, changes: tuple[Change, ...]) -> tuple[Change, ...]:
         """Add the changes of the extensions that lose a member, and of the one whose script runs."""

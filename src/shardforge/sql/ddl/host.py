@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -14,6 +14,8 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.snapshot import (
     CatalogSnapshot,
+    Change,
+    Descriptor,
 )
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
@@ -121,6 +123,12 @@ class DdlContext(Protocol):
 
     async def run_script(self, extension: int, file: str, text: str, path: Sequence[str], role: Role | None) -> None:
         """Run a script of an extension with a search path, and as another role if one is given."""
+        ...
+
+    def audit_changes(
+        self, before: CatalogSnapshot, after: CatalogSnapshot, changes: Iterable[tuple[Change, Descriptor | None]]
+    ) -> None:
+        """Show the audit log some changes, each with the former descriptor. Raises: 42501 if they end an audit."""
         ...
 
     async def sessions_left(self, database: str) -> int:

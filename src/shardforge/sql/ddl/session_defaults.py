@@ -20,7 +20,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import database_named
 from shardforge.sql.ddl.privileges.role_managers import check_manager
 from shardforge.sql.ddl.privileges.roles import changeable
-from shardforge.sql.ddl.set_clauses import stored_setting
+from shardforge.sql.ddl.set_clauses import is_locked, stored_setting
 from shardforge.sql.pgdata.releases import VERSION_SETTING, only_for_databases
 from shardforge.sql.types import oids
 
@@ -107,7 +107,7 @@ def _changed(ddl: Ddl, settings: Mapping[str, str], setting: Node) -> dict[str, 
         raise QueryError(_FIXED[key].format(name), "55P02")
     changed = {known: kept for known, kept in settings.items() if name and (known == name or known.lower() != key)}
     if ddl.ctx.access is not None:  # RESET ALL leaves what a superuser has set
-        changed |= {known: kept for known, kept in settings.items() if known in SUPERUSERS}
+        changed |= {known: kept for known, kept in settings.items() if known in SUPERUSERS or is_locked(ddl, known)}
     if value is None:
         changed.pop(name, None)
     else:

@@ -24,6 +24,7 @@ from shardforge.sql.types.datetime.interval_text import (
 _LISTS: Final = NAME_LISTS | {
     "createrole_self_grant",
     "datestyle",
+    "pgaudit.log",
     "restrict_nonsystem_relation_kind",
     "wal_consistency_checking",
 }
@@ -48,12 +49,19 @@ def value_of(node: Node) -> str:
     return ", ".join(map(quote_identifier, values) if name.lower() in NAME_LISTS else values)
 
 
+def is_locked(ddl: Ddl, name: str) -> bool:
+    """Whether this is a parameter of the audit log, and the user may neither store nor remove it."""
+    return name.startswith("pgaudit.") and ddl.ctx.access is not None
+
+
 def stored_setting(ddl: Ddl, node: Node) -> tuple[str, str | None]:
     """(name, value) that a SET clause leaves in the catalog. RESET has no value, and RESET ALL no name either.
 
-    Raises: 42704, 42602, 22023.
+    Raises: 42704, 42602, 22023, 42501.
     """
     name, settings = node.get("name", "").lower(), cast("_SessionSettings", ddl.ctx.settings)
+    if is_locked(ddl, name):
+        raise QueryError(f'permission denied to set parameter "{name}"', "42501")
     value = None
     if node["kind"] == "VAR_SET_VALUE":
         value = value_of(node)

@@ -28,6 +28,7 @@ _COMMAND: Final = re.compile(
 )
 _TOKEN: Final = re.compile(r"""'(?:[^']|'')*+'|"(?:[^"]|"")*+"|[\w/$]++|\S""")
 _OLD_OPTIONS: Final = {"EXPORT_SNAPSHOT": "export", "NOEXPORT_SNAPSHOT": "nothing", "USE_SNAPSHOT": "use"}
+_AUDIT_CLASSES: Final = {"START_REPLICATION": "READ", "CREATE_REPLICATION_SLOT": "DDL", "DROP_REPLICATION_SLOT": "DDL"}
 _IDENTITY: Final = typed_columns(
     {"systemid": oids.TEXT, "timeline": oids.INT4, "xlogpos": oids.TEXT, "dbname": oids.TEXT}
 )
@@ -89,6 +90,8 @@ async def run(session: TransactionControl, text: str) -> Outcome | Sender:
     if not session.in_block:
         shared_snapshots.end_exports(session)
     words = _Words(text)
+    if session.settings.audit is not None and (command := _COMMAND.match(text)):
+        session.auditor.log_replication(_AUDIT_CLASSES.get(command[1], "MISC"), command[1], text)
     if words.take("IDENTIFY_SYSTEM"):
         words.options()
         system = await system_identifier(session.coordinator, writes=session.stale is None)

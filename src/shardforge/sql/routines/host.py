@@ -29,6 +29,7 @@ class Host(Protocol):
     settings: Any
     routines: Any
     channels: Any
+    auditor: Any
 
     def count_failure(self, error: DatabaseError) -> None: ...
     @property

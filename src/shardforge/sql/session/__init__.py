@@ -21,6 +21,7 @@ Each line imports only from the lines below it, also for annotations:
     resources/       the session's advisory locks, large objects and temporary objects
     ddl/             the session's side of DDL
     state            `SessionState`
+    audit/           the lines of the audit log
     cluster/         the questions that processes ask each other about their sessions
     reading/         stale reads, reads of the past, and reads past damaged files
     runner           `Runner`

@@ -213,13 +213,17 @@ class Session(TransactionControl):
         if self.stale is not None:
             self.stale.look(self._transaction)
 
-    def try_run(self, prepared: Prepared, params: Sequence[Any], is_last: bool = False) -> Outcome | Parked | None:
+    def try_run(
+        self, prepared: Prepared, params: Sequence[Any], is_last: bool = False, is_audited: bool = False
+    ) -> Outcome | Parked | None:
         """Run a statement by a fast path: to its end, or up to the one call that it has to wait for.
 
         If this returns None or raises, nothing was changed, and the caller goes on with `run`.
         `is_last` says that nothing can fail between this statement and `finish_implicit`, so it may commit by itself.
         """
         if self.status == "E":
+            return None
+        if self.settings.audit is not None and not is_audited and not self.auditor.lets_pass(prepared):
             return None
         if prepared.outline is not None:
             chosen = partition_plans.known_plan(self, prepared, prepared.arguments(params))
@@ -239,15 +243,20 @@ class Session(TransactionControl):
         *,
         is_last: bool = False,
         declined: bool = False,
+        is_audited: bool = False,
     ) -> Outcome:
         """Run one statement, by a fast path or the ordinary way. If this raises, the caller calls `fail`.
 
         `wanted` is the most rows that the caller takes of a query: a number, 0 for all, or AS_FETCHED.
         `declined` says that the caller has already asked `try_run` in vain.
+        `is_audited` says that the auditor has seen the statement, and is the caller.
         """
         if self.status == "E":
             check_failed_block(self, prepared.node)
-        attempt = None if declined else self.try_run(prepared, params, is_last)
+        if self.settings.audit is not None and not is_audited:
+            proceed = partial(self.run, prepared, params, wanted, is_last=is_last, declined=declined, is_audited=True)
+            return await self.auditor.run(prepared, params, proceed)
+        attempt = None if declined else self.try_run(prepared, params, is_last, is_audited)
         outcome = await attempt.wait() if isinstance(attempt, Parked) else attempt
         if outcome is not None:
             return outcome

@@ -11,7 +11,7 @@ from typing import Any
 from shardforge.errors import DatabaseError, QueryError, TransactionError
 from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.bulk.choice import Chooser
-from shardforge.sql.catalog.privileges import Access
+from shardforge.sql.catalog.privileges import Access, Need
 from shardforge.sql.catalog.roles import READ_ALL_STATS
 from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -23,6 +23,7 @@ from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.host import FunctionHost
 from shardforge.sql.routines.calls import Routines
+from shardforge.sql.session.audit.auditor import Auditor
 from shardforge.sql.session.cluster.backends import Backends
 from shardforge.sql.session.cluster.statements import Statements
 from shardforge.sql.session.cluster.statistics import Statistics
@@ -83,6 +84,7 @@ class SessionState(Process):
         """Whether notices are dropped. They cannot be taken back later: a statement sends them when it waits."""
         self.installing = 0
         """The oid of the extension whose script runs. The client gets only its warnings meanwhile."""
+        self.auditor = Auditor(self)
         self.backends = Backends(instance)
         self.statements = Statements(instance)
         self.statistics = Statistics(instance)
@@ -265,6 +267,11 @@ class SessionState(Process):
         access = (names or self.names()).access
         if access is not None:
             access.check(prepared.needs)
+
+    def audit_use(self, kind: str, needs: tuple[Need, ...]) -> None:
+        """Tell the audit log, if it is on, which relations the running statement is about to read or write."""
+        if self.settings.audit is not None:
+            self.auditor.log_use(kind, needs)
 
     def statement_context(self, names: Names | None = None) -> ExecContext:
         """The context for a statement that begins now. `has_same_catalog` compares with the catalog of this moment."""

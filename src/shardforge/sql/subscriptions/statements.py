@@ -14,6 +14,7 @@ from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.replication.moves import MOVE, comparison_slot
 from shardforge.sql.catalog.replication.slots import check_name
 from shardforge.sql.catalog.stored_rows import put_locked
+from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.named_objects import altered_object, dropped_object
 from shardforge.sql.ddl.names import strings
@@ -34,7 +35,7 @@ _AT_CREATION: Final = ("connect", "enabled", "create_slot", "copy_data", "two_ph
 async def _begin_ddl(session: SessionState, prepared: Prepared) -> Ddl:
     """Refuse a read-only transaction, catch up with the catalog, and begin the DDL statement."""
     if session.read_only:
-        raise read_only.refusal(read_only.command_name(prepared.node), session.read_only_hint)
+        raise read_only.refusal(command_name(prepared.node), session.read_only_hint)
     await session.instance.catalog.catch_up()
     return Ddl(begin_ddl(session), prepared.text)
 

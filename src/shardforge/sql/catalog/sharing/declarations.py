@@ -12,6 +12,7 @@ from typing import Any, TypeVar, cast, get_args
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import FieldInfo, fields, replace
 
+from shardforge.sql.catalog.extensions import PGAUDIT, Extension
 from shardforge.sql.catalog.named_objects import SearchDictionary
 from shardforge.versions import OLDEST, ClusterVersion, Declared, too_early
 
@@ -25,6 +26,8 @@ def checked_version(descriptor: Struct, allowed: ClusterVersion) -> ClusterVersi
     _with_defaults(descriptor, _is_new, used)
     if isinstance(descriptor, SearchDictionary) and descriptor.template == "ispell":
         used.append((ClusterVersion.V0_6, "the text search template ispell"))
+    if isinstance(descriptor, Extension) and descriptor.name == PGAUDIT:
+        used.append((ClusterVersion.V0_6, f'extension "{PGAUDIT}"'))
     since, name = max(used, default=(OLDEST, ""))
     if since > allowed:
         raise too_early(name, since)

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import SUPERUSER, Extension, Role, Schema
+from shardforge.sql.catalog.extensions import PGAUDIT
 from shardforge.sql.catalog.privileges import rights_of
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -200,12 +201,12 @@ def _schema_name(ddl: Ddl, extension: str) -> str:
 def _acting_role(ddl: Ddl, extension: Extension, control: Control, verb: str) -> Role | None:
     """The role as which a script runs, if that is not the user. Raises: 42501.
 
-    Every built-in extension counts as trusted, because none of them gives its owner any right.
+    Every built-in extension but pgaudit counts as trusted, because none of them gives its owner any right.
     """
     access = ddl.ctx.access
     if access is None or not control.superuser or (not extension.from_files and verb == "update"):
         return None
-    is_trusted = control.trusted or not extension.from_files
+    is_trusted = control.trusted or not (extension.from_files or extension.name == PGAUDIT)
     if is_trusted and "C" in rights_of(access.catalog.database, access.roles):
         return ddl.catalog.role_by_id(SUPERUSER) if extension.from_files else None
     need = "have CREATE privilege on current database" if is_trusted else "be superuser"

@@ -32,7 +32,7 @@ from shardforge.sql.ddl.names import (
     strings,
 )
 from shardforge.sql.ddl.routines.bodies import with_bindings, without_bindings
-from shardforge.sql.ddl.set_clauses import check_named_objects, stored_setting
+from shardforge.sql.ddl.set_clauses import check_named_objects, is_locked, stored_setting
 from shardforge.sql.parse import deparse_expression, deparse_statement
 from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.routines.compilation import Types
@@ -177,7 +177,9 @@ def _attributes(ddl: Ddl, options: list[Node], routine: Routine) -> Routine:
             routine = replace(routine, **{name: number})
         elif name == "set":
             key, value = stored_setting(ddl, arg["VariableSetStmt"])
-            kept = [pair for pair in routine.settings if pair[0].lower() != key.lower() and key]
+            kept = [
+                pair for pair in routine.settings if (pair[0].lower() != key.lower() and key) or is_locked(ddl, pair[0])
+            ]
             routine = replace(routine, settings=tuple(kept if value is None else [*kept, (key, value)]))
         elif name not in ("as", "language"):
             raise unsupported(f"{name.upper()} of a function")

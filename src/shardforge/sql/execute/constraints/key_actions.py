@@ -18,6 +18,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import each
+from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.execute.constraints.details import about_key, current_viewer
 from shardforge.sql.execute.constraints.foreign_keys import redefined
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
@@ -166,6 +167,10 @@ class Incoming:
         columns = frozenset(key.delete_columns if deleted and key.delete_columns else key.columns)
         modifier = Deleter(child) if deleted and action == "c" else Updater(child, columns)
         strength = LockStrength.UPDATE if isinstance(modifier, Deleter) else child.strength_for(columns)
+        if isinstance(modifier, Deleter):
+            run.exec.session.audit_use("delete", (Need("r", child.table.id, "d"),))
+        else:
+            run.exec.session.audit_use("update", (Need("r", child.table.id, "w", columns),))
         with run.exec.session.routines.in_key_action(child.table.owner) if child.fires else nullcontext():
             await modifier.begin(run)
             run.transaction.writes.hidden = None  # the rows are found as those triggers have left them

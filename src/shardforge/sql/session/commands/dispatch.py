@@ -12,6 +12,7 @@ from shardforge.errors import TransactionError, unsupported
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.ddl import execute_ddl
+from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.parse import Node
 from shardforge.sql.session.commands import (
     alter_system,
@@ -126,7 +127,7 @@ def try_run(session: TransactionControl, prepared: Prepared) -> Outcome | Parked
 
 async def _ddl(session: TransactionControl, prepared: Prepared) -> Outcome:
     if session.read_only and not read_only.allows(session, prepared.node):
-        raise read_only.refusal(read_only.command_name(prepared.node), session.read_only_hint)
+        raise read_only.refusal(command_name(prepared.node), session.read_only_hint)
     forget_leftovers(session.instance)
     tag = await concurrently.run(session, prepared.node, prepared.text)
     if tag is not None:

@@ -13,6 +13,7 @@ from typing import Any
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.ddl import create_table_for_query
+from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.dispatch import on_current_catalog
 from shardforge.sql.ddl.views import materialized
@@ -32,7 +33,7 @@ from shardforge.sql.session.transaction.table_locks import prepare_locked
 async def create(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """Run CREATE TABLE AS, SELECT INTO or CREATE MATERIALIZED VIEW."""
     if session.read_only:
-        raise read_only.refusal(read_only.command_name(prepared.node))
+        raise read_only.refusal(command_name(prepared.node))
     if node.get("objtype") == "OBJECT_MATVIEW":
         return await _create_view(session, node, prepared)
     into = node.get("intoClause") or node["into"]

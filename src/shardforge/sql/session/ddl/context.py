@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Final
@@ -13,7 +13,7 @@ from shardforge.sql.bulk.choice import Chooser
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.descriptors import Role, Table
 from shardforge.sql.catalog.privileges import Access
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change, Descriptor
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.execute import ExecContext
@@ -175,6 +175,13 @@ class SessionDdl:
         """Run a script of an extension in this transaction."""
         await run_script(self.session, extension, file, text, path, role)
         self.transaction.begin_statement()
+
+    def audit_changes(
+        self, before: CatalogSnapshot, after: CatalogSnapshot, changes: Iterable[tuple[Change, Descriptor | None]]
+    ) -> None:
+        """Show the audit log some changes, each with the former descriptor. Raises: 42501 if they end an audit."""
+        if self.session.settings.audit is not None:
+            self.session.auditor.review_changes(before, after, list(changes))
 
     async def sessions_left(self, database: str) -> int:
         """Return how many other sessions use a database, after a short wait for those that are about to end."""

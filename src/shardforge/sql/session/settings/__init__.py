@@ -4,6 +4,7 @@
     parameters           declares the parameters
     ignored_parameters   declares those of PostgreSQL that are accepted, but have no effect
     server_parameters    declares those of a whole server, which are only shown
+    audit_policy         declares those of pgaudit
     parameter_types      checks their values
     defaults             takes their defaults from the node's configuration
     roles                SET ROLE and SET SESSION AUTHORIZATION

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
 
 from shardforge.config.live import SYSTEM_KEYS
 from shardforge.config.sections import Config, value_of
@@ -28,7 +28,7 @@ from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
 from shardforge.sql.pgdata.releases import DEFAULT_VERSION, VERSION_SETTING, VERSIONS, only_for_databases
 from shardforge.sql.plan import SWITCHES
 from shardforge.sql.routines.extra_checks import checks_in
-from shardforge.sql.session.settings import ignored_parameters, server_parameters
+from shardforge.sql.session.settings import audit_policy, ignored_parameters, server_parameters
 from shardforge.sql.session.settings.parameter_types import NoSwitchError, switch, typed_value
 from shardforge.sql.session.settings.search_path import names_in
 from shardforge.sql.types.datetime.interval_text import parse_interval
@@ -385,6 +385,9 @@ _OF_THE_NODE = {
 """PostgreSQL's names for what a node's configuration says."""
 _TABLE += [Parameter(name, default, _any, read_only=True) for name, default in _OF_THE_NODE.items()]
 _TABLE += [Parameter(name, shown_value(value_of(Config(), name)), _any, read_only=True) for name in SHOWN_KEYS]
+_TABLE += [
+    Parameter(name, value, partial(audit_policy.normalized, name)) for name, value in audit_policy.DEFAULTS.items()
+]
 
 PARAMETERS: dict[str, Parameter] = {p.name.lower(): p for p in _TABLE}
 PARAMETERS.update({name: _like_postgresql(name, default) for name, default in ignored_parameters.DEFAULTS.items()})

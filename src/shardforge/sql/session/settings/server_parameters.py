@@ -38,7 +38,7 @@ FACTS: Final = {
     "num_os_semaphores": "0",
     "shared_memory_size": "0",
     "shared_memory_size_in_huge_pages": "0",
-    "shared_preload_libraries": "pg_stat_statements",
+    "shared_preload_libraries": "pg_stat_statements,pgaudit",
     "ssl_ciphers": "",
     "ssl_library": "OpenSSL",
     "ssl_min_protocol_version": "TLSv1.2",

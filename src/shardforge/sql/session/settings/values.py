@@ -16,7 +16,7 @@ from shardforge.sql.catalog.roles import READ_ALL_SETTINGS
 from shardforge.sql.ddl.session_defaults import SUPERUSERS
 from shardforge.sql.pgdata.releases import DEFAULT_VERSION, versions_in
 from shardforge.sql.routines.host import TRANSACTION_MODES
-from shardforge.sql.session.settings import ignored_parameters
+from shardforge.sql.session.settings import audit_policy, ignored_parameters
 from shardforge.sql.session.settings.parameter_types import without_unit
 from shardforge.sql.session.settings.parameters import (
     CONSTANTS,
@@ -179,6 +179,8 @@ class Settings:
         slow = current["log_min_duration_statement"]
         self.slow_seconds = math.inf if slow == "-1" else milliseconds(slow) / 1000
         self.logs_statements = current["log_statement"] != "none"
+        self.audit: audit_policy.Policy | None = audit_policy.policy_of(current)
+        """What goes to the audit log. None means that it is off."""
         self.logs_lock_waits = current["log_lock_waits"] == "on"
         self.backslashes_escape = current["standard_conforming_strings"] == "off"
         self.planner_off = current["shardforge.planner_off"]
@@ -249,7 +251,8 @@ class Settings:
         return [one for one in found if one.row is None or self.postgresql_version in versions_in(one.row.span)]
 
     def _described(self, name: str) -> Setting:
-        known, row = PARAMETERS.get(name) or CONSTANTS.get(name), pgdata.settings().get(name)
+        known = PARAMETERS.get(name) or CONSTANTS.get(name)
+        row = pgdata.settings().get(name) or audit_policy.ROWS.get(name)
         built_in = "" if known is None else known.default
         values = [self._current.get(name, built_in), built_in, self._reset.get(name, built_in)]
         now, default, reset = values if row is None else [without_unit(row, value) for value in values]
@@ -264,7 +267,7 @@ class Settings:
             self._become(name, value, local=local)
             return
         self._define(name)
-        if name in SUPERUSERS and not self._is_superuser:
+        if (name in SUPERUSERS and not self._is_superuser) or self._is_locked(name):
             raise QueryError(f'permission denied to set parameter "{name}"', "42501")
         if name == COMMIT_KEY and value and not local:
             raise QueryError(
@@ -296,6 +299,13 @@ class Settings:
     @property
     def _is_superuser(self) -> bool:
         return self._current["is_superuser"] == "on" if self.definer is None else self.definer.superuser
+
+    def _is_locked(self, name: str) -> bool:
+        """Whether this is a parameter of the audit log, and the user may neither set nor reset it."""
+        if name not in audit_policy.DEFAULTS:
+            return False
+        catalog = self.catalog  # is_superuser stays on in the open sessions of a role that has lost the attribute
+        return not (self._is_superuser if catalog is None else self.acting_role(catalog.snapshot).superuser)
 
     def _become(self, name: str, value: str | None, *, local: bool) -> None:
         """SET ROLE and SET SESSION AUTHORIZATION. None is what the session began with."""
@@ -376,12 +386,16 @@ class Settings:
             return
         if "." not in name:
             check_changeable(parameter(name))
+        if self._is_locked(name):
+            raise QueryError(f'permission denied to set parameter "{name}"', "42501")
         self._define(name)
         self._put(name, self._reset.get(name, ""), local=False)
 
     def reset_all(self) -> None:
-        """RESET ALL, which leaves the user and the modes of the transaction."""
+        """RESET ALL, which leaves the user, the modes of the transaction, and what the user may not reset."""
         kept = {*IDENTITY, ROLE_OID, SESSION_OID, *TRANSACTION_MODES}
+        if self._is_locked(audit_policy.LOG):
+            kept.update(audit_policy.DEFAULTS)
         for name in list(self._current):
             known = PARAMETERS.get(name)
             if name not in kept and (known is None or not known.read_only):

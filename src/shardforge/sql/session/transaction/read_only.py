@@ -1,6 +1,6 @@
 """The commands that a read-only transaction or a standby refuses, by the names that PostgreSQL gives them.
 
-Source: PostgreSQL 15, ExecCheckXactReadOnly (execMain.c), ClassifyUtilityCommandAsReadOnly and CreateCommandTag
+Source: PostgreSQL 15, ExecCheckXactReadOnly (execMain.c) and ClassifyUtilityCommandAsReadOnly
 (src/backend/tcop/utility.c).
 """
 
@@ -11,7 +11,6 @@ from collections.abc import Mapping
 from shardforge.errors import TransactionError
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl.names import sql_words
 from shardforge.sql.parse import Node
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.state import SessionState
@@ -21,47 +20,6 @@ _STRENGTHS = {
     "LCS_FORSHARE": "FOR SHARE",
     "LCS_FORNOKEYUPDATE": "FOR NO KEY UPDATE",
     "LCS_FORUPDATE": "FOR UPDATE",
-}
-_NAMES = {
-    "CreateStmt": "CREATE TABLE",
-    "IndexStmt": "CREATE INDEX",
-    "CreateSeqStmt": "CREATE SEQUENCE",
-    "AlterSeqStmt": "ALTER SEQUENCE",
-    "CreateEnumStmt": "CREATE TYPE",
-    "AlterEnumStmt": "ALTER TYPE",
-    "CreateSchemaStmt": "CREATE SCHEMA",
-    "ViewStmt": "CREATE VIEW",
-    "TruncateStmt": "TRUNCATE TABLE",
-    "LockStmt": "LOCK TABLE",
-    "CommentStmt": "COMMENT",
-    "CreateRoleStmt": "CREATE ROLE",
-    "AlterRoleStmt": "ALTER ROLE",
-    "AlterRoleSetStmt": "ALTER ROLE",
-    "DropRoleStmt": "DROP ROLE",
-    "GrantRoleStmt": "GRANT ROLE",
-    "CreatedbStmt": "CREATE DATABASE",
-    "DropdbStmt": "DROP DATABASE",
-    "CreateExtensionStmt": "CREATE EXTENSION",
-    "AlterExtensionStmt": "ALTER EXTENSION",
-    "AlterExtensionContentsStmt": "ALTER EXTENSION",
-    "ReindexStmt": "REINDEX",
-    "ClusterStmt": "CLUSTER",
-    "CreateTableAsStmt": "CREATE TABLE AS",
-    "CreateFunctionStmt": "CREATE FUNCTION",
-    "AlterFunctionStmt": "ALTER FUNCTION",
-    "AlterOperatorStmt": "ALTER OPERATOR",
-    "CreatePublicationStmt": "CREATE PUBLICATION",
-    "AlterPublicationStmt": "ALTER PUBLICATION",
-    "CreateSubscriptionStmt": "CREATE SUBSCRIPTION",
-    "AlterSubscriptionStmt": "ALTER SUBSCRIPTION",
-    "DropSubscriptionStmt": "DROP SUBSCRIPTION",
-}
-_PREFIXES = {
-    "DropStmt": ("DROP", "removeType"),
-    "AlterTableStmt": ("ALTER", "objtype"),
-    "RenameStmt": ("ALTER", "renameType"),
-    "AlterObjectSchemaStmt": ("ALTER", "objectType"),
-    "AlterOwnerStmt": ("ALTER", "objectType"),
 }
 
 
@@ -101,21 +59,3 @@ def refuse_writes(prepared: Prepared, hint: str = "") -> None:
     if clauses:
         command += " " + _STRENGTHS[clauses[0]["LockingClause"]["strength"]]
     raise refusal(command, hint)
-
-
-def command_name(statement: Mapping[str, Node]) -> str:
-    """The command tag of a statement that is not a query."""
-    ((name, node),) = statement.items()
-    if name == "SelectStmt":
-        return "SELECT INTO"
-    if name == "VacuumStmt":
-        return "VACUUM" if node.get("is_vacuumcmd") else "ANALYZE"
-    if name == "GrantStmt":
-        return "GRANT" if node.get("is_grant") else "REVOKE"
-    if name not in _PREFIXES:
-        return _NAMES.get(name, name.removesuffix("Stmt").upper())
-    verb, field = _PREFIXES[name]
-    kind = node[field]
-    if kind in ("OBJECT_COLUMN", "OBJECT_TABCONSTRAINT"):
-        kind = node.get("relationType", "OBJECT_TABLE")
-    return f"{verb} {sql_words(kind)}"

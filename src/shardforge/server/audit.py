@@ -1,0 +1,102 @@
+"""The lines of the audit log that belong to no statement: logins, and the commands of operators."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
+
+from shardforge.config.live import LiveConfig
+from shardforge.errors import DatabaseError
+from shardforge.ports import Clock
+from shardforge.sql.catalog.roles import session_defaults
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.session.audit.lines import sqlstate_of, write_line
+from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.process import Origin, Process
+from shardforge.sql.session.settings.audit_policy import DEFAULTS, policy_of
+from shardforge.sql.session.settings.parameters import usable
+
+NAME_MAX: Final = 200
+"""A client that has proved nothing must not fill the disk with the names that it gives."""
+
+
+class AccessAudit:
+    """Logs the logins and the operators' commands of one node."""
+
+    def __init__(self, live: LiveConfig, clock: Clock, instances: Callable[[], list[Instance]]) -> None:
+        self._live = live
+        self._clock = clock
+        self._instances = instances
+
+    def settings_of(self, user: str, database: str) -> dict[str, str]:
+        """The parameters of pgaudit with which a session would begin. The role and the database need not exist."""
+        catalog = self._catalog()
+        if catalog is None:
+            return self._under({})
+        role, found = catalog.role_named(user), catalog.database_named(database)
+        if role is not None:
+            return self._under(session_defaults(found, role))
+        return self._under({} if found is None else found.settings.get(0, {}))
+
+    def log_login(self, session: Process, protocol: str) -> None:
+        """Log the beginning of a session, if it is audited."""
+        if session.settings.audit is not None:
+            fields = {"database": session.database, "process": session.process_id, "protocol": protocol}
+            proof = {"system_user": session.origin.system_user, "tls": session.origin.tls}
+            self._write("LOGIN", "LOGIN", session.origin, session.user, {**fields, **proof, "outcome": "succeeded"})
+
+    def log_refusal(self, error: DatabaseError, origin: Origin, user: str, database: str) -> None:
+        """Log a failed login, if its session would have been audited. An operator's command names no database."""
+        if policy_of(self.settings_of(user, database)) if database else self._is_on_anywhere():
+            fields = {"database": database[:NAME_MAX], "outcome": "failed", "sqlstate": error.sqlstate}
+            self._write("LOGIN", "LOGIN", origin, user, fields)
+
+    async def operation(
+        self,
+        command: str,
+        origin: Origin,
+        user: str,
+        details: Mapping[str, object],
+        work: Callable[[], Awaitable[bytes]],
+    ) -> bytes:
+        """Carry out an operator's command, between a line for its start and one for its end."""
+
+        def write(**outcome: str) -> None:
+            self._write("OPERATION", command[:NAME_MAX], origin, user, {"details": details, **outcome})
+
+        was_on = self._is_on_anywhere()
+        if was_on:
+            write(outcome="started")
+        try:
+            answer = await work()
+        except BaseException as error:
+            if was_on:
+                write(outcome="failed", sqlstate=sqlstate_of(error))
+            raise
+        if was_on or self._is_on_anywhere():  # a restore may have brought the settings
+            write(outcome="succeeded")
+        return answer
+
+    def _is_on_anywhere(self) -> bool:
+        """Whether any database or role is audited. A backup has the rows of all."""
+        catalog = self._catalog()
+        stored: list[Mapping[str, str]] = []
+        if catalog is not None:
+            stored += [role.settings for role in catalog.roles()]
+            stored += [settings for database in catalog.databases() for settings in database.settings.values()]
+        return any(policy_of(self._under(settings)) for settings in ({}, *filter(None, stored)))
+
+    def _catalog(self) -> CatalogSnapshot | None:
+        return next((instance.catalog.of_roles() for instance in self._instances()), None)
+
+    def _under(self, own: Mapping[str, str]) -> dict[str, str]:
+        """The parameters of ALTER SYSTEM, under those of a role or database."""
+        values = dict(DEFAULTS)
+        for stored in (self._live.altered, own):
+            values |= usable({name: value for name, value in stored.items() if name in DEFAULTS})
+        return values
+
+    def _write(self, audit_class: str, command: str, origin: Origin, user: str, more: Mapping[str, object]) -> None:
+        what = {"audit_type": "SERVER", "class": audit_class, "command": command}
+        who = {"user": user[:NAME_MAX], "client": origin.host, "port": origin.port}
+        write_line(self._clock.wall_us(), {**what, **who, **more})

@@ -1,0 +1,35 @@
+"""What the audit log says of the calls that run no statement. PURE."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from shardforge.errors import NetworkError
+from shardforge.server.audit import NAME_MAX
+from shardforge.server.grpc.requests import read
+from shardforge.v1 import database_pb2 as pb
+
+PAGES: Final = frozenset({"ReadHistory", "WriteRestore"})
+"""A backup or restore makes thousands of these calls, between two others that are logged."""
+_SHOWN: Final = frozenset(
+    {"destination", "full", "take_over", "name", "database", "table", "new_name", "cancel", "node_id", "address"}
+)
+"""Only these fields of a request are logged, so a new one cannot show a key by accident."""
+
+
+def described(method: str, data: bytes) -> tuple[str, dict[str, object]]:
+    """The command of a call, and its details."""
+    try:
+        request: Any = read(getattr(pb, f"{method}Request"), data)
+    except NetworkError:  # the call itself refuses it
+        return method, {}
+    if method == "Operate":
+        return request.method, {}
+    return method, {field.name: _shown(value) for field, value in request.ListFields() if field.name in _SHOWN}
+
+
+def _shown(value: object) -> object:
+    if not isinstance(value, str):
+        return value
+    may_have_credentials = ":" in value and any(sign in value for sign in "@?#")
+    return "<redacted>" if may_have_credentials else value[:NAME_MAX]

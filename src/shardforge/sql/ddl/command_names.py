@@ -1,0 +1,91 @@
+"""The names of commands, as errors and the audit log give them. PURE.
+
+Source: PostgreSQL 15, CreateCommandTag (src/backend/tcop/utility.c).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from shardforge.sql.ddl.names import sql_words
+from shardforge.sql.parse import Node
+
+_WORD: Final = re.compile(r"[A-Z][a-z]*")
+_NAMES: Final = {
+    "AlterDatabaseRefreshCollStmt": "ALTER DATABASE",
+    "AlterDatabaseSetStmt": "ALTER DATABASE",
+    "AlterEnumStmt": "ALTER TYPE",
+    "AlterExtensionContentsStmt": "ALTER EXTENSION",
+    "AlterRoleSetStmt": "ALTER ROLE",
+    "AlterSeqStmt": "ALTER SEQUENCE",
+    "AlterStatsStmt": "ALTER STATISTICS",
+    "AlterTSConfigurationStmt": "ALTER TEXT SEARCH CONFIGURATION",
+    "AlterTSDictionaryStmt": "ALTER TEXT SEARCH DICTIONARY",
+    "CheckPointStmt": "CHECKPOINT",
+    "CompositeTypeStmt": "CREATE TYPE",
+    "ConstraintsSetStmt": "SET CONSTRAINTS",
+    "CreatedbStmt": "CREATE DATABASE",
+    "CreateEnumStmt": "CREATE TYPE",
+    "CreateRangeStmt": "CREATE TYPE",
+    "CreateSeqStmt": "CREATE SEQUENCE",
+    "CreateStatsStmt": "CREATE STATISTICS",
+    "CreateStmt": "CREATE TABLE",
+    "CreateTrigStmt": "CREATE TRIGGER",
+    "DropdbStmt": "DROP DATABASE",
+    "IndexStmt": "CREATE INDEX",
+    "LockStmt": "LOCK TABLE",
+    "RefreshMatViewStmt": "REFRESH MATERIALIZED VIEW",
+    "RuleStmt": "CREATE RULE",
+    "SelectStmt": "SELECT INTO",
+    "TruncateStmt": "TRUNCATE TABLE",
+    "VariableShowStmt": "SHOW",
+    "ViewStmt": "CREATE VIEW",
+}
+"""The commands whose parse nodes do not spell their names."""
+_BY_FIELD: Final = {
+    "ClosePortalStmt": ("portalname", "CLOSE CURSOR", "CLOSE CURSOR ALL"),
+    "CreateFunctionStmt": ("is_procedure", "CREATE PROCEDURE", "CREATE FUNCTION"),
+    "DeallocateStmt": ("name", "DEALLOCATE", "DEALLOCATE ALL"),
+    "FetchStmt": ("ismove", "MOVE", "FETCH"),
+    "GrantRoleStmt": ("is_grant", "GRANT ROLE", "REVOKE ROLE"),
+    "GrantStmt": ("is_grant", "GRANT", "REVOKE"),
+    "VacuumStmt": ("is_vacuumcmd", "VACUUM", "ANALYZE"),
+}
+"""A field, the name with it, and the name without it."""
+_BY_OBJECT: Final = {
+    "AlterFunctionStmt": ("ALTER", "objtype"),
+    "AlterObjectSchemaStmt": ("ALTER", "objectType"),
+    "AlterOwnerStmt": ("ALTER", "objectType"),
+    "AlterTableMoveAllStmt": ("ALTER", "objtype"),
+    "AlterTableStmt": ("ALTER", "objtype"),
+    "DefineStmt": ("CREATE", "kind"),
+    "DropStmt": ("DROP", "removeType"),
+    "RenameStmt": ("ALTER", "renameType"),
+}
+"""A verb, and the field with the kind of object."""
+_HOLDERS: Final = {"OBJECT_TABCONSTRAINT": "TABLE", "OBJECT_DOMCONSTRAINT": "DOMAIN", "OBJECT_ATTRIBUTE": "TYPE"}
+_OF_TRANSACTIONS: Final = {"START": "START TRANSACTION", "ROLLBACK TO": "ROLLBACK", "PREPARE": "PREPARE TRANSACTION"}
+
+
+def command_name(statement: Mapping[str, Node]) -> str:
+    """The command tag of a statement that is not a query."""
+    ((name, node),) = statement.items()
+    if name in _BY_FIELD:
+        field, with_it, without_it = _BY_FIELD[name]
+        return with_it if node.get(field) else without_it
+    if name in _BY_OBJECT:
+        verb, field = _BY_OBJECT[name]
+        kind = node["relationType" if node[field] == "OBJECT_COLUMN" else field]
+        return f"{verb} {_HOLDERS.get(kind) or sql_words(kind)}"
+    if name == "TransactionStmt":
+        words: str = node["kind"].removeprefix("TRANS_STMT_").replace("_", " ")
+        return _OF_TRANSACTIONS.get(words, words)
+    if name == "VariableSetStmt":
+        return "RESET" if node["kind"].startswith("VAR_RESET") else "SET"
+    if name == "DiscardStmt":
+        return str(node["target"].replace("_", " "))
+    if name == "CreateTableAsStmt" and node.get("objtype") == "OBJECT_MATVIEW":
+        return "CREATE MATERIALIZED VIEW"
+    return _NAMES.get(name) or " ".join(_WORD.findall(name.removesuffix("Stmt"))).upper()

@@ -1,0 +1,92 @@
+"""Decides which lines a statement gets, by pgaudit's classes. PURE.
+
+The privileges that a plan needs say what it reads and writes, also below views and inside WITH.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from shardforge.sql.catalog.kinds import IndexRelation
+from shardforge.sql.catalog.privileges import Need
+from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.parse import Node
+from shardforge.sql.session.audit.marks import audit_roles, is_marked
+from shardforge.sql.session.audit.objects import Named, named
+from shardforge.sql.session.settings.audit_policy import Policy
+
+_STATEMENTS: Final = {
+    "READ": "Select DeclareCursor",
+    "WRITE": "Insert Update Delete Merge Truncate",
+    "FUNCTION": "Do",
+    "ROLE": "Grant GrantRole CreateRole AlterRole AlterRoleSet DropRole AlterDefaultPrivileges",
+    "MISC_SET": "VariableSet",
+    "MISC": (
+        "Transaction VariableShow ConstraintsSet Discard Listen Unlisten Notify Execute Deallocate Fetch ClosePortal "
+        "Explain Call Load Lock Vacuum Reindex CheckPoint"
+    ),
+}
+_CLASSES: Final = {f"{name}Stmt": kind for kind, names in _STATEMENTS.items() for name in names.split()}
+"""The classes of parse nodes. Any other is DDL."""
+_CHANGES: Final = {"a": "INSERT", "w": "UPDATE", "d": "DELETE"}
+
+
+class Entry(NamedTuple):
+    """The part of a line that says what was done."""
+
+    audit_type: str
+    audit_class: str
+    command: str
+    object: Named = Named()
+
+
+def class_of(statement: Node) -> str:
+    """The class of a statement that has no plan."""
+    ((name, node),) = statement.items()
+    if name == "PrepareStmt":
+        return class_of(node["query"])
+    if name == "CopyStmt":
+        return "WRITE" if node.get("is_from") else "READ"
+    if node.get("renameType") == "OBJECT_ROLE":
+        return "ROLE"
+    return "DDL" if "intoClause" in node else _CLASSES.get(name, "DDL")
+
+
+def entries_of_plan(policy: Policy, catalog: CatalogSnapshot, kind: str, needs: Sequence[Need]) -> list[Entry]:
+    """The lines of a query or a change. `kind` is 'select', 'insert' and so on."""
+    uses: dict[int, list[Need]] = {}
+    for need in needs:
+        if need.kind in ("r", "s", "c"):
+            uses.setdefault(need.oid, []).append(need)
+    roles = audit_roles(catalog, policy.role)
+    of_objects: list[Entry] = []
+    of_session: list[Entry] = []
+    for oid, own in uses.items():
+        relation = catalog.relation_by_id(oid)
+        if relation is None or isinstance(relation, IndexRelation):
+            continue
+        for command in _commands(kind, own):
+            entry = Entry("SESSION", "READ" if command == "SELECT" else "WRITE", command, named(catalog, relation))
+            if is_marked(relation, own, roles):
+                of_objects.append(entry._replace(audit_type="OBJECT"))
+            if policy.log_catalog or not isinstance(relation, VirtualTable):
+                of_session.append(entry)
+    if not uses or (of_session and not policy.log_relation):
+        of_session = _without_relations(kind, of_session)
+    return of_objects + [entry for entry in of_session if entry.audit_class in policy.classes]
+
+
+def _commands(kind: str, needs: Sequence[Need]) -> list[str]:
+    """What a statement does to one relation. FOR UPDATE needs the right to update, but on no column."""
+    rights = {need.right for need in needs if need.right != "w" or need.columns or kind == "update"}
+    return [command for right, command in _CHANGES.items() if right in rights] or ["SELECT"]
+
+
+def _without_relations(kind: str, entries: Sequence[Entry]) -> list[Entry]:
+    """The line for a whole statement. A query gets further ones for the changes in its WITH."""
+    changes = dict.fromkeys(entry.command for entry in entries if entry.audit_class == "WRITE")
+    if kind != "select" and changes:  # the INSERT that fills the table of CREATE TABLE AS counts as its query
+        return [Entry("SESSION", "WRITE", kind.upper())]
+    return [Entry("SESSION", "READ", "SELECT"), *(Entry("SESSION", "WRITE", command) for command in changes)]

@@ -1,0 +1,50 @@
+"""The privileges of the audit role mark the relations and columns whose use is logged. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.descriptors import Sequence, Table, View
+from shardforge.sql.catalog.privileges import Need, grants_of
+from shardforge.sql.catalog.roles import memberships
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
+
+
+def audit_roles(catalog: CatalogSnapshot, name: str) -> frozenset[int]:
+    """The audit role, and the roles whose privileges it inherits. PUBLIC is not among them."""
+    role = catalog.role_named(name)
+    return frozenset() if role is None else memberships(catalog, role, inherited=True)
+
+
+def _marks(relation: object, roles: frozenset[int]) -> set[tuple[int, str]]:
+    """Each marked column with its right. Column 0 stands for the whole relation."""
+    if not roles or not isinstance(relation, Table | View | Sequence):
+        return set()
+    lists = {0: grants_of(relation), **({} if isinstance(relation, Sequence) else relation.column_acls)}
+    granted = [(column, grant) for column, grants in lists.items() for grant in grants if grant.grantee in roles]
+    return {(column, right) for column, grant in granted for right in grant.rights if right in "rawd"}
+
+
+def is_marked(relation: object, needs: Iterable[Need], roles: frozenset[int]) -> bool:
+    """Whether one of these uses of a relation is logged. A use without columns, as by count(*), meets any column."""
+    marks = _marks(relation, roles)
+    return any(
+        right == need.right and (not column or not need.columns or column in need.columns)
+        for need in needs
+        for column, right in marks
+    )
+
+
+def check_marks_stay(name: str, before: CatalogSnapshot, after: CatalogSnapshot, changes: Iterable[Change]) -> None:
+    """Raises: 42501 if the changes end the audit of a relation or column that still exists."""
+    roles = audit_roles(before, name)
+    if not roles <= audit_roles(after, name):
+        raise QueryError(f'must be superuser to change the audit role "{name}"', "42501")
+    for new in (change.descriptor for change in changes):
+        if isinstance(new, Table | View | Sequence):
+            columns = () if isinstance(new, Sequence) else new.columns
+            existing = {0, *(column.id for column in columns if not column.dropped)}
+            lost = _marks(before.relation_by_id(new.id), roles) - _marks(new, roles)
+            if any(column in existing for column, _ in lost):
+                raise QueryError(f'must be superuser to revoke privileges of the audit role "{name}"', "42501")

@@ -1,0 +1,79 @@
+"""The types and names of objects, as pgaudit writes them. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from shardforge.sql.catalog.descriptors import Database, Extension, Role, Routine, Schema, Table, View
+from shardforge.sql.catalog.privileges import word_of
+from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
+from shardforge.sql.catalog.relations import VirtualTable
+from shardforge.sql.catalog.routines import inputs
+from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Descriptor
+from shardforge.sql.catalog.typenames import declared_name
+
+_PARTS: Final = {"INDEX": "indexes", "TRIGGER": "triggers", "POLICY": "policies", "RULE": "rules"}
+"""The objects that are stored in a field of their relation."""
+
+
+class Named(NamedTuple):
+    """The object of a line."""
+
+    type: str = ""
+    name: str = ""
+
+
+class Changed(NamedTuple):
+    """An object that DDL has changed. `verb` is CREATE, ALTER or DROP."""
+
+    identity: tuple[int, str]
+    """The oid of its descriptor, and its name if it is only a part of that."""
+    verb: str
+    object: Named
+
+
+def named(catalog: CatalogSnapshot, found: Descriptor | VirtualTable) -> Named:
+    """An object's type, and its name with its schema."""
+    if isinstance(found, VirtualTable):
+        return Named("VIEW" if found.kind == "v" else "TABLE", quote_qualified(found.schema, found.name))
+    if isinstance(found, Role | Database | Schema | Extension):
+        return Named(KIND_OF[type(found)].upper(), quote_identifier(found.name))
+    return Named(word_of(found).upper(), _qualified(catalog, found.schema_id, found.name))
+
+
+def _qualified(catalog: CatalogSnapshot, schema_id: int, name: str) -> str:
+    schema = catalog.schema_by_id(schema_id)
+    return quote_identifier(name) if schema is None else quote_qualified(schema.name, name)
+
+
+def changed_by(command: str, catalog: CatalogSnapshot, old: Descriptor | None, new: Descriptor | None) -> list[Changed]:
+    """The objects that one step of a command changes. `catalog` has `new`, or else `old`."""
+    found, kind = new or old, command.rpartition(" ")[2]
+    if found is None:
+        return []
+    whole = named(catalog, found)
+    if isinstance(found, Routine):
+        types = [declared_name(one.domain or one.type_oid, None, catalog, ()) for one in inputs(found)]
+        whole = Named(whole.type, f"{whole.name}({','.join(types)})")
+    if kind not in _PARTS or not isinstance(found, Table | View):
+        return [Changed((found.id, ""), _verb(old, new), whole)]
+    before, after = ({part.name: part for part in getattr(one, _PARTS[kind], ())} for one in (old, new))
+    changed = []
+    for name in before | after:
+        if before.get(name) != after.get(name):
+            on_relation = f"{quote_identifier(name)} on {whole.name}"
+            shown = _qualified(catalog, found.schema_id, name) if kind == "INDEX" else on_relation
+            changed.append(Changed((found.id, name), _verb(before.get(name), after.get(name)), Named(kind, shown)))
+    return changed
+
+
+def _verb(old: object, new: object) -> str:
+    return "CREATE" if old is None else "DROP" if new is None else "ALTER"
+
+
+def subjects_of(command: str, changed: Sequence[Changed]) -> list[Named]:
+    """The objects that a command is about. DROP TABLE also alters the tables that it refers to, but drops none."""
+    alike = [one for one in changed if command.startswith(one.verb) and one.verb != "ALTER"]
+    last = {one.identity: one.object for one in changed}  # a materialized view begins as a table
+    return list(dict.fromkeys(last[one.identity] for one in alike or changed))

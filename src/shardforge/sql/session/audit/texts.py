@@ -1,0 +1,43 @@
+"""Keeps secrets out of the statements of the audit log. PURE.
+
+Unlike the other logs, this one cuts no long text: a user could push what matters beyond the cut.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from shardforge.sql.parse.lexemes import constants_and_comments
+
+SEARCHED_MAX: Final = 20_000
+"""A longer text counts as secret, because the search does not yield."""
+
+_SECRET: Final = re.compile(
+    r"pass(?:w|phrase)|pwd|secret|token|credential|(?<!primary )(?<!foreign )key|scram-sha"
+    r"|crypt|hmac|digest|pgp_|armor|subscription|conninfo|dblink|://|u&"  # U&"..." can spell any of these
+)
+_EXECUTE: Final = re.compile(r"\bexecute\b", re.IGNORECASE)
+_SETTING: Final = re.compile(r"""(\bset\b[\w\s."]{1,200}?(?:=|\bto\b)\s*+)(?:\w++|(?:"[^"]*+")++)""", re.IGNORECASE)
+
+
+def may_be_secret(text: str) -> bool:
+    """Whether a statement or a value speaks of a password, a key or a connection string."""
+    return len(text) > SEARCHED_MAX or _SECRET.search(text.lower()) is not None
+
+
+def shown_text(text: str, *, with_values: bool, is_command: bool) -> str:
+    """The text for a line. Only `with_values` does it keep its constants and comments."""
+    if with_values and not _EXECUTE.search(text):  # the text of an EXECUTE does not say what its values are for
+        return text.strip()
+    pieces, done = [], 0
+    for kind, start, end, _ in constants_and_comments(text):
+        pieces += [text[done:start], " " if kind == "comment" else "?"]
+        done = end
+    bare = "".join([*pieces, text[done:]]).strip()
+    return _SETTING.sub(_without_secret_value, bare) if is_command else bare
+
+
+def _without_secret_value(setting: re.Match[str]) -> str:
+    """SET takes a value also in the form of a name."""
+    return f"{setting[1]}?" if may_be_secret(setting[0]) else setting[0]
