@@ -57,12 +57,12 @@ class ClusterProcesses(ProcessCluster[ServerProcess]):
         """A connection to whichever node answers."""
         return psycopg.connect(self.dsn, autocommit=True)
 
-    def verify(self) -> dict[str, Any]:
+    def verify(self, *options: str) -> dict[str, Any]:
         """Have all replicas compared, which must be equal; again while leaderships or replicas are on their way."""
         end = time.monotonic() + VERIFY_SECONDS
         node = self.running[0]
         while True:
-            found = command_at(node, "cluster", "verify", "--json")
+            found = command_at(node, "cluster", "verify", "--json", *options)
             if ("Try again" not in found.stderr and found.returncode != INCOMPLETE) or time.monotonic() > end:
                 break
         assert found.returncode == 0, (found.returncode, found.stdout, found.stderr)

@@ -130,6 +130,7 @@ class BusyClients:
     def _follow(self) -> None:
         for number in itertools.islice(itertools.cycle(self._cluster.nodes), STEPS_MAX):
             if number == self.restarting:
+                self._over.wait(PAUSE_SECONDS)  # it may be the only node
                 continue
             try:
                 with SlotReader(self._cluster.nodes[number].dsn, "follower", "transfers") as slot:

@@ -16,7 +16,7 @@ from tests.e2e.soaks.sickness import Overload, Rates
 from tests.e2e.soaks.size import LongJobs
 from tests.e2e.soaks.spread import Spread
 from tests.e2e.soaks.standby import EVERY_SECONDS, Alert, Backups, Standby
-from tests.e2e.soaks.writers import Inserts, Pairs
+from tests.e2e.soaks.writers import Flow, Inserts, Pairs
 
 
 def _each(kinds: str, targets: str) -> tuple[str, ...]:
@@ -64,6 +64,16 @@ _STANDBY = Soak(
     seconds=600,
     limits="seeded",
 )
+_BULK = {"sql.bulk_work": "workers"}
+_BUSY_STANDBY = replace(
+    _STANDBY,
+    settings={**_STANDBY.settings, **_BULK},
+    workloads=(Backups, Standby, Flow, Histories),
+    histories=("loads",),
+    seconds=1200,
+    # Blocks and parts keep their sizes, because the flow would else take hundreds of requests to the store a second.
+    limits="backup,-backup.cluster.PAGE_BYTES,-backup.by_workers.PAGE_BYTES,-backup.recovery,-backup.transfer",
+)
 _SPREAD = Soak(
     settings={
         "replication.down_after_sec": 20,
@@ -94,6 +104,7 @@ SOAKS: dict[str, list[Soak]] = {
     "sick": [replace(_SIX_SHARDS, workloads=(Rates,), faults=(one,), down=(0, 0), rounds=1) for one in _AILMENTS],
     "overload": [replace(_SIX_SHARDS, workloads=(Overload,), seconds=600)],
     "standby": [_STANDBY],
+    "busy-standby": [_BUSY_STANDBY],
     "alert": [Soak(nodes=1, workloads=(Backups, Alert), opening=("kill:store",))],
     "debezium": [replace(_STREAM, faults=("kill:controller", "kill:any"), rounds=10)],
     "disk": [Soak(nodes=way.nodes, workloads=(FullDisk,), steps=(way.name,)) for way in WAYS],
@@ -102,9 +113,9 @@ SOAKS: dict[str, list[Soak]] = {
 }
 """The rows of a name are played in turn, each on a new cluster."""
 
-_BULK = {"sql.bulk_work": "workers"}
 WORKLOADS = {
     "inserts": Soak(workloads=(Inserts,)),
+    "flow": Soak(workloads=(Flow,)),
     "pairs": Soak(workloads=(Pairs,)),
     "backups": Soak(workloads=(Backups,)),
     **{

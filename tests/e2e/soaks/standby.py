@@ -8,15 +8,18 @@ from __future__ import annotations
 import json
 import random
 import re
+import secrets
+import shutil
 import time
 from datetime import datetime
 from functools import partial
+from pathlib import Path
 
-from psycopg import sql
-
+from shardforge.backup.standby.history import Doubt
 from tests.e2e.client import Connection, insist, row
 from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.commands import command
+from tests.e2e.dumps import assert_equal_dumps
 from tests.e2e.servers import ServerProcess
 from tests.e2e.services import SECRET_KEY, Prometheus, Store, require
 from tests.e2e.soaks import bank
@@ -27,6 +30,7 @@ EVERY_SECONDS = 10
 BEHIND_SECONDS_MAX = 30.0
 PROMOTION_SECONDS_MAX = 30.0
 CALM_SECONDS = 2 * EVERY_SECONDS
+ROUNDS_A_KEY = 4
 REFUSAL = "another cluster"
 MOMENT = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|[+-]\d\d:\d\d)")
 ALERT = "ShardForgeBackupFails"
@@ -34,7 +38,7 @@ ALERT_SECONDS_MAX = 20 * 60
 
 
 class Backups(Workload):
-    """The cluster backs up to SeaweedFS, which is the target `store`."""
+    """The cluster makes encrypted backups to SeaweedFS, which is the target `store`."""
 
     def prepare(self) -> None:
         require("weed")
@@ -45,12 +49,16 @@ class Backups(Workload):
 
     def begin(self) -> None:
         self.store.start()
+        self.key_file = self.cluster.folder / "backup.key"
+        self.at_place = (self.store.place, "--key-file", self.key_file)
+        self.command("backup", "key", self.key_file)
+        self.run.execute(f"ALTER SYSTEM SET backup.key_file = '{self.key_file}'")
         self.run.execute(f"ALTER SYSTEM SET backup.every = '{EVERY_SECONDS}s'")
         self.run.execute(f"ALTER SYSTEM SET backup.destination = '{self.store.place}'")
         self.await_backup_of(self.cluster)
 
     def await_backup_of(self, cluster: ClusterProcesses) -> None:
-        listing = partial(command, "backup", "list", self.store.place, settings=self.store.variables)
+        listing = partial(command, "backup", "list", *self.at_place, settings=self.store.variables)
         maker = f"made by cluster {cluster.status()['cluster_id']}"
         self.run.until(f"a backup {maker}", lambda: maker in listing().stdout, every=1)
         assert "can be restored" in listing().stdout
@@ -63,7 +71,7 @@ class Backups(Workload):
         )
 
     def end(self) -> None:
-        self.command("backup", "verify", self.store.place)
+        self.command("backup", "verify", *self.at_place)
 
     def command(self, *words: object) -> str:
         done = command(*words, settings=self.store.variables)
@@ -105,6 +113,8 @@ class Standby(Workload):
     def prepare(self) -> None:
         if re.search("(replace|lose):", " ".join(self.run.soak.opening + self.run.soak.faults)):
             raise WordError("each node of the primary has a teller, so none can be replaced or lost")
+        if shutil.which("pg_dump") is None:
+            raise WordError("the standby's soak needs pg_dump")
         self._backups = self.run.workload(Backups)
         self._standby = standby = ClusterProcesses(self.cluster.folder / "standby", settings=self.cluster.settings)
         self.run.stack.enter_context(standby)
@@ -119,16 +129,30 @@ class Standby(Workload):
         self._teller, self._builder = (
             kind(random.Random(self.random.random())) for kind in (bank.Teller, bank.Builder)
         )
-        dsns = [f"{node.dsn} connect_timeout=2 target_session_attrs=read-write" for node in self.cluster.running]
-        self._writers = [run.start_client(self._teller, dsn, bank.TRANSFER_SECONDS) for dsn in dsns]
-        self._writers.append(run.start_client(self._builder, pause=bank.BUILD_SECONDS))
-        self._command(self._standby, "standby", "follow", Store.place)
+        self._start_writers()
+        self._rounds, self._key_file = 0, self._standby.folder / "backup.key"
+        shutil.copy(self._backups.key_file, self._key_file)
+        self._command(self._standby, "standby", "follow", Store.place, "--key-file", self._key_file)
         run.until("the tables at the standby", lambda: all(map(_has_tables, self._standby.running)), every=1)
         self._audits: list[bank.Audit] = []
         self._readers = [
             run.start_client(bank.Auditor(self._audits), one.dsn, bank.AUDIT_SECONDS) for one in self._standby.running
         ]
         run.say("the standby follows")
+
+    def _start_writers(self) -> None:
+        dsns = [f"{node.dsn} connect_timeout=2 target_session_attrs=read-write" for node in self.cluster.running]
+        self._writers = [self.run.start_client(self._teller, dsn, bank.TRANSFER_SECONDS) for dsn in dsns]
+        self._writers.append(self.run.start_client(self._builder, pause=bank.BUILD_SECONDS))
+
+    def before(self, strike: Strike) -> None:
+        """Change the key now and then, so that the fault meets the first backups with the new one."""
+        if self._rounds % ROUNDS_A_KEY == 0:
+            keys = f"{secrets.token_hex(32)}\n{self._key_file.read_text()}"
+            for file in (self._key_file, self._backups.key_file):
+                _replace(file, keys)
+            self.run.say("the key is changed")
+        self._rounds += 1
 
     def after(self, strike: Strike) -> None:
         """Break nothing for a while. All nodes of the standby must be close behind, and all clients must get on."""
@@ -141,7 +165,9 @@ class Standby(Workload):
         for client in (*self._writers, *self._readers):
             assert client.has_succeeded(since), f"{client.step} did nothing in a calm, and was told {client.told}"
         behind = max(audit.begun - audit.newest for audit in self._audits if audit.begun > begun)
-        said = self._standby.until(lambda status: status["standby"])["standby"]["behind_seconds"]
+        status = self._standby.until(lambda status: status["standby"])["standby"]
+        said, compared = status["behind_seconds"], status["last_comparison"]
+        assert compared is None or not Doubt(compared["reason"]).is_break, f"no history has broken, but {compared}"
         self.run.say(f"calm: reads were at most {behind:.1f} s behind, and the status says {said:.1f} s")
         assert max(behind, said) < BEHIND_SECONDS_MAX, "the standby is too far behind"
 
@@ -151,16 +177,26 @@ class Standby(Workload):
         self.run.times["the standby catches up"].append(bank.now() - now)
 
     def end(self) -> None:
-        self._catch_up()  # all other workloads have ended
-        with self._standby.running[0].connect() as connection:
-            wanted, found = insist(self.cluster, _other_tables), _other_tables(connection)
-        assert found == wanted, f"the standby has {found}, and the primary {wanted}"
-        self.run.say(f"the standby has the {sum(count for count, _ in found.values())} rows of the other workloads")
+        self._compare_at_rest()
         self._check_what_operators_see()
         self._take_over()
         self._revive()
         self._standby.verify()
+        self._standby.verify("--constraints")
         self.run.say(f"{len(self._audits)} sums were right")
+
+    def _compare_at_rest(self) -> None:
+        """Pause the last writers, and compare the dumps of both clusters. All other workloads have ended."""
+        self.run.end_clients(*self._writers)
+        (now,) = insist(self.cluster, partial(row, query="SELECT now()"))
+        with self._standby.running[0].connect() as connection:
+            has_all = partial(row, connection, "SELECT pg_last_xact_replay_timestamp() > %s", now)
+            self.run.until("the standby to have all commits", lambda: has_all()[0], every=1)
+        lines = assert_equal_dumps(self.cluster.running[0], self._standby.running[0])
+        self.cluster.verify("--constraints")
+        self.run.say(f"the dumps are equal, in {lines} lines")
+        self._start_writers()
+        self._catch_up()
 
     def _check_what_operators_see(self) -> None:
         """The status names the moments. After all those failures, nothing has shown the store's key."""
@@ -225,7 +261,9 @@ class Standby(Workload):
         self.cluster.settle()
         self.run.until("the refusal", lambda: REFUSAL in json.dumps(self.cluster.status()["backups"]), every=1)
         host = self.cluster.running[0].address
-        by_hand = command("backup", "create", Store.place, "--host", host, settings=self._backups.store.variables)
+        by_hand = command(
+            "backup", "create", *self._backups.at_place, "--host", host, settings=self._backups.store.variables
+        )
         assert by_hand.returncode, by_hand
         assert REFUSAL in by_hand.stderr, by_hand
 
@@ -238,11 +276,9 @@ def _has_tables(node: ServerProcess) -> bool:
         return row(connection, "SELECT to_regclass('progress')") != (None,)
 
 
-def _other_tables(connection: Connection) -> dict[tuple[str, str], tuple[int, int]]:
-    """The count and a digest of the rows of each table that is not the bank's."""
-    tables = connection.execute(
-        "SELECT schemaname, tablename FROM pg_tables WHERE schemaname !~ '^(pg_|information_schema|shardforge)'"
-        " AND (schemaname <> 'public' OR tablename !~ '^(account|transfer|progress|part_.*)$')"
-    )
-    digest = sql.SQL("SELECT count(*), sum(('x' || left(md5(whole::text), 8))::bit(32)::int) FROM {} whole")
-    return {name: row(connection, digest.format(sql.Identifier(*name))) for name in tables.fetchall()}
+def _replace(file: Path, text: str) -> None:
+    """Change a file so that no node reads a part of it."""
+    draft = file.with_suffix(".draft")
+    draft.touch(0o600)
+    draft.write_text(text)
+    draft.replace(file)

@@ -9,6 +9,7 @@ from tests.e2e.soaks.faults import Strike
 from tests.e2e.soaks.runner import Workload
 
 INSERTERS, PAIRS = 4, 6
+FLOW_RATE, FLOW_ROWS = 1000, 30_000
 FAILOVER_SECONDS_MAX = 60.0
 FAILOVER = "from a kill to the next write"
 
@@ -42,6 +43,33 @@ class Inserts(Workload):
         self.run.end_clients(*self._clients, self._reader)
         for writer in self._writers:
             insist(self.cluster, writer.judge)
+
+
+class Flow(Workload):
+    """A thousand rows a second are inserted, and as many old ones deleted. It makes up for the time of each fault."""
+
+    def begin(self) -> None:
+        self.run.execute("DROP TABLE IF EXISTS flow; CREATE TABLE flow (id bigint PRIMARY KEY, digest text NOT NULL)")
+        self._began, self._written = time.monotonic(), 0
+        self._client = self.run.start_client(self._write, pause=0.1)
+
+    def _write(self, connection: Connection) -> None:
+        """After a commit without an answer, the next one covers the same rows."""
+        first = self._written + 1
+        last = min(round((time.monotonic() - self._began) * FLOW_RATE), first + 3 * FLOW_RATE)
+        connection.execute(
+            f"INSERT INTO flow SELECT n, md5(n::text) FROM generate_series({first}, {last}) n ON CONFLICT DO NOTHING;"
+            f"DELETE FROM flow WHERE id BETWEEN {first - FLOW_ROWS} AND {last - FLOW_ROWS}"
+        )
+        self._written = last
+
+    def end(self) -> None:
+        self.run.go_on()
+        self.run.end_clients(self._client)
+        rate = self._written / (time.monotonic() - self._began)
+        found = insist(self.cluster, lambda connection: row(connection, "SELECT count(*), max(id) FROM flow"))
+        assert found == (min(self._written, FLOW_ROWS), self._written), f"{found} after {self._written} rows"
+        self.run.say(f"{rate:.0f} rows a second were inserted, of {FLOW_RATE} that were offered")
 
 
 class Pair:

@@ -9,9 +9,9 @@
     steps        decides which backup comes next, and up to which moment
     applying     lands the first backup, and commits each step as one transaction
     comparison   finds the differing rows where there is no proof
-    definitions  what the first cluster's catalog rows become here
+    definitions  what the primary's catalog rows become here
     conflicts    takes the locks of a step from the readers
     status       what operators see
 
-Invariant: readers see the first cluster as it was at `Record.applied`, or nothing of it.
+Invariant: readers see the primary as it was at `Record.applied`, or nothing of it.
 """

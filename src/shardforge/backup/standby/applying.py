@@ -153,7 +153,7 @@ class Applier:
         return await transact(self._coordinator, begin)
 
     async def _check_unused(self) -> None:
-        """Rows of this cluster's own past could have the numbers of the first cluster's tables."""
+        """Rows of this cluster's own past could have the numbers of the primary's tables."""
         await self._catalog.catch_up()
         check_empty(self._catalog)
         if any(await stored_rows(self._coordinator, codec.DROPPED_PREFIX, PLANS_PREFIX)):

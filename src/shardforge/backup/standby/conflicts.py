@@ -114,5 +114,5 @@ async def _end(instance: Instance, process_ids: Iterable[int]) -> None:
     backends = Backends(instance)
     for process_id in process_ids:
         if (identity := await backends.identify(process_id)) is not None:
-            log.warning("session %s is ended: it uses an object that the first cluster has changed", process_id)
+            log.warning("session %s is ended: it uses an object that the primary has changed", process_id)
             await backends.interrupt(process_id, identity, terminate=True)

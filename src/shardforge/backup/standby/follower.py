@@ -242,9 +242,9 @@ class Follower:
         finally:
             await cancel_all([applying])
         if had_passwords and not catalog.has_passwords:
-            log.warning("no role has a password any more, because the first cluster has none")
+            log.warning("no role has a password any more, because the primary has none")
         elif had_passwords and not record.applied:
-            log.warning("the roles and passwords of the first cluster have replaced those of the standby")
+            log.warning("the roles and passwords of the primary have replaced those of the standby")
 
     def _forget_damage(self) -> bool:
         """Let the backups be read again for which that is due, and return whether there are any."""

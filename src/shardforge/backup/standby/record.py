@@ -51,7 +51,7 @@ class Stage(Enum):
 
 
 class Record(msgspec.Struct, frozen=True):
-    """The state of a standby. Times are those of the first cluster, in microseconds since 1970; 0: there is none."""
+    """The state of a standby. Times are those of the primary, in microseconds since 1970; 0: there is none."""
 
     place: str
     key_file: str = ""
@@ -61,7 +61,7 @@ class Record(msgspec.Struct, frozen=True):
     promote_to_us: int = 0
     """The moment that a promotion wants; 0: the newest one."""
     applied: Timestamp = Timestamp(0)
-    """The standby has the first cluster's commits up to this timestamp of that cluster; 0: it shows nothing yet."""
+    """The standby has the primary's commits up to this timestamp of that cluster; 0: it shows nothing yet."""
     applied_us: int = 0
     newest_us: int = 0
     """The time of the newest backup that was seen at the place."""
@@ -220,7 +220,7 @@ async def ask_promotion(coordinator: Coordinator, to_us: int = 0, *, now: bool =
         if 0 < to_us < record.applied_us:
             message = f"the standby has passed that moment: it has the commits up to {shown(record.applied_us)}"
             hint = (
-                "If the first cluster has been demoted since that moment, later backups have no other commits:"
+                "If the primary has been demoted since that moment, later backups have no other commits:"
                 " leave out --to. To go back to an earlier state, restore the backups into another cluster."
             )
             raise QueryError(message, "22023", hint=hint)

@@ -1,6 +1,6 @@
 """The positions of a standby's sequences in the backups that a promotion leaves out.
 
-The first cluster may have handed out every value up to one of them. So each position that was ever written counts, also
+The primary may have handed out every value up to one of them. So each position that was ever written counts, also
 that of a sequence which was dropped, altered or restarted afterwards.
 """
 
