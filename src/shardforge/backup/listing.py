@@ -91,7 +91,9 @@ class Listing(Generic[T]):
             return scope.has(folder) and not any(later.has(folder) for later in overtaken)
 
         kept = {folder: one for folder, one in self.folders.items() if not counts(folder)}
-        self.folders = kept | {folder: one for folder, one in found.items() if counts(folder)}
+        folders = kept | {folder: one for folder, one in found.items() if counts(folder)}
+        if folders != self.folders:  # else what was computed from them stays valid
+            self.folders = folders
         for other, scopes in self._overtaken.items():
             if other < number:
                 scopes.append(scope)

@@ -31,6 +31,7 @@ def trim() -> None:
         malloc_trim(0)
 
 
+@cache  # a second block would come from the heap, and would have to be cleared
 def reuse_large_blocks() -> None:
     """Let the heap use large freed blocks again, because fresh pages cost several times as much as a copy.
 
