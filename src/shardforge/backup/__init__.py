@@ -1,12 +1,19 @@
 """This package backs up and restores a running cluster. See docs/backup.md for users, decision 34 for the reasons.
 
     place     a folder or an object store, and all reading and writing of it
+    folder    the files of a place that is a folder
     threads   the threads that wait for a place
+    layout    the names of our objects there, which alone may be deleted
+    documents the small ones among them
+    header    what opens a place, and its copies
+    keys      the keys in a key file
     archive   the chain of backups in a place, and their files
     listing   what a process remembers of the folders of a place
     blocks    pairs of the store as bytes: compressed, with a checksum, encrypted if asked
     ownership the cluster that may write to a place
     creation  makes one backup
+    decisions chooses its steps
+    started   its record while it is unfinished
     holds     what the cluster keeps for it, and for the next one
     schedule  makes them at intervals, in the controller or in `backup run`
     merging   merges runs of small backups at the place

@@ -1,12 +1,4 @@
-"""The layout of a backup place: a header, and a folder for each backup, whose manifest is written last.
-
-    shardforge-backup.json              the format's number, the place's id, whether all else is encrypted
-    cluster-000001                      the cluster that may write there (`ownership`)
-    20261218T140307.123456Z/started     of a backup that is not finished: what it needs to go on
-    20261218T140307.123456Z/000001.sfb  its files (`blocks`)
-    20261218T140307.123456Z/manifest    the backup: `Backup`, as JSON
-    20261218T140307.123456Z/merged-01-5e1f09c2-20261218T140307.123456Z/
-                                        files and manifest of a merged backup that ends with that one (`merging`)
+"""The backups at a place. Each has a folder (`layout`), whose manifest is written last.
 
 No manifest is ever changed. A merged backup supersedes those whose moments it has, and a survey leaves them out.
 A backup without a manifest is none: whoever makes the next one goes on with it, or removes it. A backup whose
@@ -31,19 +23,20 @@ import msgspec
 from msgspec.structs import replace
 
 from shardforge import limits
-from shardforge.backup import blocks
+from shardforge.backup import blocks, documents
 from shardforge.backup.blocks import Block, Codec, FileIndex, Pairs
+from shardforge.backup.header import Header, check_header, copy_header, read_header, unlock
+from shardforge.backup.keys import ORIGINAL, KeyFile, MissingKey, read_key_file
+from shardforge.backup.layout import last_claim_in
 from shardforge.backup.lineage import Lineage
 from shardforge.backup.listing import Listing, Names, Scope, by_folder
-from shardforge.backup.place import NoPlaceError, Place
+from shardforge.backup.place import Place
 from shardforge.backup.process import Process, this_process
-from shardforge.errors import QueryError, StorageError
+from shardforge.backup.started import Started
+from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
 from shardforge.shard.timeline.timeline import Segment, Timeline
-from shardforge.txn.feeds.history import Wanted
 
-FORMAT: Final = 1
-HEADER: Final = "shardforge-backup.json"
 RELIST_SECONDS: Final = limits.declare(__name__, "RELIST_SECONDS", 600, small=3)
 """The whole place is listed again when its newest backup has become this much later. Only that shows what others have
 done to earlier backups."""
@@ -51,8 +44,6 @@ done to earlier backups."""
 _TAIL_BYTES: Final = limits.declare(__name__, "_TAIL_BYTES", 64 << 10, small=128)
 """Read of a file at once, as its index is there."""
 _READ_AT_ONCE: Final = limits.declare(__name__, "_READ_AT_ONCE", 16, small=2)
-_UNREADABLE: Final = ("XX001", "42501")
-"""Errors that concern one object, such as a damaged or an archived one. Others may concern the whole place."""
 
 log = logging.getLogger("shardforge.backup")
 
@@ -65,45 +56,6 @@ class Run(Protocol):
     def __call__(self, call: Callable[[], S], /) -> Awaitable[S]:
         """The call's result."""
         ...
-
-
-class Header(msgspec.Struct, frozen=True):
-    """The facts that hold for all backups at a place."""
-
-    format: int
-    place: str
-    """The name under which clusters know it."""
-    encrypted: bool = False
-    salt: str = ""
-    check: str = ""
-    """A known text, encrypted: tells the right key."""
-
-
-class Started(msgspec.Struct, frozen=True):
-    """The record of a backup that has begun."""
-
-    wanted: Wanted
-    base: str
-    """The backup that it continues, whose state is that at `wanted.after`; empty: it stands alone."""
-    hold: str
-    """The name under which the cluster keeps what it needs."""
-    size_bytes: int
-    """About how much is to be read."""
-    host: str = ""
-    process: int = 0
-    """The id of the process that makes the backup."""
-    timeline: tuple[Segment, ...] = ()
-    cluster: str = ""
-    """These two are as in `Backup`."""
-    keep_seconds: float = 0.0
-    """For how long the cluster is to keep every change afterwards, whoever finishes the backup."""
-    scheduled: bool = False
-    """Whether the process is the cluster's controller. The next controller need not wait for it."""
-    beside: bool = False
-    """Whether it is a full backup that a series makes beside its incremental ones."""
-    claim: int = 0
-    """The number of the claim under which such a backup has begun."""
-    lineage: Lineage = Lineage()
 
 
 class File(msgspec.Struct, frozen=True):
@@ -145,6 +97,8 @@ class Backup(msgspec.Struct, frozen=True):
     lineage: Lineage = Lineage()
     ends: bytes = b""
     """The `until` of each backup that was merged into this one (`lineage.ends_of`)."""
+    key: str = ORIGINAL
+    """The id of the key that has encrypted it, if the place is encrypted."""
 
     @property
     def folder(self) -> str:
@@ -199,6 +153,11 @@ class Survey(NamedTuple):
     folders: Mapping[str, Folder]
     """The listing that all this was made from."""
 
+    @property
+    def locked(self) -> dict[str, str]:
+        """Those of the unusable backups whose key is missing."""
+        return {name: why for name, why in self.unusable.items() if isinstance(why, MissingKey)}
+
 
 def id_of(timestamp: Timestamp) -> str:
     """The name of a backup: the timestamp whose state it brings, written as a time in UTC."""
@@ -206,7 +165,7 @@ def id_of(timestamp: Timestamp) -> str:
 
 
 class Archive:
-    """The backups at a place. Made by `open`."""
+    """The backups at a place. Made by `open`. Its keys never change, so no backup is written with two."""
 
     def __init__(
         self,
@@ -224,6 +183,8 @@ class Archive:
         self.run, self.token, self.process = run, token, process or this_process()
         self.unmergeable: dict[str, StorageError] = {}
         """Why a merge could not read some backups, by their folders. It does not try them again."""
+        self.listed_claim = 0
+        """The number of the last claim that was listed. Earlier ones may have expired."""
         self._listing: Listing[Folder] = Listing()
         self._last: Survey | None = None
         self._listed_until = Timestamp(0)
@@ -236,27 +197,12 @@ class Archive:
 
         Raises QueryError for a missing or wrong key.
         """
-        secret = _secret(key) if isinstance(key, Path) else key
-        data = await place.get(HEADER)
-        if data is None and create:
-            data = await _begin(place, secret)
-        if data is None:
-            raise NoPlaceError("there is no backup at that place")
-        header = _read(data, Header, HEADER)
-        if header.format > FORMAT:
-            raise QueryError(
-                f"the backups there have format {header.format}, and this release knows {FORMAT}",
-                "0A000",
-                hint="Use the release that made them, or a later one.",
-            )
-        if not header.encrypted:
-            if secret is not None:
-                raise QueryError("the backups there are not encrypted", "22023", hint="Leave out the key file.")
-            return cls(place, header, Codec())
-        if secret is None:
-            raise QueryError("the backups there are encrypted", "28000", hint="Name their key with --key-file.")
-        salt, check = bytes.fromhex(header.salt), bytes.fromhex(header.check)
-        return cls(place, header, Codec.checked(secret, salt, check, header.place))
+        file = await read_key_file(key) if isinstance(key, Path) else None if key is None else KeyFile(key)
+        return cls(place, *await unlock(place, file, create=create))
+
+    async def has_old_keys(self) -> bool:
+        """Whether the key file has changed since. Whoever keeps an archive for long must then open another."""
+        return self.codec.file is not None and await self.codec.file.has_changed()
 
     @property
     def damaged(self) -> dict[str, StorageError]:
@@ -265,14 +211,15 @@ class Archive:
 
     async def is_there(self) -> bool:
         """Whether the place still has this header."""
-        data = await self.place.get(HEADER)
-        return data is not None and _read(data, Header, HEADER) == self.header
+        return await read_header(self.place) == self.header
 
-    async def check_header(self) -> None:
-        """Raises StorageError 55006 if the header was replaced, as a store without conditional writes allows."""
-        data = await self.place.get(HEADER)
-        if data is not None and _read(data, Header, HEADER) != self.header:
-            raise StorageError("another first backup has taken the place", "55006", hint="Make this one again.")
+    async def keep_header(self) -> None:
+        """Store the header wherever it is missing, also in the full backups of earlier releases. See `check_header`."""
+        await check_header(self.place, self.header)
+        survey = await self.remembered()
+        for full in (backup.id for backup in survey.usable if backup.full):
+            if await copy_header(self.place, self.header, full, survey.folders[full].names.sizes):
+                await self.folder(full)
 
     # ---- backups ---------------------------------------------------------------------------------
 
@@ -347,6 +294,8 @@ class Archive:
         before = [folder for name, folder in self._listing.folders.items() if scope.has(name)]
         faults = {name for folder in before for name in folder.faults}
         names = await listing()
+        if not is_one:
+            self.listed_claim = await self.run(partial(last_claim_in, names))
         while True:
             listed = await self.run(partial(by_folder, names))
             read = await self._manifests(listed, before)
@@ -386,31 +335,30 @@ class Archive:
         return found
 
     async def unfinished(self, survey: Survey | None = None) -> dict[str, Started | None]:
-        """The backups that have no manifest, by their ids; None for one whose `started` is gone or damaged."""
-        folders = (await self.survey() if survey is None else survey).folders
-        found = {}
-        for folder in sorted(name for name, one in folders.items() if one.names.is_unfinished):
+        """The backups that have no manifest, by their ids; None for one whose `started` is gone or damaged.
+
+        That leaves out those of a missing key, and those that others continue: their manifests may yet be put back.
+        """
+        survey = await self.survey() if survey is None else survey
+        broken = (one for name in survey.unusable for one in survey.folders[name.partition("/")[0]].backups)
+        bases = {backup.base for backup in broken}
+        found: dict[str, Started | None] = {}
+        for folder in sorted(name for name, one in survey.folders.items() if one.names.is_unfinished):
             started = await self.document(f"{folder}/started", Started)
-            found[folder] = started if isinstance(started, Started) else None
+            if isinstance(started, Started):
+                found[folder] = started
+            elif not isinstance(started, MissingKey) and folder not in bases:
+                found[folder] = None
         return found
 
     async def write(self, name: str, document: msgspec.Struct, *, once: bool = False) -> None:
         """Write a document, such as a manifest. `once`: leave one of that name as it is."""
-        data = msgspec.json.format(msgspec.json.encode(document))
         put = self.place.put_new if once else self.place.put
-        await put(name, self.codec.seal(data, name) if self.header.encrypted else data)
+        await put(name, self.codec.seal_document(documents.encoded(document), name))
 
     async def document(self, name: str, kind: type[S]) -> S | str | None:
         """The document, or why it cannot be read; None if there is none."""
-        try:
-            data = await self.place.get(name)
-            if data is None:
-                return None
-            return _read(self.codec.open(data, name) if self.header.encrypted else data, kind, name)
-        except StorageError as error:
-            if error.sqlstate not in _UNREADABLE:
-                raise
-            return error.message
+        return await documents.read(self.place, self.codec, name, kind)
 
     async def discard(self, names: Sequence[str]) -> None:
         """Remove files that no backup needs. Where deleting is not allowed they stay, and do no harm."""
@@ -419,19 +367,20 @@ class Archive:
         except StorageError as error:
             log.warning("%s", error.message)
 
-    async def discard_unfinished(self, backup: str) -> None:
-        """Discard the folder of a backup, unless that has been finished meanwhile."""
+    async def discard_unfinished(self, backup: str) -> bool:
+        """Discard the folder of a backup if that is still unfinished, and return whether it was."""
         folder = await self.folder(backup)
-        if folder is not None and folder.names.is_unfinished:
-            await self.discard(sorted(folder.names.sizes))
-            await self.folder(backup)
+        if folder is None or not folder.names.is_unfinished:
+            return False
+        await self.discard(sorted(folder.names.sizes))
+        await self.folder(backup)
+        return True
 
     async def remove(self, backup: str) -> None:
         """Remove a backup: first what makes it one."""
-        names = await self.place.names(backup)
-        first = [name for name in names if name.endswith("/manifest")]
-        await self.place.delete(first)
-        await self.place.delete(sorted(name for name in names if name not in first))
+        for names in by_folder(await self.place.names(backup)).values():
+            await self.place.delete(names.manifests)
+            await self.place.delete(sorted(names.sizes.keys() - names.manifests))
         await self.folder(backup.partition("/")[0])
 
     # ---- files -----------------------------------------------------------------------------------
@@ -572,33 +521,3 @@ def moments(backups: Sequence[Backup]) -> Iterator[tuple[Timestamp, Timestamp]]:
         last = max(last, backup.until)
     if last:
         yield first, last
-
-
-async def _begin(place: Place, secret: bytes | None) -> bytes | None:
-    """Write the header of an empty place. Returns the one that is there now: another process may have been first."""
-    is_empty = not await place.names()
-    if is_empty:
-        name, salt = secrets.token_hex(8), secrets.token_bytes(16)
-        header = Header(FORMAT, name)
-        if secret is not None:
-            check = Codec.of_key(secret, salt).seal(b"shardforge", name)
-            header = Header(FORMAT, name, True, salt.hex(), check.hex())
-        await place.put_new(HEADER, msgspec.json.format(msgspec.json.encode(header)))
-    found = await place.get(HEADER)
-    if found is None and not is_empty:
-        raise QueryError("there are other things at that place", "55000", hint="Choose an empty folder.")
-    return found
-
-
-def _read(data: bytes, kind: type[S], name: str) -> S:
-    try:
-        return msgspec.json.decode(data, type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise blocks.damaged(name) from error
-
-
-def _secret(file: Path) -> bytes:
-    try:
-        return file.read_bytes()
-    except OSError as error:
-        raise QueryError(f"the key file cannot be read: {error.strerror}", "58P01") from error

@@ -6,13 +6,15 @@ A block is a list of (engine key, value) in MessagePack, compressed by Zstandard
 same way. Blocks and index have a CRC-32C as stored, so that they can be verified without the key.
 
 Encrypted, each of them is a nonce (12 bytes) and what AES-256-GCM makes of the compressed bytes, bound to the place
-where it stands: blocks cannot be exchanged. The key comes from the contents of a key file and the salt of the place.
+where it stands: blocks cannot be exchanged. The cipher's key comes from a key of the key file and the place's salt.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import struct
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -20,18 +22,20 @@ import google_crc32c
 import msgspec
 
 from shardforge import limits
+from shardforge.backup.keys import ORIGINAL, Key, KeyFile, MissingKey, name_of
 from shardforge.encoding.compression import FrameError, compressed, decompressed
-from shardforge.errors import QueryError, StorageError
+from shardforge.errors import StorageError
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-KEY_BYTES_MIN: Final = 32
 FILE_BYTES: Final = limits.declare(__name__, "FILE_BYTES", 24 << 20, small=1500)
 """A file ends with the block that reaches this. So it fits into memory that the heap uses again."""
 _END: Final = struct.Struct(">QII4s")
 _MAGIC: Final = b"SFB1"
 _NONCE_BYTES: Final = 12
+_KEY_LABEL: Final = re.compile(rb"key ([0-9a-f]{8})\n")
+"""A document begins with this unless the original key has sealed it. So a missing key is not taken for damage."""
 
 Pairs = list[tuple[bytes, bytes]]
 
@@ -65,36 +69,28 @@ _index = msgspec.msgpack.Decoder(FileIndex)
 class Codec:
     """Compresses and, with a key, encrypts. Calls take milliseconds and do not hold the interpreter: use threads."""
 
-    def __init__(self, cipher: AESGCM | None = None) -> None:
-        self._cipher = cipher
+    def __init__(self, keys: Sequence[Key] = (), salt: bytes = b"", file: KeyFile | None = None) -> None:
+        """The first of the `keys` encrypts, and any of them decrypts. They were read from `file`."""
+        self.keys, self.file = keys, file
+        self.key = keys[0].id if keys else ORIGINAL
+        """The id of the key that writes."""
+        self._ciphers = {key.id: _cipher(key.secret, salt) for key in keys}
 
-    @classmethod
-    def of_key(cls, secret: bytes, salt: bytes) -> Codec:
-        """Make a codec from the contents of a key file. Raises QueryError 22023 for one that is too short."""
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # few backups need it
-        from cryptography.hazmat.primitives.hashes import SHA256
-        from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+    def seal_document(self, data: bytes, name: str) -> bytes:
+        """The bytes to store for a document, such as a manifest. Without a key it stays readable."""
+        if not self.keys:
+            return data
+        return (b"" if self.key == ORIGINAL else f"key {self.key}\n".encode()) + self.seal(data, name)
 
-        if len(secret) < KEY_BYTES_MIN:
-            raise QueryError(
-                f"the key file has {len(secret)} bytes, and needs {KEY_BYTES_MIN}",
-                "22023",
-                hint="Make one with: shardforge backup key FILE",
-            )
-        key = HKDF(SHA256(), 32, salt, b"shardforge backup").derive(secret)
-        return cls(AESGCM(key))
-
-    @classmethod
-    def checked(cls, secret: bytes, salt: bytes, check: bytes, where: str) -> Codec:
-        """The codec that opens `check`. A copy of the key file may have lost or gained its last line end."""
-        bare = secret.rstrip(b"\r\n")
-        keys = [key for key in (secret, bare + b"\n", bare, bare + b"\r\n") if len(key) >= KEY_BYTES_MIN]
-        for key in keys or [secret]:
-            codec = cls.of_key(key, salt)
-            with suppress(StorageError):
-                codec.open(check, where)
-                return codec
-        raise QueryError("the key file is not the one of these backups", "28P01")
+    def open_document(self, stored: bytes, name: str) -> bytes | MissingKey:
+        """The data of a document. Raises StorageError XX001."""
+        if not self.keys:
+            return stored
+        label = _KEY_LABEL.match(stored)
+        key, sealed = (label[1].decode(), stored[label.end() :]) if label else (ORIGINAL, stored)
+        if key not in self._ciphers:
+            return MissingKey(f"{name_of(key)} is needed, and is not in the key file")
+        return self.open(sealed, name)
 
     def seal(self, data: bytes, where: str) -> bytes:
         """The bytes to store."""
@@ -102,23 +98,33 @@ class Codec:
 
     def seal_compressed(self, packed: bytes, where: str) -> bytes:
         """The bytes to store, for data that is compressed already."""
-        if self._cipher is None:
+        if not self.keys:
             return packed
         nonce = os.urandom(_NONCE_BYTES)
-        return nonce + self._cipher.encrypt(nonce, packed, where.encode())
+        return nonce + self._ciphers[self.key].encrypt(nonce, packed, where.encode())
 
     def decrypt(self, stored: bytes, where: str) -> bytes:
         """The compressed form of the data that was sealed at `where`. Raises StorageError XX001."""
-        if self._cipher is None:
+        if not self.keys:
             return stored
-        try:
-            return self._cipher.decrypt(stored[:_NONCE_BYTES], stored[_NONCE_BYTES:], where.encode())
-        except Exception as error:  # the library is loaded only with a key
-            raise damaged(where) from error
+        from cryptography.exceptions import InvalidTag
+
+        for cipher in self._ciphers.values():
+            with suppress(InvalidTag, ValueError):  # it is another key's, or is shorter than a nonce
+                return cipher.decrypt(stored[:_NONCE_BYTES], stored[_NONCE_BYTES:], where.encode())
+        raise damaged(where)
 
     def open(self, stored: bytes, where: str) -> bytes:
         """Open the data that was sealed at `where`. Raises StorageError XX001."""
         return _decompressed(self.decrypt(stored, where), where)
+
+
+def _cipher(secret: bytes, salt: bytes) -> AESGCM:
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # few backups need it
+    from cryptography.hazmat.primitives.hashes import SHA256
+    from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+    return AESGCM(HKDF(SHA256(), 32, salt, b"shardforge backup").derive(secret))
 
 
 def _decompressed(packed: bytes, where: str) -> bytes:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from shardforge import unpatched
-from shardforge.backup.archive import Archive, Backup, Started, Survey, moments
+from shardforge.backup.archive import Archive, Backup, Survey, moments
 from shardforge.backup.cluster import (
     DELETIONS_SECONDS,
     PROTECTION_SECONDS,
@@ -18,6 +18,7 @@ from shardforge.backup.cluster import (
     full_protection,
 )
 from shardforge.backup.patience import patient
+from shardforge.backup.started import Started
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.waiting import spawn
@@ -54,11 +55,11 @@ def _held_seconds(started: Started) -> float:
 
 
 @contextmanager
-def renewed(cluster: Cluster, started: Started | None) -> Iterator[None]:
+def renewed(cluster: Cluster, started: Started) -> Iterator[None]:
     """Keep the old versions of a backup meanwhile: on a slow line one file outlasts their protection."""
 
     async def renew() -> None:
-        while started is not None:
+        while True:
             await unpatched.sleep(PROTECTION_SECONDS / 10)
             with suppress(DatabaseError):  # the next read fails for the same cause, or finds the versions gone
                 await still_held(cluster, started)

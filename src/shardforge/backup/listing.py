@@ -5,13 +5,11 @@ Several listings of one process may be under way at once. For each folder, the o
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, Generic, NamedTuple, TypeVar
 
-_ID: Final = r"\d{8}T\d{6}\.\d{6}Z"
-_OWN_NAME: Final = re.compile(rf"({_ID})/(merged-\d\d-\w+-\1/)?\w+(\.sfb)?")
-_MERGED: Final = re.compile(rf"({_ID})/merged-(\d\d)-\w+-\1")
+from shardforge.backup.layout import is_of_a_backup, level_of
+
 _END: Final = "\U0010ffff"
 
 T = TypeVar("T")
@@ -25,22 +23,24 @@ class Stray(NamedTuple):
 
 
 class Names(NamedTuple):
-    """The objects in the folder of one backup's id."""
+    """Our objects in the folder of one backup's id."""
 
     sizes: dict[str, int]
     manifests: list[str]
     strays: list[Stray]
     is_unfinished: bool
-    """Whether it has files of ours, but no manifest."""
+    """Whether it has no manifest."""
 
 
 def by_folder(listed: Mapping[str, int]) -> dict[str, Names]:
-    """Sort a listing into its folders. It may be long, so a thread does this."""
+    """Sort our objects of a listing into their folders. It may be long, so a thread does this.
+
+    Whatever is found for deletion is found here, so no foreign object is ever deleted.
+    """
     folders: dict[str, dict[str, int]] = {}
     for name, size in listed.items():
-        folder, slash, _ = name.partition("/")
-        if slash:
-            folders.setdefault(folder, {})[name] = size
+        if is_of_a_backup(name):
+            folders.setdefault(name.partition("/")[0], {})[name] = size
     return {folder: _names(sizes) for folder, sizes in folders.items()}
 
 
@@ -50,11 +50,11 @@ def _names(sizes: dict[str, int]) -> Names:
         parents.setdefault(name.rpartition("/")[0], []).append(name)
     manifests = sorted(name for parent in parents if (name := f"{parent}/manifest") in sizes)
     strays = [
-        Stray(int(match[2]), names)
+        Stray(level, names)
         for parent, names in parents.items()
-        if f"{parent}/manifest" not in sizes and (match := _MERGED.fullmatch(parent))
+        if f"{parent}/manifest" not in sizes and (level := level_of(parent))
     ]
-    return Names(sizes, manifests, strays, not manifests and any(map(_OWN_NAME.fullmatch, sizes)))
+    return Names(sizes, manifests, strays, not manifests)
 
 
 class Scope(NamedTuple):

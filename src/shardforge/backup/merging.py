@@ -22,10 +22,11 @@ import msgspec
 from msgspec.structs import replace
 
 from shardforge import __version__, limits, unpatched
-from shardforge.backup.archive import FORMAT, Archive, Backup, File, Survey, id_of, superseded, timeline_of
+from shardforge.backup.archive import Archive, Backup, File, Survey, id_of, superseded, timeline_of
 from shardforge.backup.blocks import FILE_BYTES, FileWriter, Pairs, damaged
 from shardforge.backup.checking import problem_of
 from shardforge.backup.cluster import PAGE_BYTES
+from shardforge.backup.header import FORMAT
 from shardforge.backup.levels import Merge, next_merge
 from shardforge.backup.lineage import ends_of
 from shardforge.errors import StorageError
@@ -61,7 +62,9 @@ async def _merge_after(archive: Archive, after: Timestamp, rest: float) -> list[
             await archive.folder(name)  # a full backup may have been finished just now
         survey = await archive.remembered()
         cuts = [started.wanted.since for started in begun.values() if started is not None and started.beside]
-        due = next_merge([backup for backup in survey.usable if backup.after >= after], archive.unmergeable, cuts)
+        # With two keys in its chain, a backup would be lost with either.
+        without = {*archive.unmergeable, *(one.folder for one in survey.usable if one.key != archive.codec.key)}
+        due = next_merge([backup for backup in survey.usable if backup.after >= after], without, cuts)
         try:
             await _remove_parts(archive, survey, is_merging=bool(after))
             if due is None:
@@ -178,6 +181,7 @@ def _merged(due: Merge, subfolder: str, files: Sequence[File]) -> Backup:
         subfolder,
         lineage=last.lineage,
         ends=ends_of(due.parts),
+        key=last.key,
     )
 
 

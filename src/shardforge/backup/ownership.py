@@ -17,6 +17,8 @@ import msgspec
 
 from shardforge.backup.archive import Archive, Backup
 from shardforge.backup.cluster import DELETIONS_SECONDS, Held
+from shardforge.backup.keys import ORIGINAL, MissingKey
+from shardforge.backup.layout import CLAIMS, claim_name, last_claim_in
 from shardforge.backup.lineage import Lineage
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
@@ -38,6 +40,8 @@ class Claim(msgspec.Struct, frozen=True):
     cluster: str
     """Empty: a node of release 0.4.0 was asked, which does not tell the id. Any cluster may claim the place then."""
     lineage: Lineage = Lineage()
+    key: str = ORIGINAL
+    """A new key renews the claim. So the old key is not needed for it, and nobody who lacks the new one goes on."""
 
 
 class ForeignPlaceError(QueryError):
@@ -52,7 +56,7 @@ async def admit(archive: Archive, backups: Sequence[Backup], held: Held, *, take
 
     Raises: ForeignPlaceError.
     """
-    claims, last = await _last_claim(archive, backups)
+    claims, last = await _last_claim(archive, backups, needs_key=not take_over)
     owner = last.cluster
     if take_over:
         _check_order(backups, held.timestamp)
@@ -62,7 +66,7 @@ async def admit(archive: Archive, backups: Sequence[Backup], held: Held, *, take
         raise ForeignPlaceError("the place has a backup that this cluster did not make, but a copy of its disks did")
     elif backups and not owner and not (held.last or held.full):
         log.warning("this cluster does not know the backups there, which name no cluster: the place is its own now")
-    claim = Claim(held.cluster, _lineage(last, backups, held, take_over=take_over))
+    claim = Claim(held.cluster, _lineage(last, backups, held, take_over=take_over), archive.codec.key)
     if (claim == last and (claims or not owner)) or (owner and not held.cluster and not take_over):
         return claims, last.lineage
     await _write_claim(archive, claims + 1, claim)
@@ -96,40 +100,60 @@ async def inherit(
     if owner not in ("", cluster, *predecessors):
         raise ForeignPlaceError(f"the place has gone to a cluster that this one has not followed, {owner}")
     _check_order(backups, now)
-    await _write_claim(archive, claims + 1, Claim(cluster, last.lineage.inherited(owner, now)))
+    await _write_claim(archive, claims + 1, Claim(cluster, last.lineage.inherited(owner, now), archive.codec.key))
 
 
 async def _write_claim(archive: Archive, number: int, claim: Claim) -> None:
-    await archive.write(_name(number), claim, once=True)
-    found = await archive.document(_name(number), Claim)
+    await archive.write(claim_name(number), claim, once=True)
+    found = await archive.document(claim_name(number), Claim)
     if not isinstance(found, Claim) or found.cluster != claim.cluster:
         raise ForeignPlaceError("another cluster has just taken the place")
 
 
 async def owner_of(archive: Archive) -> str:
     """The cluster that has a place; empty if none is named there."""
+    archive.listed_claim = last_claim_in(await archive.place.names(start=CLAIMS))
     _, last = await _last_claim(archive, ())
     return last.cluster or (await _last_claim(archive, await archive.backups()))[1].cluster
 
 
 async def check_claim(archive: Archive, claim: int, cluster: str) -> None:
     """Raises: ForeignPlaceError if another cluster has taken the place since `admit` returned `claim`."""
-    later = await archive.document(_name(claim + 1), Claim)
-    if isinstance(later, Claim) and cluster and later.cluster != cluster:
-        raise ForeignPlaceError(f"cluster {later.cluster} has taken the place over")
+    for number in count(claim + 1):
+        later = await archive.document(claim_name(number), Claim)
+        if isinstance(later, MissingKey):
+            raise _locked_out(later)
+        if not isinstance(later, Claim):
+            return
+        if cluster and later.cluster != cluster:
+            raise ForeignPlaceError(f"cluster {later.cluster} has taken the place over")
 
 
-async def _last_claim(archive: Archive, backups: Sequence[Backup]) -> tuple[int, Claim]:
+async def is_owner(archive: Archive, backups: Sequence[Backup], held: Held) -> bool:
+    """Whether a cluster surely has a place. Nothing is written. `backups` were listed before `held`."""
+    _, last = await _last_claim(archive, backups)
+    return bool(held.cluster) and last.cluster == held.cluster and not _has_twin(backups, held)
+
+
+async def _last_claim(archive: Archive, backups: Sequence[Backup], *, needs_key: bool = True) -> tuple[int, Claim]:
     """The last claim, and its number. Where it is lost, the newest backup stands for it."""
     last: Claim | str | None = None
-    for number in count():
-        found = await archive.document(_name(number + 1), Claim)
+    for number in count(max(0, archive.listed_claim - 1)):
+        found = await archive.document(claim_name(number + 1), Claim)
         if found is None:
             break
         last = found
     if isinstance(last, Claim):
         return number, last
-    return number, next((Claim(one.cluster, one.lineage) for one in reversed(backups) if one.cluster), Claim(""))
+    if isinstance(last, MissingKey) and needs_key:
+        raise _locked_out(last)
+    named = (Claim(one.cluster, one.lineage, one.key) for one in reversed(backups) if one.cluster)
+    return number, next(named, Claim(""))
+
+
+def _locked_out(reason: MissingKey) -> QueryError:
+    hint = "Add that key. If it is lost, make one backup with `shardforge backup create --take-over`."
+    return QueryError(f"the key of the place has been changed: {reason}", "28P01", hint=hint)
 
 
 def _is(owner: str, backups: Sequence[Backup], held: Held) -> bool:
@@ -150,7 +174,3 @@ def _check_order(backups: Sequence[Backup], now: Timestamp) -> None:
     if backups and backups[-1].until >= now:
         message = f"backup {backups[-1].id} is newer than the present by this cluster's clock"
         raise QueryError(message, "55000", hint="Set the clocks right, or choose another place.")
-
-
-def _name(number: int) -> str:
-    return f"cluster-{number:06}"

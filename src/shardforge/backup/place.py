@@ -8,10 +8,9 @@ from __future__ import annotations
 import errno
 import os
 import re
-import secrets
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
-from functools import partial
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
@@ -19,9 +18,9 @@ import obstore
 from obstore.exceptions import AlreadyExistsError, BaseError, NotFoundError, PermissionDeniedError
 from obstore.store import LocalStore, from_url
 
+from shardforge.backup import folder
 from shardforge.backup.threads import on_place_thread
 from shardforge.errors import QueryError, StorageError
-from shardforge.storage.files import sync_whole
 
 SCHEMES: Final = {"s3": "AWS", "s3a": "AWS", "gs": "GOOGLE"} | dict.fromkeys(("az", "azure", "abfs", "abfss"), "AZURE")
 """The schemes of object stores, each with the prefix of its environment variables."""
@@ -40,8 +39,10 @@ _OTHER_REQUESTS: Final[Any] = {"timeout": "1day", "read_timeout": "30s"}
 """An answer may take as long as its bytes keep coming."""
 _SMALL_BYTES: Final = 256 << 10
 """An object up to this size is sent like any other request."""
-_STAGED: Final = re.compile(r"#\d+$")
-"""The end of the name of a file that is being written. obstore does not list such files."""
+_NOT_UNDERSTOOD: Final = re.compile(r"400 Bad Request|501 Not Implemented")
+_WRONG_CHECKSUM: Final = re.compile(r"<Code>\w*(BadDigest|Mismatch)</Code>")
+_DENIED: Final = re.compile(rf"\(os error {errno.EACCES}\)|\(code: AccessDenied\)")
+"""S3 refuses a deletion inside an answer 200, which obstore does not count as denied."""
 _REASON: Final = re.compile(r"<Code>(.*?)</Code>(?:\s*<Message>(.*?)(?:</Message>|$))?", re.MULTILINE)
 _URL_SECRETS: Final = re.compile(r"(?<=://)[^/\s]*:[^/\s]*@|\?\w[^\s)\"']*")
 _SECRET_VARIABLE: Final = re.compile(r"(AWS|GOOGLE|AZURE)_.*(KEY|KEY_ID|SECRET|TOKEN)")
@@ -100,12 +101,14 @@ class StoredPlace:
         """
         self._folder: Path | None = None
         self._store: Any
-        self._uploads: Any
-        try:
+        self._with_checksums: tuple[bool, ...] = (False,)
+        """The ways in which an upload is tried, in their order."""
+        with _failures(f"{destination} cannot be used"):
             if "://" in destination and destination.partition("://")[0] in SCHEMES:
-                given = _connection_settings(destination)
-                self._store = from_url(destination, client_options=_OTHER_REQUESTS | given)
-                self._uploads = from_url(destination, client_options=_UPLOADS | given)
+                self._client = cache(partial(_client, destination))
+                if SCHEMES[destination.partition("://")[0]] == "AWS" and "AWS_CHECKSUM_ALGORITHM" not in os.environ:
+                    self._with_checksums = True, False
+                self._store = self._client(is_large=False, with_checksums=self._with_checksums[0])
             elif "://" in destination and not destination.startswith("file://"):
                 hint = f"A folder, or {', '.join(f'{scheme}://' for scheme in SCHEMES)}"
                 raise QueryError(f'"{destination}" is no place for backups', "22023", hint=hint)
@@ -115,8 +118,6 @@ class StoredPlace:
                     raise NoPlaceError(f"there is no folder {self._folder}")
                 self._folder.mkdir(0o700, parents=True, exist_ok=True)
                 self._store = LocalStore(self._folder)
-        except (BaseError, OSError, ValueError) as error:
-            raise StorageError(f"{destination} cannot be used: {without_credentials(str(error))}") from error
 
     async def put(self, name: str, data: bytes) -> None:
         """Write an object, and replace an older one of that name."""
@@ -124,10 +125,20 @@ class StoredPlace:
 
     def _put(self, name: str, data: bytes) -> None:
         if self._folder is not None:
-            _write_file(self._folder, name, data, Path.replace)
+            folder.write(self._folder, name, data, Path.replace)
         else:
-            store = self._store if len(data) <= _SMALL_BYTES else self._uploads
-            obstore.put(store, name, data, chunk_size=PART_BYTES, max_concurrency=PARTS_AT_ONCE)
+            self._upload(name, data, chunk_size=PART_BYTES, max_concurrency=PARTS_AT_ONCE)
+
+    def _upload(self, name: str, data: bytes, **options: Any) -> None:
+        """S3 demands a checksum under object lock, and some other servers refuse one. The way that works is kept."""
+        client, ways = partial(self._client, is_large=len(data) > _SMALL_BYTES), self._with_checksums
+        try:
+            obstore.put(client(with_checksums=ways[0]), name, data, **options)
+        except BaseError as error:
+            if len(ways) == 1 or not _NOT_UNDERSTOOD.search(str(error)) or _WRONG_CHECKSUM.search(str(error)):
+                raise
+            obstore.put(client(with_checksums=ways[1]), name, data, **options)
+            self._with_checksums = ways[::-1]
 
     async def put_new(self, name: str, data: bytes) -> None:
         """Write a small object, unless there is one of that name."""
@@ -137,9 +148,9 @@ class StoredPlace:
         try:
             with suppress(AlreadyExistsError, FileExistsError):
                 if self._folder is not None:
-                    _write_file(self._folder, name, data, os.link)
+                    folder.write(self._folder, name, data, os.link)
                 else:
-                    obstore.put(self._store, name, data, mode="create")
+                    self._upload(name, data, mode="create")
         except (BaseError, OSError):
             # Some stores have no conditional writes, and some file systems no links. Any other cause comes up again.
             if self._get(name) is None:
@@ -165,9 +176,8 @@ class StoredPlace:
         return await _on_thread("could not list the backups", partial(self._names, prefix, start))
 
     def _names(self, prefix: str, start: str) -> dict[str, int]:
-        if start and self._folder is not None:  # obstore would walk through the earlier folders too
-            later = [path.name for path in self._folder.iterdir() if path.name >= start and path.is_dir()]
-            return {name: size for folder in sorted(later) for name, size in self._names(folder, "").items()}
+        if self._folder is not None:  # obstore would fail at any folder that it may not read
+            return dict(folder.names(self._folder, prefix, start))
         # SeaweedFS passes over a whole folder if the offset is its name.
         listed = obstore.list(self._store, prefix or None, offset=start[:-1] or None)
         found = {one["path"]: one["size"] for batch in listed for one in batch if one["path"] >= start}
@@ -179,12 +189,18 @@ class StoredPlace:
         await _on_thread("could not remove what is not needed any more", partial(self._delete, list(names)))
 
     def _delete(self, names: Sequence[str]) -> None:
+        if self._folder is not None:
+            folder.delete(self._folder, names)
+            return
         for name in names:
             with suppress(NotFoundError, FileNotFoundError):
                 obstore.delete(self._store, name)
-        if self._folder is not None:
-            for folder in sorted({folder for name in names for folder in Path(name).parents[:-1]}, reverse=True):
-                _remove_if_empty(self._folder / folder)
+
+
+def _client(url: str, *, is_large: bool, with_checksums: bool) -> Any:
+    options = (_UPLOADS if is_large else _OTHER_REQUESTS) | _connection_settings(url)
+    checksums: Any = {"checksum_algorithm": "SHA256"} if with_checksums else {}
+    return from_url(url, client_options=options, **checksums)
 
 
 def _connection_settings(url: str) -> dict[str, str]:
@@ -196,57 +212,33 @@ def _connection_settings(url: str) -> dict[str, str]:
 
 async def _on_thread(doing: str, call: Callable[[], T]) -> T:
     """The call's result. Raises StorageError."""
+    return await on_place_thread(_failures(doing)(call))
+
+
+@contextmanager
+def _failures(doing: str) -> Iterator[None]:
+    """Raise StorageError for whatever goes wrong in the library. Its panics are not even an `Exception`."""
     try:
-        return await on_place_thread(call)
-    except (BaseError, OSError) as error:
+        yield
+    except (QueryError, KeyboardInterrupt, SystemExit):
+        raise
+    except BaseException as error:
         raise _failure(doing, error) from error
 
 
-def _write_file(root: Path, name: str, data: bytes, publish: Callable[[Path, Path], object]) -> None:
-    """Write a file that only its owner can read. `publish` gives it its name, once its bytes are durable."""
-    file = root / name
-    folders = [root / folder for folder in Path(name).parents]
-    for folder in reversed(folders[:-1]):
-        folder.mkdir(0o700, exist_ok=True)
-    staged = file.with_name(f"{file.name}#{secrets.randbits(62)}")
-    try:
-        with open(staged, "xb", opener=partial(os.open, mode=0o600)) as opened:
-            opened.write(data)
-        _sync(staged)
-        publish(staged, file)
-    finally:
-        staged.unlink(missing_ok=True)
-    for folder in folders:
-        _sync(folder)
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        sync_whole(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def _remove_if_empty(folder: Path) -> None:
-    """Remove a folder that holds nothing but the staged files of killed writers."""
-    with suppress(FileNotFoundError):  # another process has removed it
-        left = list(folder.iterdir())
-        if all(_STAGED.search(file.name) for file in left):
-            for file in left:
-                file.unlink()
-            folder.rmdir()
+def _credentials() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if _SECRET_VARIABLE.fullmatch(name)}
 
 
 def without_credentials(text: str) -> str:
     """An error's text without the passwords and queries of its URLs, and without the secrets of the environment."""
-    for name, value in os.environ.items():
-        if len(value) >= _SECRET_LENGTH_MIN and _SECRET_VARIABLE.fullmatch(name):
+    for value in map(str.strip, _credentials().values()):
+        if len(value) >= _SECRET_LENGTH_MIN:
             text = text.replace(value, "...")
     return _URL_SECRETS.sub("", text)
 
 
-def _failure(doing: str, error: Exception) -> StorageError:
+def _failure(doing: str, error: BaseException) -> StorageError:
     text = str(error).partition("\n\nDebug source")[0].strip()
     if "No space left" in text:
         return StorageError(f"{doing}: No space left on device", "53100")
@@ -254,6 +246,9 @@ def _failure(doing: str, error: Exception) -> StorageError:
     told = _REASON.search(text)
     reason = ": ".join(filter(None, told.groups())) if told else " ".join(text.split())
     reason = without_credentials(reason)
-    if isinstance(error, PermissionDeniedError | PermissionError) or f"(os error {errno.EACCES})" in text:
-        return StorageError(f"{doing}: {reason}", "42501")
-    return StorageError(f"{doing}: {reason}")
+    # A key in JSON may end with a line end.
+    padded = [name for name, value in _credentials().items() if value != value.strip() and "{" not in value]
+    hint = f"{padded[0]} begins or ends with a space or a line end." if padded else ""
+    if isinstance(error, PermissionDeniedError | PermissionError) or _DENIED.search(text):
+        return StorageError(f"{doing}: {reason}", "42501", hint=hint)
+    return StorageError(f"{doing}: {reason}", hint=hint)

@@ -167,11 +167,17 @@ class State(_Reading):
     async def find(cls, archive: Archive, at: Timestamp | None, within_us: int = 0) -> State:
         """The state at a moment, by default the newest backup's; else that of the first backup so soon after it.
 
-        Raises: QueryError 22023 for a moment that is not there, StorageError XX001 if all backups are damaged.
+        Raises: 22023 for a moment that is not there, 28P01 for a missing key, XX001 if all backups are damaged.
         """
-        backups = await archive.backups()
+        survey = archive.warned(await archive.survey())
+        backups, locked = survey.usable, max(survey.locked, default="")
+        if locked and (not backups or (at is None and locked > backups[-1].id)):
+            hint = "Add that key." + (
+                " To restore an earlier moment without it, name that with --to." if backups else ""
+            )
+            raise QueryError(f"backup {locked} cannot be read: {survey.locked[locked]}", "28P01", hint=hint)
         if not backups:
-            unusable = "; ".join((await archive.survey()).unusable.values())
+            unusable = "; ".join(survey.unusable.values())
             if unusable:
                 raise StorageError(f"no backup at that place can be restored: {unusable}", "XX001")
             raise QueryError("there is no finished backup at that place", "58P01")

@@ -8,6 +8,8 @@ from typing import NamedTuple
 from shardforge.backup.archive import Archive, Backup, Survey, chain
 from shardforge.backup.checking import problem_of
 from shardforge.backup.gauge import Progress, silent
+from shardforge.backup.header import check_header
+from shardforge.backup.keys import Key, name_of
 from shardforge.backup.merging import remove_superseded
 
 
@@ -68,11 +70,14 @@ async def prune(archive: Archive, since: int) -> list[str]:
         return []
     survey = await archive.survey()
     old, gone, left = await _doomed(archive, survey, since)
+    kept = (backup.id for backup in survey.usable if backup.full and backup not in old)
+    if not any(f"{full}/header" in survey.folders[full].names.sizes for full in kept):
+        await check_header(archive.place, archive.header)  # its last copy may be about to go
     await remove_superseded(archive, survey, old)  # else the parts of a merged backup would take its place again
-    for name in gone:
-        await archive.remove(name)
     for name in left:
         await archive.discard_unfinished(name)
+    for name in sorted(gone, key=lambda name: name in survey.unusable):  # what cannot be read may refuse to go
+        await archive.remove(name)
     return gone
 
 
@@ -83,4 +88,22 @@ async def _doomed(archive: Archive, survey: Survey, since: int) -> tuple[list[Ba
     superseded = max((backup.id for backup in survey.usable if backup.full and backup.time_us <= since), default="")
     old = expendable(survey.usable, since, bases)
     gone = [backup.id for backup in old] + [name for name in survey.unusable if name < superseded]
-    return old, sorted(gone, reverse=True), [name for name, started in unfinished.items() if started is None]
+    left = [name for name, started in unfinished.items() if started is None]
+    spared = (name for name, folder in survey.folders.items() if folder.names.is_unfinished and name not in unfinished)
+    return old, sorted(gone, reverse=True), left + [name for name in spared if name < superseded]
+
+
+def key_lines(survey: Survey, keys: Sequence[Key]) -> list[str]:
+    """For each key of the file and each missing one, a line that says whether it is still needed."""
+    needs: dict[str, set[str]] = {}
+    for backup in survey.usable:
+        needs[backup.id] = needs.get(backup.base, set()) | {backup.key}
+    for backup in (one for folder in survey.folders.values() for one in folder.backups):
+        needs.setdefault(backup.id, set()).add(backup.key)  # an unusable one may only lack another key
+    lines = []
+    for key in keys:
+        last = max((name for name, needed in needs.items() if key.id in needed), default="")
+        use = f"is needed up to backup {last}" if last else "is not needed here"
+        lines.append(f"{name_of(key.id)}, in line {key.line} of the key file, {'writes' if key is keys[0] else use}")
+    missing = {why: name for name, why in survey.locked.items()}
+    return lines + [f"{why}: up to backup {name.partition('/')[0]}" for why, name in missing.items()]

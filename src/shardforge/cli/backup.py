@@ -233,14 +233,17 @@ def list_(
     key_file: KeyFile = None,
     json_: Annotated[bool, typer.Option("--json", help="Print the backups' manifests.")] = False,
 ) -> None:
-    """List the backups, and the moments that can be restored."""
+    """List the backups, the moments that can be restored, and the keys that are still needed."""
     from shardforge.backup.archive import moments, timeline_of
     from shardforge.backup.state import shown
+    from shardforge.backup.upkeep import key_lines
 
-    async def work() -> list[Backup]:
-        return await (await _archive(destination, key_file)).backups()
+    async def work() -> tuple[list[Backup], list[str]]:
+        archive = await _archive(destination, key_file)
+        survey = archive.warned(await archive.survey())
+        return survey.usable, key_lines(survey, archive.codec.keys)
 
-    backups = _run(work())
+    backups, keys = _run(work())
     if json_:
         import msgspec
 
@@ -254,6 +257,8 @@ def list_(
     console.print(table)
     for cluster, some in groupby((one for one in backups if one.cluster), key=lambda one: one.cluster):
         console.print(f"made by cluster {cluster}: from {next(some).id} on", soft_wrap=True)
+    for line in keys:
+        console.print(line, soft_wrap=True)
     timeline = timeline_of(backups)
     for first, last in moments(backups):
         end = "" if first == last else f" to {shown(timeline.time_of(last))}"

@@ -12,13 +12,16 @@ import pytest
 from msgspec.structs import replace
 
 from shardforge.backup import creation, levels
-from shardforge.backup.archive import FORMAT, HEADER, Archive, Header, Started, chain
+from shardforge.backup.archive import Archive, chain
 from shardforge.backup.blocks import Codec
+from shardforge.backup.header import FORMAT, Header
+from shardforge.backup.layout import HEADER
 from shardforge.backup.ownership import Claim
 from shardforge.backup.schedule import rules, series
 from shardforge.backup.schedule.job import ScheduledBackups, back_up_now, backup_metrics
 from shardforge.backup.schedule.series import Series, spans_of
 from shardforge.backup.standby.record import Record, begin_following, end_record
+from shardforge.backup.started import Started, maker_of
 from shardforge.config.live import ClusterRole
 from shardforge.errors import QueryError, StorageError
 from shardforge.sim.run import simulate
@@ -118,6 +121,28 @@ async def test_a_place_that_hangs_counts_as_failing_and_costs_no_moment(s: Stage
     await s.next_backup()
     assert (await s.spans(), metrics(s)["backup_failing"], metrics(s)["backup_missing"]) == (1, 0, 0)
     assert "has not answered" in s.status["last_error"]["message"]
+
+
+@given_by(play)
+async def test_backups_that_stop_without_an_error_count_as_failing(s: Stage) -> None:
+    await s.schedule("1s")
+    await s.next_backup()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Series, "_watched", lambda _: asyncio.Event().wait())
+        await until(lambda: s.status["state"] == "failing", 40)
+    assert (metrics(s)["backup_failing"], s.status["age_seconds"] > 30) == (1, True)
+    assert "can be restored" in s.status["last_error"]["message"]
+
+
+@pytest.mark.slow
+@given_by(play)
+async def test_a_small_place_that_has_lost_its_full_backup_soon_gets_another(s: Stage) -> None:
+    await s.schedule()
+    for _ in range(3):
+        await s.next_backup()
+    await s.place.delete([f"{(await s.archive.backups())[0].id}/000001.sfb"])
+    await until(lambda: s.status["last_error"], 15)
+    assert (await s.archive.backups())[-1].full
 
 
 async def the_place_refuses_files_for_long(s: Stage) -> None:
@@ -366,7 +391,7 @@ def test_the_workload_notices_a_broken_schedule(function: Any, old: str, new: st
 
 @pytest.mark.mutant
 def test_a_controller_that_waits_for_its_predecessor_is_noticed() -> None:
-    with mutated(creation._is_at_work, " or is_inherited", ""), pytest.raises(AssertionError):
+    with mutated(maker_of, " or is_inherited", ""), pytest.raises(AssertionError):
         play(the_controller_dies_amid_a_backup, nodes=3)
 
 

@@ -15,7 +15,8 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.backup import creation, holds, recovery, upkeep
-from shardforge.backup.archive import HEADER, Archive, Backup
+from shardforge.backup.archive import Archive, Backup
+from shardforge.backup.layout import HEADER
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.place import StoredPlace
 from shardforge.backup.plan import Selection
@@ -111,7 +112,7 @@ async def test_a_backup_that_a_living_process_has_given_up_goes_on_in_another(si
             await super().put(name, data)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("shardforge.backup.process.os", SimpleNamespace(getpid=os.getppid))
+        patch.setattr("shardforge.backup.process.os", SimpleNamespace(getpid=os.getppid, kill=os.kill))
         with pytest.raises(StorageError, match="full"):
             await site.back_up(Full)
     [name] = await (await site.archive()).unfinished()
@@ -189,7 +190,7 @@ async def test_two_first_backups_agree_on_one_header(tmp_path: Path) -> None:
     (tmp_path / HEADER).unlink()
     await Archive.open(StoredPlace(str(tmp_path)), KEY, create=True)
     with pytest.raises(StorageError, match="another first backup"):
-        await one.check_header()
+        await one.keep_header()
 
 
 @pytest.mark.parametrize("made_with", [KEY, KEY.strip()])

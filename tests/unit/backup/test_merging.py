@@ -15,9 +15,11 @@ import msgspec
 import pytest
 
 from shardforge.backup import creation, levels, merging, upkeep
-from shardforge.backup.archive import FORMAT, HEADER, Archive, Backup, Header, chain, id_of, moments
+from shardforge.backup.archive import Archive, Backup, chain, id_of, moments
 from shardforge.backup.blocks import Codec
 from shardforge.backup.cluster import Held, Page
+from shardforge.backup.header import FORMAT, Header
+from shardforge.backup.layout import HEADER
 from shardforge.backup.place import Place, StoredPlace
 from shardforge.backup.schedule.rules import Terms
 from shardforge.backup.schedule.series import Series
@@ -224,6 +226,7 @@ async def test_a_merge_that_loses_a_moment_is_noticed(name: str) -> None:
 async def test_a_backup_costs_no_more_at_an_old_place(backups: int) -> None:
     history, place = History(), Counted()
     archive, longest, costs = opened(place), 0, []
+    await place.put(HEADER, msgspec.json.encode(archive.header))
     for _ in range(backups):
         before = place.counts.copy()
         await history.back_up(archive)

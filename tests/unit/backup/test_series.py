@@ -13,9 +13,10 @@ from unittest.mock import AsyncMock, Mock, patch
 import msgspec
 import pytest
 
-from shardforge.backup import creation, levels, merging, upkeep
-from shardforge.backup.archive import HEADER, Archive, Backup, moments
+from shardforge.backup import creation, decisions, levels, merging, upkeep
+from shardforge.backup.archive import Archive, Backup, moments
 from shardforge.backup.cluster import Held, Page
+from shardforge.backup.layout import HEADER
 from shardforge.backup.listing import Listing, Scope
 from shardforge.backup.place import NoPlaceError, StoredPlace
 from shardforge.backup.schedule import chores, rules
@@ -209,7 +210,8 @@ async def test_a_late_file_of_an_earlier_attempt_costs_no_row(monkeypatch: pytes
 
 async def test_a_folder_is_listed_from_a_backup_on_and_whole_when_that_is_gone(tmp_path: Path) -> None:
     history, archive, made = await unmerged(place := StoredPlace(str(tmp_path)), 3)
-    assert {name.partition("/")[0] for name in await place.names(start=made[1].id)} == {made[1].id, made[2].id}
+    listed = {name.partition("/")[0] for name in await place.names(start=made[1].id)}
+    assert listed == {made[1].id, made[2].id, "cluster-000001", HEADER}
     reader = opened(place)
     await reader.survey()
     made.append(await history.back_up(archive))
@@ -321,7 +323,7 @@ async def test_a_merge_in_a_node_rests_for_a_multiple_of_its_sorting(monkeypatch
 async def test_a_merge_keeps_the_files_of_one_that_ends_the_run_before() -> None:
     history, archive, made = await unmerged(place := Counted(), 3)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(creation, "base_in", lambda needed: needed[0])
+        patch.setattr(decisions, "base_in", lambda needed: needed[0])
         await history.back_up(archive)
     for _ in range(2):
         await history.back_up(archive)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from shardforge.backup.archive import FORMAT, Backup, Survey, id_of
+from shardforge.backup.archive import Backup, Survey, id_of
+from shardforge.backup.header import FORMAT
 from shardforge.backup.lineage import Lineage
 from shardforge.backup.standby.history import Doubt, continues, followed_line
 from shardforge.backup.standby.offer import Offer, hindrance

@@ -8,7 +8,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from shardforge.backup.archive import HEADER, Archive
+from shardforge.backup.archive import Archive
+from shardforge.backup.layout import HEADER
 from shardforge.backup.place import StoredPlace
 from shardforge.errors import StorageError
 
@@ -23,10 +24,19 @@ class Bucket(BaseHTTPRequestHandler):
 
     objects: dict[str, bytes]
     conditional_writes: bool
+    checksums: bool | None
+    """Whether an upload must have a checksum, or must have none."""
+
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"]))
+        refusal = b"<Error><Key>folder/old</Key><Code>AccessDenied</Code><Message>Access Denied</Message></Error>"
+        self._answer(200, b"<DeleteResult>%s</DeleteResult>" % refusal)
 
     def do_PUT(self) -> None:
         name, data = self.path.removeprefix("/bucket/"), self.rfile.read(int(self.headers["Content-Length"]))
-        if "If-None-Match" in self.headers and not self.conditional_writes:
+        if self.checksums not in (None, "x-amz-checksum-sha256" in self.headers):
+            self._answer(400, b"<Error><Code>InvalidRequest</Code></Error>")
+        elif "If-None-Match" in self.headers and not self.conditional_writes:
             self._answer(400, b"<Error><Code>NotImplemented</Code></Error>")
         elif "If-None-Match" in self.headers and name in self.objects:
             self._answer(412, b"")
@@ -60,7 +70,7 @@ class Bucket(BaseHTTPRequestHandler):
 @pytest.fixture
 def place(monkeypatch: pytest.MonkeyPatch) -> Iterator[StoredPlace]:
     """A folder of the bucket, as a provider's console makes it."""
-    Bucket.objects, Bucket.conditional_writes = {"folder/": b""}, True
+    Bucket.objects, Bucket.conditional_writes, Bucket.checksums = {"folder/": b""}, True, None
     with ThreadingHTTPServer(("127.0.0.1", 0), Bucket) as server:
         settings = {"ACCESS_KEY_ID": "test", "SECRET_ACCESS_KEY": "test", "REGION": "us-east-1", "ALLOW_HTTP": "true"}
         for name, value in {**settings, "ENDPOINT_URL": f"http://127.0.0.1:{server.server_port}"}.items():
@@ -83,3 +93,25 @@ async def test_an_error_has_the_code_and_the_message_of_the_store(place: StoredP
         await place.get("skewed")
     assert raised.value.message == "could not read skewed: RequestTimeTooSkewed: The clocks differ."
     assert raised.value.sqlstate == "42501"
+
+
+async def test_a_store_may_demand_checksums_or_refuse_them(place: StoredPlace) -> None:
+    for number, Bucket.checksums in enumerate((True, False, True)):
+        await place.put_new(f"small{number}", b"rows")
+        await place.put(f"large{number}", bytes(1 << 20))
+    assert len(await place.names(start="large")) == 6
+
+
+async def test_a_refusal_to_delete_is_known_inside_a_successful_answer(place: StoredPlace) -> None:
+    with pytest.raises(StorageError) as raised:
+        await place.delete(["old"])
+    assert raised.value.sqlstate == "42501"
+
+
+@pytest.mark.usefixtures("place")
+@pytest.mark.parametrize("variable", ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"])
+async def test_a_panic_of_the_library_is_an_error_that_names_its_cause(monkeypatch, variable: str) -> None:
+    monkeypatch.setenv(variable, "made-up\n")
+    with pytest.raises(StorageError) as raised:
+        await StoredPlace("s3://bucket/folder").get(HEADER)
+    assert (variable in raised.value.hint, "made-up" in raised.value.message) == (True, False)

@@ -24,7 +24,7 @@ Tell = Callable[[str, DatabaseError | None], None]
 class Chore:
     """One kind of work. It runs once at a time, and rests longer after each failure.
 
-    The runner of jobs must not repeat it: only a new backup shows that the place is still this cluster's.
+    The runner of jobs must not repeat it: it needs a fresh proof that the place is still this cluster's.
     """
 
     def __init__(self, name: str, owner: Tasks, tell: Tell, rest_seconds: float = 0.0) -> None:

@@ -22,7 +22,9 @@ from shardforge.backup.archive import Archive, Backup
 from shardforge.backup.cluster import backups_in
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.patience import PATIENCE_SECONDS
+from shardforge.backup.place import StoredPlace
 from shardforge.backup.schedule import rules
+from shardforge.backup.schedule.chores import CHAIN
 from shardforge.backup.schedule.record import (
     ERROR_LENGTH_MAX,
     RECORD_KEY,
@@ -72,17 +74,8 @@ log = logging.getLogger("shardforge.backup")
 
 async def open_stored(destination: str, key_file: str, create: bool) -> Archive:
     """The archive in a folder or an object store. A file system may hang, so a thread does what touches one."""
-
-    def prepared() -> Callable[[], Awaitable[Archive]]:
-        from shardforge.backup.place import StoredPlace  # few nodes need its library
-
-        try:
-            key = Path(key_file).read_bytes() if key_file else None
-        except OSError as error:
-            raise QueryError(f"backup.key_file cannot be read: {error.strerror}", "58P01") from error
-        return partial(Archive.open, StoredPlace(destination, create=create), key, create=create)
-
-    return await (await on_place_thread(prepared))()
+    place = await on_place_thread(partial(StoredPlace, destination, create=create))
+    return await Archive.open(place, Path(key_file) if key_file else None, create=create)
 
 
 async def back_up_now(instance: Instance) -> int:
@@ -114,6 +107,8 @@ class ScheduledBackups:
         self._task: asyncio.Task[None] | None = None
         self._opened_with = ("", "")
         """The destination and the key file of the series."""
+        self._wanted_us = 0
+        """Since when this controller has had the destination."""
         self._changed = Signal()
         store.membership.calls.answer(BACK_UP, self._on_back_up)
 
@@ -139,7 +134,7 @@ class ScheduledBackups:
             listeners.remove(self._changed.send)
 
     async def _end(self) -> None:
-        self._record = None
+        self._record, self._wanted_us = None, 0
         await self._stop()
 
     @property
@@ -193,6 +188,9 @@ class ScheduledBackups:
         if (record := self._known()).destination != destination:
             self._left_places |= {record.place} - {""}
             self._record = record = Record(destination)
+            self._wanted_us = 0
+        if is_wanted:
+            self._wanted_us = self._wanted_us or self._now_us()
         if self._series is not None:
             self._series.change(self._terms)
         elif is_wanted and self._task is None:  # a task without a series rests after a mistake
@@ -346,6 +344,8 @@ class ScheduledBackups:
         last_us = max((last for _, last in record.spans), default=0)
         if obstacle:  # commands may make them
             last_us = max((place.last_us for place in places), default=0)
+        elif role is ClusterRole.PRIMARY and record.destination and not record.failing_us:
+            record = self._judged(record, last_us)
         state = "off" if obstacle else "failing" if record.failing_us else "on"
         return {
             "state": state if role is ClusterRole.PRIMARY else role.value,
@@ -356,6 +356,18 @@ class ScheduledBackups:
             "age_seconds": round(max(0, self._now_us() - last_us) / 1e6, 1) if last_us else None,
             **described(record),
         }
+
+    def _judged(self, record: Record, last_us: int) -> Record:
+        """The record as failing, unless a recent backup can be restored. That holds whatever has stopped the series."""
+        if CHAIN in record.neglected:
+            return replace(record, failing_us=last_us or record.error_us)
+        now_us, is_advancing = self._now_us(), self._series is not None and self._series.is_advancing
+        age = (now_us - (last_us or self._wanted_us or now_us)) / 1e6
+        overdue = rules.overdue_seconds(self._terms, age, has_backup=bool(last_us), is_advancing=is_advancing)
+        if not overdue:
+            return record
+        error = StorageError(f"no moment of the last {age:.0f} s can be restored")
+        return replace(self._with_error(error, ""), failing_us=now_us - round(overdue * 1e6))
 
 
 def backup_metrics(status: dict[str, Any] | None) -> dict[str, Labelled]:

@@ -15,7 +15,7 @@ RETRY_SECONDS_MAX: Final = 30.0
 LASTING_SECONDS: Final = 60.0
 """The pause after an error that only an operator can end."""
 PRUNE_SECONDS: Final = limits.declare(__name__, "PRUNE_SECONDS", 60.0, small=2.0)
-"""A place is pruned after a backup, but not more often than this."""
+"""A place is pruned after an attempt, but not more often than this."""
 CHORE_SECONDS_MIN: Final = 10.0
 CHORE_SECONDS_MAX: Final = 600.0
 """The pauses after a chore has failed."""
@@ -26,6 +26,10 @@ OUTAGE_SECONDS: Final = 3600.0
 """The controller's backups may fail for so long, and lose no moment."""
 GRACE_SECONDS: Final = 30.0
 """Versions are kept for so long even on a short disk. So many seconds of them cannot be what fills it."""
+_ONE_LISTING_OBJECTS: Final = 1000
+_SMALL_RELIST_SECONDS: Final = 10.0
+_LATE_SECONDS: Final = 30.0
+_LATE_WHILE_ADVANCING_SECONDS: Final = 300.0
 
 
 class Terms(NamedTuple):
@@ -48,6 +52,21 @@ def pause_after(terms: Terms, failures: int, *, is_lasting: bool = False) -> flo
     if not failures:
         return terms.every
     return LASTING_SECONDS if is_lasting else min(terms.every, RETRY_SECONDS_MAX, 2.0 ** min(failures - 1, 10))
+
+
+def overdue_seconds(terms: Terms, age_seconds: float, *, has_backup: bool, is_advancing: bool) -> float:
+    """For how long the backups have been unhealthy, whether or not any error is known; 0: they are healthy.
+
+    `age_seconds` is the age of the newest moment that can be restored, or else that of the schedule.
+    """
+    if not has_backup:  # the first one may take hours, and has an alert of its own
+        return 0.0 if is_advancing else max(0.0, age_seconds - _LATE_SECONDS)
+    return max(0.0, age_seconds - 2 * terms.every - (_LATE_WHILE_ADVANCING_SECONDS if is_advancing else _LATE_SECONDS))
+
+
+def is_relisting_due(objects: int, unlisted_seconds: float) -> bool:
+    """Whether to look for lost files before a backup. In a small place that takes only one request."""
+    return 0 < objects <= _ONE_LISTING_OBJECTS and unlisted_seconds >= _SMALL_RELIST_SECONDS
 
 
 def chore_pause(failures: int) -> float:

@@ -15,18 +15,22 @@ from typing import Final, Protocol
 
 from shardforge import unpatched
 from shardforge.backup import creation, merging, upkeep
-from shardforge.backup.archive import HEADER, Archive, Backup, Survey, chain, moments, timeline_of
-from shardforge.backup.cluster import Cluster
-from shardforge.backup.ownership import ForeignPlaceError
+from shardforge.backup.archive import Archive, Backup, Survey, chain, moments, timeline_of
+from shardforge.backup.cluster import Cluster, scheduled_protection
+from shardforge.backup.layout import HEADER
+from shardforge.backup.ownership import ForeignPlaceError, is_owner
 from shardforge.backup.place import NoPlaceError
 from shardforge.backup.schedule.chores import CHAIN, FULL, MERGING, PRUNING, Chore, Pace
-from shardforge.backup.schedule.rules import PRUNE_SECONDS, Terms, pause_after, pruned_before
+from shardforge.backup.schedule.rules import PRUNE_SECONDS, Terms, is_relisting_due, pause_after, pruned_before
 from shardforge.errors import ConsensusError, DatabaseError, QueryError, StorageError
 from shardforge.scheduler.waiting import Signal, Tasks, cancel_all, spawn
+from shardforge.shard.timeline.timeline import Timeline
 
 PROBE_SECONDS: Final = 5.0
 """While an attempt takes longer than this, the place is asked for a small object again and again."""
 ANSWER_SECONDS: Final = 15.0
+KEY_FILE_SECONDS: Final = 2.0
+"""How often the key file is read between the backups."""
 
 Spans = tuple[tuple[int, int], ...]
 """The first and last times of what can be restored, in microseconds since 1970."""
@@ -89,6 +93,8 @@ class Series:
         self._now = asyncio.get_running_loop().time
         self._archive: Archive | None = None
         self._is_open = asyncio.Event()
+        self._key_watch: asyncio.Task[None] | None = None
+        self._listed_at = self._now()
         self._place = place
         self._unusable: set[str] = set()
         self._failures = 0
@@ -111,6 +117,8 @@ class Series:
         if terms.every != self._terms.every:
             self._is_due = True
             self._changed.send()
+        if terms.keep != self._terms.keep:
+            self._pruning.start_over()
         self._terms = terms
 
     def rest(self, *, is_resting: bool) -> None:
@@ -153,7 +161,11 @@ class Series:
                     since, is_lasting = self._now(), isinstance(error, ForeignPlaceError)
                     self._listener.failed(error, pause_after(self._terms, self._failures, is_lasting=is_lasting))
                     _answer(wishes, error)
+                    if isinstance(error, StorageError) and self._archive and self._terms.keep and not self._is_resting:
+                        self._pruning.begin(partial(self._make_room, self._archive))
                 else:
+                    if self._failures:  # pruning may have failed for the same cause
+                        self._pruning.start_over()
                     self._failures = 0
                     self._listener.made(backup, _sound_spans(archive, survey))
                     _answer(wishes, backup)
@@ -184,6 +196,10 @@ class Series:
 
     async def _attempt(self, pace: Pace) -> tuple[Archive, Backup, Survey]:
         archive = await self._opened()
+        objects = sum(len(folder.names.sizes) for folder in (await archive.remembered()).folders.values())
+        if is_relisting_due(objects, self._now() - self._listed_at):
+            await archive.survey()
+            self._listed_at = self._now()
         backup = await creation.create(
             self._cluster,
             archive,
@@ -200,6 +216,10 @@ class Series:
 
         A folder whose mount is missing looks like a new place. Backups there would be lost with this machine.
         """
+        if self._archive is not None and await self._archive.has_old_keys():
+            self._archive = None
+            self._is_open.clear()
+            await cancel_all([self._key_watch, *(chore.task for chore in self._chores)])  # they write with the old key
         known = self._archive
         if known is not None and not self._failures and await known.is_there():
             return known
@@ -214,7 +234,17 @@ class Series:
         self._archive, self._place = archive, archive.header.place
         self._is_open.set()
         self._listener.opened(self._place)
+        if archive.header.encrypted:
+            self._key_watch = self._tasks.spawn(self._watch_keys(archive), "the key file")
         return archive
+
+    async def _watch_keys(self, archive: Archive) -> None:
+        """Have a backup made when the key file changes. It begins to use a new key, or shows that the file is wrong."""
+        while True:
+            await unpatched.sleep(KEY_FILE_SECONDS)
+            if await archive.has_old_keys():
+                self._is_due = True
+                self._changed.send()
 
     def _not_the_place(self, message: str) -> QueryError:
         anew = "RESET backup.destination and set it again" if self._scheduled else "start the command again"
@@ -282,6 +312,16 @@ class Series:
             await cancel_all([None if making.done() else making])
         if (backup := making.result()) is not None:
             self._listener.made(backup, _sound_spans(archive, await archive.remembered()))
+
+    async def _make_room(self, archive: Archive) -> None:
+        """Prune after a failed backup, because the place may be full. Each store has other words for that."""
+        backups, name = (await archive.recent()).usable, archive.header.place
+        hold = (scheduled_protection(name) if self._scheduled else f"{name}+") + archive.token()
+        held = await self._cluster.hold(hold)
+        await self._cluster.release(hold)
+        if await is_owner(archive, backups, held):
+            cluster_us = Timeline(held.timeline).time_of(held.timestamp)
+            await self._prune(archive, pruned_before(self._terms, cluster_us, self._wall_us()))
 
     async def _prune(self, archive: Archive, since: int) -> None:
         if removed := await upkeep.prune(archive, since):

@@ -7,7 +7,8 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from shardforge import __version__
-from shardforge.backup.archive import FORMAT, Backup, Survey, id_of, timeline_of
+from shardforge.backup.archive import Backup, Survey, id_of, timeline_of
+from shardforge.backup.header import FORMAT
 from shardforge.backup.standby.history import followed_line
 from shardforge.backup.standby.record import Record
 from shardforge.backup.state import shown

@@ -17,10 +17,11 @@ from functools import partial
 from itertools import count
 from typing import Any, TypeVar, cast
 
-from shardforge.backup.archive import FORMAT, Archive, Header, timeline_of
+from shardforge.backup.archive import Archive, timeline_of
 from shardforge.backup.blocks import Codec
 from shardforge.backup.cluster import PROTECTION_SECONDS, Cluster
 from shardforge.backup.creation import create
+from shardforge.backup.header import FORMAT, Header
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.merging import merge
 from shardforge.backup.plan import Selection

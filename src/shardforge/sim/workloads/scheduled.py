@@ -16,8 +16,10 @@ from random import Random
 
 import msgspec
 
-from shardforge.backup.archive import FORMAT, HEADER, Archive, Header, Started
+from shardforge.backup.archive import Archive
 from shardforge.backup.blocks import Codec
+from shardforge.backup.header import FORMAT, Header
+from shardforge.backup.layout import HEADER
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
@@ -25,6 +27,7 @@ from shardforge.backup.schedule.job import back_up_now
 from shardforge.backup.schedule.record import RECORD_KEY, Record, decode_record
 from shardforge.backup.schedule.rules import GRACE_SECONDS
 from shardforge.backup.schedule.series import spans_of
+from shardforge.backup.started import Started
 from shardforge.backup.state import moment_of
 from shardforge.errors import StorageError
 from shardforge.ids import Timestamp

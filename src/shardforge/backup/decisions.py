@@ -1,0 +1,228 @@
+"""What an attempt at a backup does next, given the listing and the cluster's protected timestamps. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from shardforge.backup.archive import Backup, Survey, chain
+from shardforge.backup.cluster import Held
+from shardforge.backup.levels import base_in, is_outweighed
+from shardforge.backup.lineage import Lineage
+from shardforge.backup.started import Maker, Started
+from shardforge.ids import Timestamp
+from shardforge.shard.timeline.timeline import Timeline
+from shardforge.txn.feeds.history import Wanted
+
+_GONE: Final = (Maker.GONE, Maker.LONG_GONE)
+
+
+class Asked(NamedTuple):
+    """The options of `creation.create`."""
+
+    full: bool
+    take_over: bool
+    keep_seconds: float
+    scheduled: bool
+    in_series: bool
+    full_seconds: float
+    """A chain ends at this age."""
+
+
+class Unfinished(NamedTuple):
+    """A backup without a manifest."""
+
+    started: Started | None
+    maker: Maker
+    has_files: bool
+
+
+class Facts(NamedTuple):
+    """What an attempt has learnt of the cluster and of the place."""
+
+    held: Held
+    has_changes: bool
+    """Whether the cluster has every change since `held.last`."""
+    claim: int
+    lineage: Lineage
+    key: str
+    """The id of the key that writes."""
+    usable: Sequence[Backup]
+    unfinished: Mapping[str, Unfinished]
+    damaged: Collection[str]
+    """The folders of the usable backups in which wrong bytes were found."""
+
+    def without(self, name: str) -> Facts:
+        """The facts once an unfinished backup is dealt with."""
+        return self._replace(unfinished={other: one for other, one in self.unfinished.items() if other != name})
+
+
+class Refuse(NamedTuple):
+    """Fail, because another command is surely at work on this machine. So slow commands of a timer do not pile up."""
+
+    process: int
+
+
+class Discard(NamedTuple):
+    """Remove an unfinished backup that nobody will finish."""
+
+    name: str
+
+
+class Resume(NamedTuple):
+    """Go on with an interrupted backup, or discard it if its moment cannot be read any more."""
+
+    name: str
+    started: Started
+
+
+class Begin(NamedTuple):
+    """Make a new backup."""
+
+    started: Started
+    """Its record, which still lacks the process and the name of the protected timestamp."""
+    is_full_due: bool
+    """Whether a full backup is to begin beside it, unless `begun_full` can still be finished."""
+    begun_full: Started | None
+
+
+def next_step(asked: Asked, facts: Facts) -> Refuse | Discard | Resume | Begin:
+    """The next step. Neither a series nor a take-over ever waits for another backup."""
+    steps = [_step_for(name, one, asked, facts) for name, one in sorted(facts.unfinished.items())]
+    resumable = [step for step in steps if isinstance(step, Resume)]
+    if first := next((step for step in steps if isinstance(step, Refuse | Discard)), None):
+        return first
+    if len(resumable) > 1:
+        return Discard(resumable[0].name)
+    return resumable[0] if resumable else new_backup(asked, facts)
+
+
+def _step_for(name: str, one: Unfinished, asked: Asked, facts: Facts) -> Refuse | Discard | Resume | None:
+    """None: the backup is left alone."""
+    started = one.started
+    if started is None:  # it may be what is left of a large backup that the series is pruning
+        return None if asked.in_series else Discard(name)
+    if one.maker not in _GONE:
+        are_commands = started.by_command and not (asked.in_series or asked.take_over)
+        is_same_work = are_commands and (asked.full or not started.beside)
+        return Refuse(started.process) if one.maker is Maker.RUNNING and is_same_work else None
+    if started.beside and _is_own(started.cluster, facts.held):
+        is_asked_again = started.by_command and asked.full
+        if asked.in_series or not (is_asked_again or one.maker is Maker.LONG_GONE):
+            return None  # see `left_fulls`
+        if not is_asked_again or name < last_full(facts.usable):
+            return Discard(name)
+    # Without a file, a later moment costs no more.
+    is_worth_it = _can_go_on(started, asked, facts) and (one.has_files or not asked.scheduled)
+    return Resume(name, started) if is_worth_it else Discard(name)
+
+
+def _can_go_on(started: Started, asked: Asked, facts: Facts) -> bool:
+    after, since, until = started.wanted
+    if asked.take_over or (asked.full and started.base) or started.key != facts.key:
+        return False
+    if not _is_own(started.cluster, facts.held) or until < facts.lineage.began:
+        return False
+    return not 0 < after < min(since, facts.held.full)  # else a full backup has let the cluster forget its deletions
+
+
+def new_backup(asked: Asked, facts: Facts) -> Begin:
+    """The backup of the moment that is held."""
+    held, began = facts.held, facts.lineage.began
+    backups = [backup for backup in facts.usable if _is_own(backup.cluster, held)]
+    last, until = _reached([one for one in backups if one.until >= began], held), held.timestamp
+    since = last if facts.has_changes else until
+    needed = [] if asked.take_over else _chain_to_continue(backups, held, last, since)
+    if needed and needed[0].until < began:  # a take-over was interrupted before its full backup
+        needed = []
+    has_ended = bool(needed) and (asked.full or _has_ended(needed, asked, facts))
+    # A series goes on beside the full backup. Backups that name no cluster could not be joined to that one.
+    is_beside = has_ended and bool(held.cluster) and (asked.in_series or held.keep_seconds > 0)
+    is_full_due = is_beside and asked.in_series
+    base = base_in(needed) if needed and (is_full_due or not has_ended) else None
+    started = Started(
+        Wanted(Timestamp(0) if base is None else base.until, since, until),
+        "" if base is None else base.id,
+        "",
+        held.size_bytes,
+        timeline=Timeline(held.timeline).between(since, until),
+        cluster=held.cluster,
+        keep_seconds=asked.keep_seconds or held.keep_seconds,
+        beside=is_beside and base is None,
+        claim=facts.claim,
+        lineage=facts.lineage,
+        key=facts.key,
+    )
+    fulls = _fulls_beside(facts.unfinished, facts.usable, started)
+    return Begin(started, is_full_due, next((full.started for full in fulls if full.is_wanted), None))
+
+
+def _has_ended(needed: Sequence[Backup], asked: Asked, facts: Facts) -> bool:
+    """Whether a chain is too old, too heavy, damaged or of an earlier key, so that a full backup is due."""
+    age_us = Timeline(facts.held.timeline).age_us(needed[0].until, facts.held.timestamp)
+    is_spoilt = any(backup.folder in facts.damaged or backup.key != facts.key for backup in needed)
+    return age_us > asked.full_seconds * 1_000_000 or is_outweighed(needed) or is_spoilt
+
+
+def _is_own(cluster: str, held: Held) -> bool:
+    """Whether a backup that names a cluster may be of this one. A recovered cluster remembers its predecessor's."""
+    return not cluster or not held.cluster or cluster == held.cluster
+
+
+def _reached(backups: Sequence[Backup], held: Held) -> Timestamp:
+    """`Held.last`, or the later moment up to which the cluster's backups have carried every change since."""
+    reached = held.last
+    for backup in backups:
+        if backup.cluster and backup.since <= reached < backup.until <= min(held.newest, held.timestamp):
+            reached = backup.until
+    return reached
+
+
+def _chain_to_continue(backups: Sequence[Backup], held: Held, last: Timestamp, since: Timestamp) -> list[Backup]:
+    """The chain of the `last` backup, or else the newest full backup alone; empty if neither can be continued."""
+    known = {backup.until: backup for backup in backups if backup.until <= since}
+    needed = chain(backups, known[last]) if last in known else []
+    # The cluster hears of a full backup only after the place has it.
+    if needed and (needed[0].until == held.full or (needed[0].beside and needed[0].until > held.full > 0)):
+        return needed
+    return [known[held.full]] if held.full in known else []
+
+
+def has_all(survey: Survey, held: Held) -> bool:
+    """Whether a survey has each backup that the cluster remembers."""
+    ends = {backup.until for backup in (*survey.usable, *survey.superseded)}
+    return all(until in ends for until in (held.last, held.full, held.newest) if until)
+
+
+# ---- full backups beside the others ----------------------------------------------------------------
+
+
+class LeftFull(NamedTuple):
+    """An unfinished full backup beside the others, which no other process makes."""
+
+    name: str
+    started: Started
+    is_wanted: bool
+    """Whether the series finishes it. Otherwise it is discarded."""
+
+
+def left_fulls(unfinished: Mapping[str, Unfinished], usable: Sequence[Backup], newest: Backup) -> list[LeftFull]:
+    """Those that a series deals with after its `newest` backup, in order."""
+    return [full for full in _fulls_beside(unfinished, usable, newest) if full.name < newest.id]
+
+
+def _fulls_beside(
+    unfinished: Mapping[str, Unfinished], usable: Sequence[Backup], newest: Backup | Started
+) -> list[LeftFull]:
+    left = {
+        name: started
+        for name, (started, maker, _) in sorted(unfinished.items())
+        if started is not None and started.beside and started.cluster == newest.cluster and maker in _GONE
+    }
+    last = max([last_full(usable), *left])
+    return [LeftFull(name, started, name == last and started.key == newest.key) for name, started in left.items()]
+
+
+def last_full(usable: Sequence[Backup]) -> str:
+    """The id of the newest full backup; empty if there is none."""
+    return max((backup.id for backup in usable if backup.full), default="")

@@ -1,0 +1,99 @@
+"""The files of a place that is a folder. Other users and programs may have things there too. All calls block."""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from shardforge.backup.layout import HEADER, is_of_a_backup, level_of
+from shardforge.storage.files import sync_whole
+
+_STAGED: Final = re.compile(r"(.*)#\d+")
+"""The name of a file that is being written."""
+
+
+def write(root: Path, name: str, data: bytes, publish: Callable[[Path, Path], object]) -> None:
+    """Write a file that only its owner can read. `publish` gives it its name, once its bytes are durable."""
+    file = root / name
+    folders = [root / folder for folder in Path(name).parents]
+    for folder in reversed(folders[:-1]):
+        with suppress(FileExistsError):
+            folder.mkdir(0o700)
+            _hand_over(root, partial(os.lchown, folder))
+    staged = file.with_name(f"{file.name}#{secrets.randbits(62)}")
+    try:
+        with open(staged, "xb", opener=partial(os.open, mode=0o600)) as opened:
+            _hand_over(root, partial(os.fchown, opened.fileno()))
+            opened.write(data)
+        _sync(staged)
+        publish(staged, file)
+    finally:
+        staged.unlink(missing_ok=True)
+    for folder in folders:
+        _sync(folder)
+
+
+def _hand_over(root: Path, chown: Callable[[int, int], None]) -> None:
+    """Give what the superuser makes to the user of the place, whose schedule has to read and prune it."""
+    if os.geteuid() == 0:
+        owner = (root / HEADER if (root / HEADER).exists() else root).stat()
+        if owner.st_uid:
+            with suppress(OSError):  # some mounts choose the owner themselves
+                chown(owner.st_uid, owner.st_gid)
+
+
+def _sync(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        sync_whole(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def names(root: Path, folder: str, start: str = "") -> Iterator[tuple[str, int]]:
+    """The files from the name `start` on, with their sizes. A foreign folder with files counts as one empty object."""
+    try:
+        with os.scandir(root / folder) as scanning:
+            entries = list(scanning)
+    except FileNotFoundError:
+        return
+    except PermissionError:
+        if not folder:
+            raise
+        yield f"{folder}/manifest", 0  # so this one backup is reported as unreadable, and the others stay usable
+        return
+    for entry in entries:
+        name = f"{folder}/{entry.name}" if folder else entry.name
+        if name < start or name == "lost+found" or _STAGED.fullmatch(name):
+            continue
+        if level_of(name) is not None and entry.is_dir():
+            yield from names(root, name)
+        elif not entry.is_dir(follow_symlinks=False):
+            with suppress(FileNotFoundError):  # another process has removed it
+                yield name, entry.stat(follow_symlinks=is_of_a_backup(name)).st_size
+        elif any(files for _, _, files in os.walk(entry)):
+            yield f"{name}/", 0
+
+
+def delete(root: Path, files: Sequence[str]) -> None:
+    """Remove files, and then their folders if these hold nothing but the staged files of killed writers."""
+    for name in files:
+        (root / name).unlink(missing_ok=True)
+    for folder in sorted({folder for name in files for folder in Path(name).parents[:-1]}, reverse=True):
+        with suppress(FileNotFoundError):  # another process has removed it
+            left = list((root / folder).iterdir())
+            if all(_is_staged(f"{folder}/{file.name}") for file in left) and not (root / folder).is_symlink():
+                for file in left:
+                    file.unlink()
+                (root / folder).rmdir()
+
+
+def _is_staged(name: str) -> bool:
+    match = _STAGED.fullmatch(name)
+    return match is not None and is_of_a_backup(match[1])

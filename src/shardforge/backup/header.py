@@ -1,0 +1,164 @@
+"""The header of a place, without whose salt no encrypted backup opens.
+
+Invariant: a full backup and what follows it need nothing older. The header is the oldest object, which a rule of expiry
+takes first. So each full backup has a copy, any copy opens the place, and the next backup puts the header back.
+The header never changes, not even with the key.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from collections.abc import AsyncGenerator, Iterable, Mapping
+from contextlib import aclosing
+from functools import partial
+from typing import Annotated, Final
+
+import msgspec
+
+from shardforge.backup import documents
+from shardforge.backup.blocks import Codec
+from shardforge.backup.keys import ORIGINAL, Key, KeyFile, first_secret, keys_in
+from shardforge.backup.layout import HEADER, is_of_a_backup
+from shardforge.backup.place import NoPlaceError, Place
+from shardforge.errors import QueryError, StorageError
+
+FORMAT: Final = 1
+
+_Hex = Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{2})*$")]
+
+log = logging.getLogger("shardforge.backup")
+
+
+class Header(msgspec.Struct, frozen=True):
+    """The facts that hold for all backups at a place."""
+
+    format: int
+    place: str
+    """The name under which clusters know it."""
+    encrypted: bool = False
+    salt: _Hex = ""
+    check: _Hex = ""
+    """A known text, which the original key has encrypted."""
+
+
+async def read_header(place: Place, name: str = HEADER) -> Header | None:
+    """The header or a copy of it; None if that is missing, damaged or archived."""
+    found = await documents.read(place, Codec(), name, Header)
+    return found if isinstance(found, Header) else None
+
+
+# ---- opening a place -------------------------------------------------------------------------------
+
+
+async def unlock(place: Place, file: KeyFile | None, *, create: bool) -> tuple[Header, Codec]:
+    """The header of a place, and the codec of its backups. Raises QueryError for a missing or wrong key."""
+    tried = set()
+    async with aclosing(_headers(place, file, create=create)) as headers:
+        async for header in headers:
+            if header not in tried and (codec := await _codec(place, header, file)) is not None:
+                return header, codec
+            tried.add(header)
+    hint = "To change the key, put the new one before the old one in the file."
+    raise QueryError("the key file is not the one of these backups", "28P01", hint=hint)
+
+
+async def _headers(place: Place, file: KeyFile | None, *, create: bool) -> AsyncGenerator[Header, None]:
+    """The header, and then its copies. Raises unless one of them can be read or made."""
+    if (found := await read_header(place)) is not None:
+        yield found
+    names = await place.names()
+    for name in _newest_first(names, "header"):
+        if (copy := await read_header(place, name)) is not None:
+            yield (found := copy)
+    if found is not None:
+        return
+    if create and not names:
+        await place.put_new(HEADER, documents.encoded(_new_header(file)))
+    data = await place.get(HEADER)  # another process may have been first
+    if data is None and create and names:
+        raise QueryError("there are other things at that place", "55000", hint="Choose an empty folder.")
+    if data is None:
+        raise NoPlaceError("there is no backup at that place")
+    yield documents.decoded(data, Header, HEADER)
+
+
+def _newest_first(names: Iterable[str], file: str) -> list[str]:
+    return sorted((name for name in names if name.endswith(f"/{file}") and is_of_a_backup(name)), reverse=True)
+
+
+def _new_header(file: KeyFile | None) -> Header:
+    name, salt = secrets.token_hex(8), secrets.token_bytes(16)
+    if file is None:
+        return Header(FORMAT, name)
+    check = Codec([Key(ORIGINAL, 1, first_secret(file.contents))], salt).seal(b"shardforge", name)
+    return Header(FORMAT, name, True, salt.hex(), check.hex())
+
+
+async def _codec(place: Place, header: Header, file: KeyFile | None) -> Codec | None:
+    """None unless one of the keys has been used there. A wrong file must not count as a change of the key."""
+    if header.format > FORMAT:
+        message = f"the backups there have format {header.format}, and this release knows {FORMAT}"
+        raise QueryError(message, "0A000", hint="Use the release that made them, or a later one.")
+    if not header.encrypted:
+        if file is not None:
+            raise QueryError("the backups there are not encrypted", "22023", hint="Leave out the key file.")
+        return Codec()
+    if file is None:
+        raise QueryError("the backups there are encrypted", "28000", hint="Name their key with --key-file.")
+    keys = keys_in(file.contents, partial(_is_original, header))
+    if not keys:
+        return None
+    codec = Codec(keys, bytes.fromhex(header.salt), file)
+    if any(key.id == ORIGINAL for key in keys):
+        return codec
+    for name in _newest_first(await place.names(), "manifest"):
+        if isinstance(await documents.read(place, codec, name, dict), dict):
+            return codec
+    return None
+
+
+def _is_original(header: Header, secret: bytes) -> bool:
+    try:
+        Codec([Key(ORIGINAL, 1, secret)], bytes.fromhex(header.salt)).open(bytes.fromhex(header.check), header.place)
+    except StorageError:
+        return False
+    return True
+
+
+# ---- keeping it --------------------------------------------------------------------------------------
+
+
+async def check_header(place: Place, header: Header) -> None:
+    """Put a lost or damaged header back.
+
+    Raises StorageError 55006 if another place's has replaced it, as a store without conditional writes allows.
+    """
+    found = await read_header(place)
+    if found == header:
+        return
+    if found is not None and found.place != header.place:
+        raise StorageError("another first backup has taken the place", "55006", hint="Make this one again.")
+    for name in _newest_first(await place.names(), "header"):
+        if await read_header(place, name) == header:  # without a copy, this may be a folder whose mount is gone
+            await _put_if_allowed(place, HEADER, header)
+            return
+
+
+async def copy_header(place: Place, header: Header, full: str, sizes: Mapping[str, int]) -> bool:
+    """Give a full backup its copy, unless that is among the `sizes` of its objects. Returns whether it has tried."""
+    name, data = f"{full}/header", documents.encoded(header)
+    if sizes.get(name) == len(data):
+        return False
+    await (_put_if_allowed(place, name, header) if f"{full}/manifest" in sizes else place.put(name, data))
+    return True
+
+
+async def _put_if_allowed(place: Place, name: str, header: Header) -> None:
+    """A place that lets nothing old be changed must still take new backups."""
+    try:
+        await place.put(name, documents.encoded(header))
+    except StorageError as error:
+        if error.sqlstate != "42501":
+            raise
+        log.warning("%s", error.message)

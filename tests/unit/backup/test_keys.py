@@ -1,0 +1,140 @@
+"""The key of a place can be changed, and each key file of an earlier release keeps its meaning."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import hashlib
+from functools import partial
+from pathlib import Path
+from unittest.mock import Mock, patch
+
+import pytest
+
+from shardforge.backup import creation, header, upkeep
+from shardforge.backup.archive import Archive, chain
+from shardforge.backup.schedule import series
+from shardforge.backup.schedule.rules import Terms
+from shardforge.backup.state import State
+from shardforge.errors import QueryError
+from shardforge.scheduler.waiting import cancel_all
+from tests.unit.backup.test_each_call import NEW, OLD, Site
+from tests.unit.backup.test_merging import Counted, CrashError, rows_in, small
+from tests.unit.backup.test_series import crash_at, rounds
+
+__all__ = ["small"]
+pytestmark = pytest.mark.usefixtures("small")
+
+NEW_ID = hashlib.sha256(NEW).hexdigest()[:8]
+EARLIER_FILES = {
+    "usual": OLD,
+    "no line end": OLD.strip(),
+    "two lines": OLD + b"2" * 64 + b"\n",
+    "comment": b"# the key of the shop's backups, made in 2026\n" + OLD,
+    "binary": bytes(range(10, 60)),
+    "wrapped": base64.encodebytes(bytes(range(200))),
+}
+
+
+async def lines_of(site: Site) -> list[str]:
+    archive = await site.open()
+    return upkeep.key_lines(await archive.survey(), archive.codec.keys)
+
+
+@pytest.mark.parametrize("old", EARLIER_FILES.values(), ids=EARLIER_FILES)
+async def test_a_whole_file_stays_one_key_and_another_can_be_put_before_it(old: bytes) -> None:
+    site = Site(old)
+    with patch.object(header, "first_secret", lambda contents: contents):  # as release 0.5.0 begins a place
+        await site.rounds(1)
+    for site.keys in (old, old + b"\n" + NEW, NEW + old):
+        await site.rounds(1)
+    assert [(one.full, one.key) for one in await site.check()] == [
+        (True, ""),
+        (False, ""),
+        (False, ""),
+        (True, NEW_ID),
+        (False, NEW_ID),
+    ]
+
+
+async def test_a_new_place_needs_only_the_first_key() -> None:
+    await (site := Site(NEW + EARLIER_FILES["binary"])).rounds(1)
+    site.keys = NEW
+    await site.check()
+
+
+@pytest.mark.parametrize(("keys", "sqlstate"), [(NEW, "28P01"), (b"a phrase that is meant as a key\n" + OLD, "22023")])
+async def test_a_wrong_file_changes_no_key(keys: bytes, sqlstate: str) -> None:
+    await (site := Site()).rounds(1)
+    with pytest.raises(QueryError) as raised:
+        await Archive.open(site.place, keys, create=True)
+    assert raised.value.sqlstate == sqlstate
+
+
+async def test_the_listing_says_when_the_old_key_can_go() -> None:
+    await (site := Site()).rounds(3)
+    site.keys = NEW + OLD
+    last = await creation.create(site, await site.open(), keep_seconds=60, in_series=True)
+    writes, old = f"key {NEW_ID}, in line 1 of the key file, writes", "the original key, in line 2 of the key file, is"
+    assert await lines_of(site) == [writes, f"{old} needed up to backup {last.id}"]
+    await site.rounds(5)
+    assert await lines_of(site) == [writes, f"{old} needed up to backup {site.promised[2].id}"]
+    site.keys = NEW
+    assert (await lines_of(site))[1].endswith(f"is not in the key file: up to backup {site.promised[2].id}")
+    assert await upkeep.prune(await site.open(), site.promised[2].until) == []
+    site.kept_from = last.until
+    await site.prune(await site.open())
+    await site.rounds(1)
+    site.keys = NEW + OLD
+    assert await lines_of(site) == [writes, f"{old} not needed here"]
+    await site.check()
+
+
+async def test_the_old_key_alone_restores_its_own_moments_and_changes_nothing() -> None:
+    await (site := Site()).rounds(3)
+    site.keys, moment = NEW + OLD, site.now
+    await creation.create(site, await site.open(), keep_seconds=60, in_series=True)
+    archive, before = await Archive.open(site.place, OLD), await site.place.names()
+    assert await rows_in(await State.find(archive, moment)) == site.rows_at(moment)
+    for work in (partial(State.find, archive, None), partial(creation.create, site, archive)):
+        with pytest.raises(QueryError, match=f"key {NEW_ID} is needed"):
+            await work()
+    await upkeep.prune(archive, site.now)
+    assert await site.place.names() == before
+
+
+async def test_an_interrupted_backup_does_not_go_on_with_another_key() -> None:
+    site = Site()
+    site.place = Counted()
+    crash_at(site.place, "manifest")
+    with pytest.raises(CrashError):
+        await site.rounds(1)
+    site.keys = NEW + OLD
+    await site.rounds(1)
+    site.keys = NEW
+    await site.check()
+
+
+async def test_a_series_notices_a_changed_file_between_its_backups(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(series, "KEY_FILE_SECONDS", 0.01)
+    site, file, told = Site(), tmp_path / "key", asyncio.Queue()
+    file.write_bytes(OLD)
+    opening, listener = partial(Archive.open, site.place, file, create=True), Mock()
+    backups = series.Series(site, opening, Terms(3600, 0, 0), listener, lambda: site.now)
+    running = asyncio.create_task(backups.run(0))
+
+    async def outcome_of(keys: bytes):
+        (tmp_path / "next").write_bytes(keys)
+        (tmp_path / "next").replace(file)
+        return await asyncio.wait_for(told.get(), 60)
+
+    try:
+        await rounds(backups, 1)
+        listener.made = listener.failed = lambda outcome, _: told.put_nowait(outcome)
+        assert (await outcome_of(NEW + OLD)).key == NEW_ID
+        assert (await asyncio.wait_for(told.get(), 60)).full
+        assert (await outcome_of(b"3" * 64)).sqlstate == "28P01"
+    finally:
+        await cancel_all([running])
+    usable = await (await Archive.open(site.place, NEW)).backups()
+    assert len(chain(usable, usable[-1])) == 2
