@@ -304,7 +304,7 @@ async def test_a_backup_whose_base_was_merged_away_continues_the_merged_one() ->
     history, archive, made = await unmerged(place := Counted(), 4)
     history.kept["place"] = history.kept["place=newest"] = made[2].until
     with pytest.MonkeyPatch.context() as patch:  # it has begun before the last one was finished
-        patch.setattr(creation, "admit", lambda *_, **__: asyncio.sleep(0, 1))
+        patch.setattr(creation, "admit", lambda *_, **__: asyncio.sleep(0, (1, made[0].lineage)))
         late = await history.back_up(archive)
     assert late.base == made[2].id
     manifest = await place.get(f"{late.id}/manifest")
