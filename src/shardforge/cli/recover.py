@@ -12,7 +12,7 @@ import typer
 
 from shardforge.cli.output import fail
 from shardforge.config import load
-from shardforge.errors import DatabaseError
+from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import META_SHARD
 
 if TYPE_CHECKING:
@@ -29,6 +29,9 @@ def recover(
     ] = None,
     config: Annotated[Path | None, typer.Option("--config", help="A shardforge.toml.")] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
+    accept_data_loss: Annotated[
+        bool, typer.Option("--accept-data-loss", help="Go on without the rows of missing or damaged replicas.")
+    ] = False,
 ) -> None:
     """Make a working cluster of what is left after the majority of the nodes was lost for good."""
     try:
@@ -37,6 +40,9 @@ def recover(
 
         with recovery.survey(directory, others or [], settings) as found:
             _show(found)
+            if found.losses and not accept_data_loss:
+                hint = f"Nothing was changed. {recovery.HINT} To give that data up, add --accept-data-loss."
+                raise StorageError(f"data would be lost: {'; '.join(found.losses)}", "55000", hint=hint)
             if not (yes or typer.confirm("Make a new cluster of this?")):
                 typer.echo("Nothing was changed.")
                 raise typer.Exit(1)
@@ -62,9 +68,10 @@ def _show(found: Survey) -> None:
     for one in found.survivors:
         typer.echo(FORMAT.format(*_row(one, found.timeline.time_of(one.extent.newest))))
     for shard in found.missing:
-        typer.echo(FORMAT.format(shard.id, "none", "", "", "", "NO: all rows are lost"))
-    for problem in found.damaged:
-        typer.echo(f"Damaged: {problem}")
+        lost = "the commits since its split" if found.is_split_again(shard.id) else "all rows"
+        typer.echo(FORMAT.format(shard.id, "none", "", "", "", f"NO: {lost} are lost"))
+    for damaged in found.damaged:
+        typer.echo(f"Damaged: shard {damaged.shard} in {damaged.directory.path}: {damaged.problem}")
     typer.echo("")
     unsure = [one for one in found.survivors if not one.complete]
     if unsure:

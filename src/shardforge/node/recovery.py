@@ -11,13 +11,14 @@ command does the rest.
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import shutil
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -26,10 +27,11 @@ from shardforge.errors import StorageError
 from shardforge.ids import META_SHARD, NodeId, ShardId, Timestamp
 from shardforge.shard.disk.bootstrap import joined_shards
 from shardforge.shard.disk.files import DiskFiles, metadata_of
+from shardforge.shard.log.consensus import found
 from shardforge.shard.log.log import ShardLog
 from shardforge.shard.oracle.timestamps import WINDOW_US
-from shardforge.shard.repair.survivor import Extent, extent_of, go_on_alone
-from shardforge.shard.state.command import WINDOW_ANCHOR, Window
+from shardforge.shard.repair.survivor import Extent, extent_of, go_on_alone, unapplied_commands, unapplied_voters
+from shardforge.shard.state.command import WINDOW_ANCHOR, Commit, CommitRecord, Split, Window
 from shardforge.shard.state.description import described
 from shardforge.shard.state.descriptor import KEY_SPACE_START, ShardDescriptor
 from shardforge.shard.timeline.records import timeline_in
@@ -39,7 +41,7 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
 from shardforge.storage.layout import DataDirectory
 from shardforge.txn.hosts import rocksdb_engines
-from shardforge.txn.shards.shardmap import ShardRow, existing, load_rows
+from shardforge.txn.shards.shardmap import SHARDS_START, ShardRow, decode_row, existing, load_rows, shard_key
 
 HINT: Final = "Restore a backup, or name more data directories with --from."
 
@@ -53,11 +55,21 @@ class Survivor:
     directory: DataDirectory
     replicas: int
     """How many of its voters' replicas were looked at."""
+    children: frozenset[ShardId]
+    """The shards that splits in its log will make."""
 
     @property
     def complete(self) -> bool:
         """Whether it has all that was ever committed: a majority was looked at, and this one came furthest."""
         return 2 * self.replicas > len(self.extent.voters)
+
+
+class Damaged(NamedTuple):
+    """A replica that cannot be read."""
+
+    shard: ShardId
+    directory: DataDirectory
+    problem: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +81,7 @@ class Survey:
     survivors: Sequence[Survivor]
     missing: Sequence[ShardDescriptor]
     """Shards of which no replica is left."""
-    damaged: Sequence[str]
+    damaged: Sequence[Damaged]
     given: Sequence[DataDirectory]
     """All directories that were looked at."""
     timeline: Timeline
@@ -84,6 +96,25 @@ class Survey:
     def present(self) -> set[int]:
         """The nodes whose directories were."""
         return {directory.node.node_id for directory in self.given}
+
+    def is_split_again(self, shard: ShardId) -> bool:
+        """Whether its parent's log will make a missing shard anew, with the rows that it had at the split."""
+        return any(shard in one.children for one in self.survivors)
+
+    @property
+    def losses(self) -> list[str]:
+        """The data that a recovery gives up, beyond what only the lost nodes had."""
+        damaged = {one.shard for one in self.damaged}
+        whole = {one.shard.id for one in self.survivors if one.complete}
+        absorbed = {shard for one in self.survivors for shard in one.shard.absorbed}
+        missing = {shard.id for shard in self.missing}
+        return [
+            *(f"shard {shard} has no replica" for shard in sorted(missing)),
+            *(
+                f"a damaged replica of shard {one} may have more"
+                for one in sorted(damaged - whole - absorbed - missing)
+            ),
+        ]
 
 
 @contextmanager
@@ -110,41 +141,68 @@ def survey(path: Path, others: Iterable[Path], config: Config) -> Iterator[Surve
 
 
 def _look(directories: Sequence[DataDirectory], config: Config) -> Survey:
-    found: dict[ShardId, list[Survivor]] = {}
-    damaged: list[str] = []
-    shards: list[ShardDescriptor] = []
-    rows: dict[ShardId, ShardRow] = {}
-    timeline = Timeline()
-    for directory in directories:
-        known, unreadable = joined_shards(directory)
-        damaged += [error.message for error in unreadable.values()]
-        for shard in known:
-            try:
-                with opened(directory, shard, config) as (engine, log):
-                    extent, shard_now = extent_of(engine, log), described(engine, shard)
-                    if shard.id == META_SHARD:
-                        rows |= load_rows(engine)
-                        timeline = timeline.extended(timeline_in(engine).segments)
-            except DamageError as error:
-                damaged.append(error.message)
-                continue
-            if extent.voters:  # else nothing has reached it yet
-                found.setdefault(shard.id, []).append(Survivor(shard_now, extent, directory, 0))
-    if META_SHARD not in found:
-        raise StorageError("no data directory has a whole replica of the meta shard", "XX001", hint=HINT)
-    survivors = []
-    for of_one in found.values():
-        best = max(of_one, key=lambda one: (one.extent.order, one.directory is directories[0]))
-        voting = {one.directory.node.node_id for one in of_one} & set(best.extent.voters)
-        survivors.append(Survivor(best.shard, best.extent, best.directory, len(voting)))
-        shards.append(best.shard)
-    gone = {shard for one in shards for shard in one.absorbed}
-    survivors = sorted((one for one in survivors if one.shard.id not in gone), key=lambda one: one.shard.id)
-    whole = existing(rows, [one.shard for one in survivors]) if rows else []
-    missing = [shard for shard in whole if shard.id not in found]
-    if _has_gap([*(one.shard for one in survivors), *missing]):
+    replicas, damaged = _replicas(directories, config)
+    if META_SHARD not in replicas:
+        detail = "; ".join(one.problem for one in damaged if one.shard == META_SHARD)
+        raise StorageError("no data directory has a whole replica of the meta shard", "XX001", detail=detail, hint=HINT)
+    best = {shard: _furthest(of_one, damaged) for shard, of_one in sorted(replicas.items())}
+    gone = {shard for one in best.values() for shard in one.shard.absorbed}
+    survivors = [one for shard, one in best.items() if shard not in gone]
+    with opened(best[META_SHARD].directory, best[META_SHARD].shard, config) as (engine, log):
+        rows, timeline = _shard_map(engine, log), timeline_in(engine)
+    shards = [one.shard for one in survivors]
+    missing = [shard for shard in existing(rows, shards) if shard.id not in best and shard.id not in gone]
+    if _has_gap([*shards, *missing]):
         raise StorageError("some shards are missing, and the meta shard's files do not say which", "XX001", hint=HINT)
     return Survey(directories[0], survivors, missing, damaged, directories, timeline)
+
+
+def _replicas(
+    directories: Sequence[DataDirectory], config: Config
+) -> tuple[dict[ShardId, list[Survivor]], list[Damaged]]:
+    """The replicas of each shard in the order of their directories, and the damaged ones."""
+    replicas: dict[ShardId, list[Survivor]] = {}
+    damaged: list[Damaged] = []
+    for directory in directories:
+        known, unreadable = joined_shards(directory)
+        damaged += [Damaged(shard, directory, error.message) for shard, error in unreadable.items()]
+        for shard in known:
+            try:
+                replica = _replica(directory, shard, config)
+            except DamageError as error:
+                damaged.append(Damaged(shard.id, directory, error.message))
+                continue
+            if replica.extent.voters:  # else nothing has reached it yet
+                replicas.setdefault(shard.id, []).append(replica)
+    return replicas, damaged
+
+
+def _replica(directory: DataDirectory, shard: ShardDescriptor, config: Config) -> Survivor:
+    with opened(directory, shard, config) as (engine, log):
+        extent = extent_of(engine, log)
+        voters = sorted({*extent.voters, *unapplied_voters(engine, log)})
+        children = frozenset(one.child for one in unapplied_commands(engine, log) if isinstance(one, Split))
+        return Survivor(described(engine, shard), extent._replace(voters=voters), directory, 0, children)
+
+
+def _furthest(replicas: Sequence[Survivor], damaged: Sequence[Damaged]) -> Survivor:
+    best = max(replicas, key=lambda one: one.extent.order)
+    # Another copy of a node's directory may be older than the damaged one, so it does not speak for that node.
+    unheard = {one.directory.node.node_id for one in damaged if one.shard == best.shard.id}
+    heard = {one.directory.node.node_id for one in replicas} - unheard
+    return dataclasses.replace(best, replicas=len(heard.intersection(best.extent.voters)))
+
+
+def _shard_map(engine: Engine, log: ShardLog) -> dict[ShardId, ShardRow]:
+    """The rows of the shard map, also those that are only in the meta shard's log."""
+    rows = {shard_key(shard): row for shard, row in load_rows(engine).items()}
+    for command in unapplied_commands(engine, log):
+        for key, value in command.writes if isinstance(command, Commit | CommitRecord) else ():
+            if value is None:
+                rows.pop(key, None)
+            elif key.startswith(SHARDS_START):
+                rows[key] = decode_row(value)
+    return {row.id: row for row in rows.values()}
 
 
 def _has_gap(shards: Iterable[ShardDescriptor]) -> bool:
@@ -159,9 +217,11 @@ def _has_gap(shards: Iterable[ShardDescriptor]) -> bool:
 
 @contextmanager
 def opened(directory: DataDirectory, shard: ShardDescriptor, config: Config) -> Iterator[tuple[Engine, ShardLog]]:
-    """A replica's engine and log."""
+    """A replica's engine and log, as a start finds them. Raises DamageError if they do not fit each other."""
     engine, log = DiskFiles(directory, shard.id, rocksdb_engines(config)).open()
     try:
+        # Before its first flush a shard is only in its log. Without a log it must not pass for a new, empty one.
+        found(engine, log, shard.voters if log.last_index else ())
         yield engine, log
     finally:
         log.close()
@@ -175,6 +235,9 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
     # The meta shard may lack the last window of timestamps, out of which other shards have commits.
     newest = max(survey.timeline.timestamp_at(wall_us), *(one.extent.newest for one in survey.survivors))
     above = Window(WINDOW_ANCHOR, Timestamp(newest + WINDOW_US))
+    for damaged in survey.damaged:
+        if damaged.directory is home:
+            home.put_aside(damaged.shard, damaged.problem)
     for one in survey.survivors:
         if one.directory is not home:
             _bring(one.directory, home, one.shard.id)
@@ -184,7 +247,8 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
     for shard in survey.missing:
         if home.shard(shard.id).path.exists():
             home.put_aside(shard.id, "no replica of the shard was whole")
-        home.create_shard(metadata_of(replace(shard, voters=(node,))))
+        if not survey.is_split_again(shard.id):  # a split would take an empty child for its own, and drop the rows
+            home.create_shard(metadata_of(replace(shard, voters=(node,))))
     # A pin counts as a raise: the meta shard may lack its last entries, and other shards may hold new forms already.
     home.found_new_cluster(max(directory.version.pinned for directory in survey.given))
     for directory in survey.given:
@@ -195,9 +259,12 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
 
 def _bring(source: DataDirectory, home: DataDirectory, shard: ShardId) -> None:
     """Copy a shard's folder; after a crash it is there whole or not at all."""
-    if home.shard(shard).path.exists():
-        home.remove_shard(shard)
     draft = home.shard(shard).path.with_suffix(".draft")
-    shutil.copytree(source.shard(shard).path, draft)
+    try:
+        shutil.copytree(source.shard(shard).path, draft)
+    except OSError as error:
+        hint = "Mend that, and run the command again."
+        raise StorageError(f"could not copy shard {shard}: {error}", "58030", hint=hint) from error
     os.sync()
+    home.remove_shard(shard)  # only now, because the copy may have failed
     home.place_shard(shard)

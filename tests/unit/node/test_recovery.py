@@ -8,12 +8,15 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner, Result
 
 from shardforge.adapters.clock import SystemClock
+from shardforge.cli.main import app
 from shardforge.config import Config
 from shardforge.errors import StorageError
 from shardforge.ids import META_SHARD, NodeId, ShardId, Timestamp, TxnId
 from shardforge.node import recovery
+from shardforge.raft.confchange import Change, ChangeKind, ConfChange, encode_conf_change
 from shardforge.raft.messages import ConfState, EntryKind
 from shardforge.shard.log.consensus import encode_membership, found, membership_of
 from shardforge.shard.log.log import MemoryLog
@@ -23,7 +26,7 @@ from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.versions import NEWEST, OLDEST, VersionState
-from tests.reshaping import settled
+from tests.reshaping import map_of, settled
 from tests.stores import put_rows, running_store
 
 CONFIG = replace(Config(), sharding=replace(Config().sharding, initial_shard_count=2))
@@ -140,3 +143,106 @@ def test_a_shard_without_a_replica_begins_empty_and_the_meta_shard_is_needed(tmp
     shutil.rmtree(path / "shards" / f"shard_{META_SHARD:03d}")
     with pytest.raises(StorageError, match="meta shard"), recovery.survey(path, [], CONFIG):
         pass
+
+
+def command(*arguments: object) -> Result:
+    return CliRunner().invoke(app, ["recover", "--yes", *map(str, arguments)])
+
+
+def folder_of(path: Path, shard: int) -> Path:
+    return path / "shards" / f"shard_{shard:03d}"
+
+
+def snapshot_before_any_flush(folder: Path) -> Path:
+    """A directory as a crash leaves it: the rows and the shard map are only in the logs."""
+
+    async def copy() -> None:
+        async with running_store(folder / "running", CONFIG) as store:
+            await settled(store)
+            await put_rows(store, {LOW: b"row", HIGH: b"row"})
+            shutil.copytree(folder / "running", folder / "snapshot")
+
+    asyncio.run(copy())
+    return folder / "snapshot"
+
+
+def test_shards_that_were_never_flushed_go_on_from_their_logs(tmp_path: Path) -> None:
+    path = snapshot_before_any_flush(tmp_path)
+    assert command(path).exit_code == 0
+    assert asyncio.run(read(path)) == [b"row", b"row"]
+
+
+@pytest.mark.parametrize("is_flushed", [False, True])
+def test_a_shard_without_its_log_is_given_up_only_by_the_option(tmp_path: Path, is_flushed: bool) -> None:
+    path = snapshot_before_any_flush(tmp_path)
+    if is_flushed:
+        path = tmp_path / "running"
+    for file in (folder_of(path, 2) / "wal").iterdir():
+        file.unlink()
+    before = DataDirectory.known(path)
+    for _ in range(2):  # looking at it must not make it a new, empty shard
+        refused = command(path)
+        assert (refused.exit_code, DataDirectory.known(path)) == (2, before)
+        assert "shard 2 has no replica" in refused.output
+    assert command(path, "--accept-data-loss").exit_code == 0
+    assert asyncio.run(read(path)) == [b"row", None]
+
+
+def test_an_older_copy_replaces_a_damaged_replica_only_by_the_option(tmp_path: Path) -> None:
+    home, older = tmp_path / "home", tmp_path / "older"
+    asyncio.run(write(home, b"old"))
+    shutil.copytree(home, older)
+    asyncio.run(write(home, b"new"))
+    for file in folder_of(home, 2).glob("metadata*"):
+        file.write_text("nonsense")
+    assert "a damaged replica of shard 2 may have more" in command(home, "--from", older).output
+    assert command(home, "--from", older, "--accept-data-loss").exit_code == 0
+    assert any((home / "damaged").glob("shard_002*/data/*.sst"))
+    assert asyncio.run(read(home)) == [b"new", b"old"]
+
+
+@pytest.mark.slow
+def test_a_shard_that_an_older_map_still_lists_is_not_made_over_its_heir(tmp_path: Path) -> None:
+    behind, ahead = tmp_path / "behind", tmp_path / "ahead"
+    asyncio.run(write(behind, b"row"))
+    shutil.copytree(behind, ahead)
+
+    async def merge() -> None:
+        async with running_store(ahead, CONFIG, threads=8) as store:
+            await (await map_of(store)).merge(ShardId(1))
+
+    asyncio.run(merge())
+    for folder in (folder_of(ahead, META_SHARD), folder_of(ahead, 2), folder_of(behind, 2)):
+        shutil.rmtree(folder, ignore_errors=True)
+    with recovery.survey(behind, [ahead], CONFIG) as survey:
+        assert not survey.missing
+
+
+@pytest.mark.slow
+def test_a_missing_child_comes_from_the_split_in_its_parents_log(tmp_path: Path) -> None:
+    path, before = tmp_path / "data", tmp_path / "before"
+    asyncio.run(write(path, b"row"))
+    shutil.copytree(folder_of(path, 2), before, ignore=shutil.ignore_patterns("wal"))
+
+    async def split() -> ShardId:
+        async with running_store(path, CONFIG, threads=8) as store:
+            return await (await map_of(store)).split(ShardId(2), HIGH[:3])
+
+    shutil.rmtree(folder_of(path, asyncio.run(split())))
+    shutil.rmtree(folder_of(path, 2) / "data")
+    shutil.copytree(before, folder_of(path, 2), dirs_exist_ok=True)
+    assert "the commits since its split are lost" in command(path, "--accept-data-loss").output
+    assert asyncio.run(read(path)) == [b"row", b"row"]
+
+
+@pytest.mark.slow
+def test_a_voter_that_only_the_log_knows_may_have_more(tmp_path: Path) -> None:
+    asyncio.run(write(tmp_path, b"row"))
+    change = bytes((EntryKind.CONF_CHANGE,)) + encode_conf_change(ConfChange((Change(ChangeKind.ADD_VOTER, 2),)))
+    with recovery.survey(tmp_path, [], CONFIG) as survey:
+        with recovery.opened(survey.directory, survey.survivors[1].shard, CONFIG) as (_, log):
+            log.append([(log.last_index + 1, log.hard_state.term, change)])
+            log.sync()
+        assert survey.survivors[1].complete
+    with recovery.survey(tmp_path, [], CONFIG) as survey:
+        assert [one.complete for one in survey.survivors] == [True, False, True]

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from shardforge.ids import NodeId, Timestamp
+from shardforge.raft.confchange import ChangeKind, decode_conf_change
 from shardforge.raft.messages import ConfState, EntryKind
 from shardforge.shard.log.consensus import encode_membership, membership_of
 from shardforge.shard.log.log import ShardLog
@@ -73,6 +74,23 @@ def _newest(log: ShardLog) -> Timestamp:
                 elif isinstance(one, CommitEach):
                     found = max(found, *one.timestamps)
     return found
+
+
+def _unapplied(engine: Engine, log: ShardLog) -> Iterator[tuple[int, int, bytes]]:
+    """The entries that the engine lacks. After a crash these are all since its last flush."""
+    for start in range(applied_of(engine).index + 1, log.last_index + 1, 100):
+        yield from log.read(start, min(start + 100, log.last_index + 1))
+
+
+def unapplied_commands(engine: Engine, log: ShardLog) -> Iterator[Command]:
+    """The commands that the next start applies."""
+    return (command for _, _, data in _unapplied(engine, log) for command in commands_in(data))
+
+
+def unapplied_voters(engine: Engine, log: ShardLog) -> set[int]:
+    """The voters that only the log knows of. They may have committed more than this replica has."""
+    changes = (decode_conf_change(data[1:]) for _, _, data in _unapplied(engine, log) if data[:1] != NORMAL)
+    return {one.node for change in changes for one in change.changes if one.kind is ChangeKind.ADD_VOTER}
 
 
 def commands_in(data: bytes) -> Iterator[Command]:
