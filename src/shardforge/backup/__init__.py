@@ -31,6 +31,7 @@ These modules run in the process that makes the backup, node or not. `Cluster` i
 call a node. `local` implements it there, and `plan` decides there what is restored, and under which name.
 
     by_workers    has bulk workers read the files of a backup, and write those of a restore
+    whole         makes an empty cluster the same as that of a backup
     table_copy    what comes with a single table, and which of its links are cut
     surroundings  the living objects that restored tables can use, and the others that are restored for them
     names         looks up and gives out names in the living database

@@ -34,6 +34,8 @@ from shardforge.backup.cluster import (
     renewed,
 )
 from shardforge.backup.plan import Contents, Plan, Planner, Selection
+from shardforge.backup.whole.processes import serve_restores
+from shardforge.backup.whole.restoring import plan_everything, replacement_notices, write_cluster
 from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.errors import ConsensusError, QueryError
 from shardforge.ids import Timestamp
@@ -46,15 +48,18 @@ from shardforge.sql.bulk.restored_pages import rows_of
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
+from shardforge.sql.catalog.sharing.publisher import outcome_of
 from shardforge.sql.catalog.snapshot import KIND_OF, Change
 from shardforge.sql.catalog.stored_rows import names_of, put_locked
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.ddl.context import already_exists
+from shardforge.sql.session.cluster.system_settings import announce_settings
 from shardforge.sql.stored.copied_pairs import Keys
 from shardforge.sql.stored.numbers import Numbers
 from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.feeds.history import Wanted
 from shardforge.txn.internal import transact
+from shardforge.txn.numbers.counter import COUNTER_KEY
 from shardforge.txn.numbers.history import continue_numbers
 from shardforge.txn.store import Store
 
@@ -84,7 +89,7 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
     position: bytes = b""
     finished: bool = False
     made: tuple[tuple[int, int], ...] = ()
-    """Databases, and tables in them, that are there since it was finished; table 0: the whole database."""
+    """Databases, and the storages of tables in them, that it has made; storage 0: the database itself."""
     attempt: int = 0
     """Tells the plan from those of earlier restores of that name, which other nodes may remember."""
     renewed: Timestamp = Timestamp(0)
@@ -131,8 +136,9 @@ class LocalCluster:
         return self._instance
 
     def serve(self) -> None:
-        """Answer other processes that make backups. One object of each instance does that."""
+        """Answer other processes that back up or restore. One object of each instance does that."""
         self._pages.serve()
+        serve_restores(self._instance)
 
     # ---- backups ---------------------------------------------------------------------------------
 
@@ -182,8 +188,11 @@ class LocalCluster:
 
     # ---- restores --------------------------------------------------------------------------------
 
-    async def begin_restore(self, name: str, catalog: bytes, wanted: Selection) -> Landing:
-        """Begin the restore of that name, or go on with it. `catalog` has the backup's definitions in MessagePack."""
+    async def begin_restore(self, name: str, catalog: bytes, wanted: Selection, cluster_rows: bytes = b"") -> Landing:
+        """Begin the restore of that name, or go on with it.
+
+        `catalog` has the backup's definitions in MessagePack. Over gRPC, those of `CLUSTER_KEYS` arrive apart.
+        """
 
         async def begin(transaction: Transaction) -> Landing:
             state = await _locked_state(transaction, name)
@@ -192,13 +201,18 @@ class LocalCluster:
                 return Landing((), b"", (FINISHED_NOTICE,))  # who was interrupted at its end has not heard of it
             if state is None or state.finished:
                 state = await self._renewed(_State(0, attempt=await self._coordinator.oracle.next()))
-                contents = await run_preemptible(Contents, rows_of(catalog).items())
-                plan = await preemptible(Planner(self._catalog, contents).plan(wanted))
+                rows = rows_of(catalog) | (rows_of(cluster_rows) if cluster_rows else {})
+                contents = await run_preemptible(Contents, rows.items())
+                if wanted.is_everything:
+                    plan = await plan_everything(self._instance, contents)
+                else:
+                    plan = await preemptible(Planner(self._catalog, contents).plan(wanted))
                 self._plans[name] = _planned(state.attempt, plan)  # raises for what cannot be restored
                 await put_locked(transaction, {_plan_key(name): _encode(plan), _state_key(name): _encode(state)})
-                await continue_numbers(transaction, contents.counter, is_promotion=False)
-            planned = await self._plan(name, state)
-            return Landing(planned.keys.spans, state.position, planned.plan.notices, takes_blocks=True)
+                await continue_numbers(transaction, rows.get(COUNTER_KEY), is_promotion=False)
+            _, plan, keys = await self._plan(name, state)
+            notices = [] if plan.cluster is None else await replacement_notices(self._catalog, plan)
+            return Landing(keys.spans, state.position, (*notices, *plan.notices), takes_blocks=True)
 
         return await transact(self._coordinator, begin)
 
@@ -225,6 +239,10 @@ class LocalCluster:
 
     async def finish_restore(self, name: str) -> None:
         """Make all that was restored visible at once."""
+        # With millions of commit keys the work outlasts the call, whose repetition then waits for it.
+        await outcome_of(self._catalog.peers.tasks.spawn(self._finish(name)))
+
+    async def _finish(self, name: str) -> None:
         transaction = self._coordinator.begin(Isolation.READ_COMMITTED)
         transaction.passes_gate = True
         owner = LockOwner()
@@ -235,6 +253,7 @@ class LocalCluster:
         finally:
             self._catalog.locks.release_all(owner)
         self._forget(name)
+        await announce_settings(self._instance)
 
     async def _write_definitions(self, transaction: Transaction, owner: LockOwner, name: str) -> list[Change]:
         state = await _locked_state(transaction, name)
@@ -242,10 +261,21 @@ class LocalCluster:
         if state is not None and state.finished:
             return []  # the answer was lost
         plan = (await self._plan(name, state)).plan
+        if plan.cluster is None:
+            changes = await self._write_copies(transaction, owner, plan)
+        else:
+            changes = await write_cluster(self._instance, transaction, owner, plan)
+        finished = await self._renewed(_State(0, finished=True, made=_made(plan, changes)))
+        await put_locked(transaction, {_plan_key(name): None, _state_key(name): _encode(finished)})
+        await self._coordinator.oracle.next()  # other nodes may have written rows later than this one has heard
+        for change in changes:
+            if isinstance(table := change.descriptor, Table):
+                self._catalog.note_unseen([storage_number(table), *(index.id for index in table.indexes)])
+        return changes
+
+    async def _write_copies(self, transaction: Transaction, owner: LockOwner, plan: Plan) -> list[Change]:
         changes = []
-        writes: dict[bytes, bytes | None] = {
-            codec.sequence_key(storage): position for storage, position in plan.positions.items()
-        }
+        writes = plan.position_rows()
         names: dict[bytes, Change] = {}
         for row in plan.rows:
             database, found = codec.decode_row(row)
@@ -255,26 +285,22 @@ class LocalCluster:
             names.update(dict.fromkeys(names_of(database, found), change))
         await hold_borrowed(self._catalog, owner, changes)
         writes |= {key: codec.encode(change.id) for key, change in names.items()}
-        writes[_plan_key(name)] = None
-        writes[_state_key(name)] = _encode(await self._renewed(_State(0, finished=True, made=_made(changes))))
         for lock in await transaction.lock(sorted(names), LockStrength.UPDATE, WaitPolicy.BLOCK):
             change = names[lock.key]
             if lock.value is not None and codec.decode_int(lock.value) != change.id:
                 assert change.descriptor is not None, "it is made"
                 raise already_exists(change.descriptor)
         await put_locked(transaction, writes)
-        await self._coordinator.oracle.next()  # other nodes may have written rows later than this one has heard
-        for _, table in plan.tables:
-            self._catalog.note_unseen([storage_number(table), *(index.id for index in table.indexes)])
         return changes
 
     def _stand(self, made: Sequence[tuple[int, int]]) -> bool:
-        """Whether all that a restore has made is still there."""
-        alive = {database.id: database.name for database in self._catalog.databases()}
-        return all(
-            database in alive and (not table or self._catalog.current(alive[database]).table_by_id(table) is not None)
-            for database, table in made
-        )
+        """Whether all that a restore has made is still there. A copy's first storage has the number of its oid."""
+        there = set()
+        for database in self._catalog.databases():
+            there.add((database.id, 0))
+            for table in self._catalog.current(database.name).tables():
+                there |= {(database.id, table.id), (database.id, storage_number(table))}
+        return there.issuperset(made)
 
     async def cancel_restore(self, name: str) -> None:
         """Remove what was restored, unless the restore is finished."""
@@ -376,9 +402,10 @@ def _no_restore() -> QueryError:
     return QueryError("there is no such restore any more", "55000", hint="Begin it again.")
 
 
-def _made(changes: Sequence[Change]) -> tuple[tuple[int, int], ...]:
-    databases = tuple((change.id, 0) for change in changes if change.kind == "database")
-    return databases or tuple((c.database_id, c.id) for c in changes if isinstance(c.descriptor, Table))
+def _made(plan: Plan, changes: Sequence[Change]) -> tuple[tuple[int, int], ...]:
+    databases = tuple((c.id, 0) for c in changes if c.kind == "database" and c.descriptor is not None)
+    tables = tuple((c.database_id, storage_number(c.descriptor)) for c in changes if isinstance(c.descriptor, Table))
+    return (databases or tables) if plan.cluster is None else databases + tables
 
 
 def _plan_key(name: str) -> bytes:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from itertools import count
+from typing import Final
 
 from shardforge.sql.catalog.descriptors import (
     Extension,
+    Role,
     Routine,
     Schema,
     Sequence,
@@ -23,6 +26,8 @@ from shardforge.sql.stored.chosen_names import NAME_MAX
 InSchema = Table | View | Sequence | UserType | Extension | Routine | NamedObject
 Object = InSchema | Schema
 
+_QUOTED: Final = r'"(?:[^"]|"")+"'
+_QUALIFIED: Final = re.compile(rf'(?:({_QUOTED}|[^".]+)\.)?({_QUOTED}|[^".]+)')
 _WORDS: Mapping[type, str] = {
     **KIND_OF,
     Table: "table",
@@ -36,6 +41,26 @@ def described(found: Object) -> str:
     """An object as a notice names it."""
     word = "materialized view" if isinstance(found, Table) and found.query is not None else _WORDS[type(found)]
     return f'{word} "{found.name}"'
+
+
+def password_notices(living: Role, restored: Role) -> list[str]:
+    """The notice that a restore changes a role's password, if it does."""
+    fate = "removed: the backup has none" if restored.verifier is None else "replaced by that of the backup"
+    return [] if living.verifier == restored.verifier else [f'the password of role "{living.name}" is {fate}']
+
+
+def unquoted(name: str) -> str:
+    """A name without its double quotes, if it has them. Its case counts either way."""
+    return name[1:-1].replace('""', '"') if re.fullmatch(_QUOTED, name) else name
+
+
+def readings(table: str) -> list[tuple[str, str]]:
+    """The schemas and names that [SCHEMA.]NAME may mean. Earlier releases knew no quotes, and their reading wins."""
+    schema, _, name = table.rpartition(".")
+    found = [(schema or "public", name)]
+    if match := _QUALIFIED.fullmatch(table):
+        found.append((unquoted(match[1] or "public"), unquoted(match[2])))
+    return found
 
 
 def cut(name: str, ending: str = "") -> str:

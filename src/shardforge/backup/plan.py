@@ -1,4 +1,4 @@
-"""Plans a restore of everything, one database, or one table, as new objects beside those that are there.
+"""Plans a restore of everything, one database, or one table.
 
 A plan is made once, from the catalog's rows as they were at the moment that is restored, and written down: whoever goes
 on with an interrupted restore uses the same numbers. Nothing of it is in the catalog before all data is there.
@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from shardforge.backup.names import Object, cut
+from shardforge.backup.names import Object, cut, password_notices, unquoted
 from shardforge.backup.table_copy import table_copy
 from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.encoding.storedtypes import RECORD_OIDS
@@ -27,8 +27,10 @@ from shardforge.sql.stored.numbers import Numbers, lasting, renumber
 from shardforge.sql.stored.references import ROLES, Kind, Reference, rewritten
 from shardforge.txn.numbers.counter import COUNTER_KEY
 
+CLUSTER_KEYS: Final = (codec.OID_COUNTER, codec.SETTINGS_KEY, COUNTER_KEY)
+"""The rows that describe no object: the counters of oids and of transaction ids, and the settings of ALTER SYSTEM."""
 CATALOG_SPANS: Final = tuple(
-    (start, prefix_end(start)) for start in (codec.CATALOG_PREFIX, COUNTER_KEY, codec.SEQUENCE_PREFIX)
+    (start, prefix_end(start)) for start in sorted((codec.CATALOG_PREFIX, codec.SEQUENCE_PREFIX, *CLUSTER_KEYS))
 )
 """Where the rows are that a plan is made from."""
 PLANS_PREFIX: Final = meta_key("restore", "plan")
@@ -42,9 +44,22 @@ class Selection(msgspec.Struct, frozen=True):
 
     database: str = ""
     table: str = ""
-    """[SCHEMA.]NAME in the database."""
+    """[SCHEMA.]NAME in the database. Each part may stand in double quotes."""
     name: str = ""
     """The new name of the database or the table; empty: as it was."""
+
+    @property
+    def is_everything(self) -> bool:
+        """Whether it means all databases and roles."""
+        return not (self.database or self.table)
+
+
+class ClusterState(msgspec.Struct, frozen=True):
+    """What a restore into an empty cluster brings besides the objects."""
+
+    commit_keys: Table
+    """The staging table of their records, which is among the plan's tables too."""
+    settings: dict[str, str]
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -60,6 +75,17 @@ class Plan(msgspec.Struct, frozen=True):
     """Notices for the user."""
     types: dict[int, int] = {}
     """The new oids that stored rows may hold, by their old ones: those of types, and those of roles."""
+    cluster: ClusterState | None = None
+    """None: the objects are copies with new oids."""
+
+    def position_rows(self) -> dict[bytes, bytes | None]:
+        """The positions by their keys."""
+        return {codec.sequence_key(storage): position for storage, position in self.positions.items()}
+
+
+def new_oids_notice(reason: str) -> str:
+    """The notice for a restore of everything that cannot bring the same cluster."""
+    return f"objects get new oids, and commit keys and the settings of ALTER SYSTEM are left out: {reason}"
 
 
 class Contents:
@@ -70,12 +96,12 @@ class Contents:
         self.databases: dict[int, Database] = {}
         self.objects: dict[int, list[Object]] = {}
         self.positions: dict[int, bytes] = {}
-        self.counter: bytes | None = None
-        """The counter of transactions' numbers."""
+        self.cluster_rows: dict[bytes, bytes] = {}
+        """Those of `CLUSTER_KEYS`. A command of release 0.5.0 sends none."""
         for key, value in rows:
             yield_point()
-            if key == COUNTER_KEY:
-                self.counter = value
+            if key in CLUSTER_KEYS:
+                self.cluster_rows[key] = value
                 continue
             if key.startswith(codec.SEQUENCE_PREFIX):
                 self.positions[int.from_bytes(key[-8:], "big") - (1 << 63)] = value
@@ -90,10 +116,14 @@ class Contents:
 
     def database(self, name: str) -> Database:
         """The database of that name. Raises 3D000."""
-        for found in self.databases.values():
-            if found.name == name:
-                return found
+        by_name = {found.name: found for found in self.databases.values()}
+        if found := by_name.get(name) or by_name.get(unquoted(name)):
+            return found
         raise QueryError(f'the backup has no database "{name}" at that moment', "3D000")
+
+
+def _storage_of(found: Table | Sequence) -> int:
+    return found.storage_id or found.id
 
 
 def _usable(found: Object) -> Object:
@@ -119,20 +149,36 @@ class Planner:
         self._notices: dict[str, None] = {}
 
     async def plan(self, wanted: Selection) -> Plan:
-        """The plan. Raises QueryError when it is in the way of what is there, or when there is no such thing."""
-        if wanted.database or wanted.table:
+        """Plan copies with new oids. Raises QueryError if something is in their way, or there is no such thing."""
+        if not wanted.is_everything:
             self._know_roles()
             database = self._contents.database(wanted.database)
             if wanted.table:
                 await self._table(database, wanted)
             else:
-                await self._database(replace(database, name=cut(wanted.name) or database.name))
+                await self._database(replace(database, name=cut(unquoted(wanted.name)) or database.name))
         else:
             await self._all_roles()
             for database in self._contents.databases.values():
                 await self._database(database)
         in_rows = self._types | self._roles
         return Plan(tuple(self._rows), tuple(self._tables), self._positions, tuple(self._notices), in_rows)
+
+    async def plan_with_same_oids(self) -> Plan:
+        """Plan all objects as they were, but for their storage numbers."""
+        contents = self._contents
+        self._roles = {oid: oid for oid in contents.roles}
+        objects: list[tuple[int, Descriptor]] = [(0, role) for role in contents.roles.values()]
+        for database in contents.databases.values():
+            objects += [(0, database), *((database.id, found) for found in self._lasting(database))]
+        stored = sorted(_storage_of(found) for _, found in objects if isinstance(found, Table | Sequence))
+        storages = {old: await self._catalog.new_oid() for old in stored}  # the keys stay in their order
+        for home, found in objects:
+            new = Numbers({}).descriptor(self._without_absent_roles(found))
+            if isinstance(found, Table | Sequence):
+                new = replace(new, storage_id=storages[_storage_of(found)])
+            self._add(home, found, new)
+        return Plan(tuple(self._rows), tuple(self._tables), self._positions, tuple(self._notices))
 
     def _tell(self, notice: str) -> None:
         self._notices[notice] = None
@@ -142,17 +188,19 @@ class Planner:
         kept = [self._without_absent_roles(found) for found in objects]
         for found in kept:
             await renumber(self._catalog, found, oids)
-        version = self._catalog.coordinator.cluster_version
         for found in kept:
-            new = numbers.descriptor(found)
-            self._rows.append(codec.encode_row(0 if isinstance(new, Role | Database) else database, new, version))
-            if isinstance(found, Table) and isinstance(new, Table):
-                self._tables.append((found, new))
-            if isinstance(found, Table | Sequence):
-                position = self._contents.positions.get(found.storage_id or found.id)
-                if position is not None:
-                    self._positions[new.id] = position
+            self._add(0 if isinstance(found, Role | Database) else database, found, numbers.descriptor(found))
         self._types.update((old, new) for old, new in oids.items() if old >= RECORD_OIDS.start)
+
+    def _add(self, database: int, old: Descriptor, new: Descriptor) -> None:
+        yield_point()
+        self._rows.append(codec.encode_row(database, new, self._catalog.coordinator.cluster_version))
+        if isinstance(old, Table) and isinstance(new, Table):
+            self._tables.append((old, new))
+        if isinstance(old, Table | Sequence) and isinstance(new, Table | Sequence):
+            position = self._contents.positions.get(_storage_of(old))
+            if position is not None:
+                self._positions[new.storage_id] = position
 
     # ---- roles -----------------------------------------------------------------------------------
 
@@ -161,9 +209,8 @@ class Planner:
         for role in self._contents.roles.values():
             known = self._catalog.role_named(role.name)
             self._roles[role.id] = await self._catalog.new_oid() if known is None else known.id
-            if known is not None and known.verifier != role.verifier:
-                fate = "removed: the backup has none" if role.verifier is None else "replaced by that of the backup"
-                self._tell(f'the password of role "{role.name}" is {fate}')
+            if known is not None:
+                self._notices.update(dict.fromkeys(password_notices(known, role)))
         await self._make(0, self._contents.roles.values(), self._roles, Numbers(self._roles))
 
     def _know_roles(self) -> None:
@@ -196,12 +243,15 @@ class Planner:
 
     # ---- a database, or a table ------------------------------------------------------------------
 
-    async def _database(self, database: Database) -> None:
+    def _lasting(self, database: Database) -> list[Object]:
         stored = self._contents.objects.get(database.id, [])
-        objects = lasting(stored)
         for found in stored:
             if isinstance(found, Subscription):
                 self._tell(f'subscription "{found.name}" is left out: two subscribers cannot share a slot')
+        return lasting(stored)
+
+    async def _database(self, database: Database) -> None:
+        objects = self._lasting(database)
         known = self._catalog.database_named(database.name)
         # The databases that every cluster has have fixed oids, which their copies must not get.
         oids = self._roles | {database.id: await self._catalog.new_oid() if known is None else known.id}
@@ -221,7 +271,7 @@ class Planner:
         await self._make(oids[database.id], [database, *objects], oids, Numbers(oids))
 
     async def _table(self, database: Database, wanted: Selection) -> None:
-        inside = self._catalog.current(wanted.database)
+        inside = self._catalog.current(database.name)
         copy = table_copy(lasting(self._contents.objects.get(database.id, [])), inside, wanted.table, wanted.name)
         oids = self._roles | copy.lent | {database.id: inside.database.id}
         for found in copy.made:

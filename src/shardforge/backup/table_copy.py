@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from shardforge.backup.names import Names, Object, cut, described
+from shardforge.backup.names import Names, Object, cut, described, readings, unquoted
 from shardforge.backup.surroundings import Surroundings
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, Policy, Schema, Table, View
@@ -64,7 +64,7 @@ class _Family:
         self._names = Names(inside, self._schemas)
         self._notices: list[str] = []
         self._root = root = self._table_named(wanted)
-        self._name = cut(name) or root.name
+        self._name = cut(unquoted(name)) or root.name
         if not self._names.is_free(root, self._name):
             hint = f"Give it another name: --as {self._name}_restored"
             raise QueryError(f'relation "{self._name}" is there already', "42P07", hint=hint)
@@ -93,12 +93,11 @@ class _Family:
     # ---- who belongs to it -----------------------------------------------------------------------
 
     def _table_named(self, wanted: str) -> Table:
-        schema, _, name = wanted.rpartition(".")
-        for found in self._objects:
-            place = self._schemas.get(found.schema_id) if isinstance(found, Table) and found.name == name else None
-            if place is not None and place.name == (schema or "public"):
-                assert isinstance(found, Table), "only a table has a place here"
-                return found
+        tables = (found for found in self._objects if isinstance(found, Table) and found.schema_id in self._schemas)
+        by_name = {(self._schemas[table.schema_id].name, table.name): table for table in tables}
+        for reading in readings(wanted):
+            if reading in by_name:
+                return by_name[reading]
         raise QueryError(f'the backup has no table "{wanted}" at that moment', "42P01")
 
     def _with_descendants(self) -> dict[int, Table]:

@@ -42,6 +42,7 @@ TakeOver = Annotated[
 ]
 
 EXIT_DAMAGED = 1
+EXIT_UNCHECKED = 3
 RUN_OUTAGE_SECONDS = 600.0
 """The cluster cannot tell a `backup run` that was ended from one that fails, so it waits less than for its own."""
 
@@ -288,8 +289,11 @@ def verify(
 
             backups, newest = await archive.backups(), found[-1].backup
             until = next((one.until for one in backups if one.stands_for(newest)), None)  # it may be merged by now
-            for line in await _with_progress("restore", lambda progress: trial_restore(archive, until, progress)):
-                typer.echo(line)
+            tried = await _with_progress("restore", lambda progress: trial_restore(archive, until, progress))
+            typer.echo("\n".join(tried.lines))
+            whole = "broken" not in tried.states
+            if whole and "unchecked" in tried.states:
+                raise typer.Exit(EXIT_UNCHECKED)
         return whole
 
     if not _run(work()):
@@ -355,7 +359,9 @@ def restore(
             )
         for notice in found.notices:
             typer.echo(notice)
-        what = f'table "{name or table}"' if table else f'database "{name or database}"' if database else "the cluster"
+        called = name or table or database
+        called = called if '"' in called else f'"{called}"'
+        what = f"table {called}" if table else f"database {called}" if database else "the cluster"
         typer.echo(f"{what} is restored as of {shown(found.at)}")
 
     _run(work())

@@ -32,12 +32,17 @@ def check_constraints(remote: Remote, *, quiet: bool) -> dict[str, Any]:
                 tables, done = answer["tables"], answer["done"]
     finally:  # what an interrupted check has found is still true
         for finding in () if quiet else findings:
-            typer.echo("\n".join(map(_printable, _lines(finding))))
+            typer.echo(finding_text(finding))
     if not quiet:
         counts = Counter(finding["state"] for finding in findings)
         states = ", ".join(f"{state}: {counts[state]}" for state in ("broken", "unchecked", "skipped"))
         typer.echo(f"tables: {tables}, {states}")
     return {"tables": tables, "findings": findings}
+
+
+def finding_text(finding: dict[str, Any]) -> str:
+    """A finding as the commands print it."""
+    return "\n".join(map(_printable, _lines(finding)))
 
 
 def _lines(finding: dict[str, Any]) -> list[str]:

@@ -1,4 +1,4 @@
-"""A trial restore: a whole backup into a node made for it, whose indexes must agree with its rows."""
+"""A trial restore: a whole backup into a node made for it, whose constraints and indexes must hold."""
 
 from __future__ import annotations
 
@@ -6,22 +6,37 @@ import tempfile
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import replace
+from typing import NamedTuple
+
+import msgspec
 
 from shardforge.backup.archive import Archive
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.recovery import restore
+from shardforge.cli.integrity import finding_text
 from shardforge.config import Config
-from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
 from shardforge.node import Node
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.scheduler.yielding import preemptible
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.ddl.integrity.findings import Finding, State
+from shardforge.sql.session.background.integrity import IntegrityCheck
 from shardforge.txn.coordinator import Isolation
 
 
-async def trial_restore(archive: Archive, at: Timestamp | None, progress: Callable[[int, int], None]) -> list[str]:
-    """A summary of the restored data, a line a database. Raises StorageError XX001 when an index lacks entries."""
+class Trial(NamedTuple):
+    """The result of a trial restore."""
+
+    lines: list[str]
+    """The findings of `cluster verify --constraints`, and then a summary of each database."""
+    states: set[State]
+    """The states that the findings have."""
+
+
+async def trial_restore(archive: Archive, at: Timestamp | None, progress: Callable[[int, int], None]) -> Trial:
+    """Restore a moment and check it. Raises DatabaseError."""
     defaults = Config()
     with tempfile.TemporaryDirectory(prefix="shardforge-trial-") as folder:
         cluster = replace(defaults.cluster, data_directory=folder, bind_address="127.0.0.1:0")
@@ -31,31 +46,29 @@ async def trial_restore(archive: Archive, at: Timestamp | None, progress: Callab
         try:
             assert node.instance is not None, "it serves"
             await restore(LocalCluster(node.instance), archive, at, progress=progress)
-            return [line async for line in _looked_through(node.instance.catalog)]
+            check = IntegrityCheck(node.instance)
+            await preemptible(check.run())
+            lines = [finding_text(msgspec.to_builtins(finding)) for finding in check.findings]
+            lines += [line async for line in _summaries(node.instance.catalog, check.findings)]
+            return Trial(lines, {finding.state for finding in check.findings})
         finally:
             await node.stop()
 
 
-async def _looked_through(catalog: CatalogStore) -> AsyncIterator[str]:
+async def _summaries(catalog: CatalogStore, findings: list[Finding]) -> AsyncIterator[str]:
     for database in catalog.databases():
         tables = list(catalog.current(database.name).tables())
-        total = 0
-        for table in tables:
-            rows = await _count(catalog, table, table.indexes[0])
-            total += rows
-            for index in table.indexes[1:]:
-                if index.predicate is None and (found := await _count(catalog, table, index)) != rows:
-                    raise StorageError(
-                        f'index "{index.name}" of table "{table.name}" has {found} entries for {rows} rows', "XX001"
-                    )
-        yield f'database "{database.name}": {len(tables)} tables, {total} rows, their indexes agree'
+        rows = sum([await _count(catalog, table) for table in tables])
+        faults = sum(finding.database == database.name and finding.state != "skipped" for finding in findings)
+        verdict = f"broken or unchecked: {faults}" if faults else "their indexes agree"
+        yield f'database "{database.name}": {len(tables)} tables, {rows} rows, {verdict}'
 
 
-async def _count(catalog: CatalogStore, table: Table, index: Index) -> int:
+async def _count(catalog: CatalogStore, table: Table) -> int:
     transaction = catalog.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
     count = 0
     try:
-        async with aclosing(transaction.scan_index(IndexSpace(table, index))) as chunks:
+        async with aclosing(transaction.scan_index(IndexSpace(table, table.indexes[0]))) as chunks:
             async for chunk in chunks:
                 count += len(chunk)
     finally:

@@ -9,11 +9,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from msgspec import msgpack
+
 from shardforge.backup import creation, recovery
 from shardforge.backup.archive import Archive, Backup
 from shardforge.backup.cluster import NO_TIMESTAMP, Held, Landing, Page
 from shardforge.backup.place import StoredPlace
-from shardforge.backup.plan import Selection
+from shardforge.backup.plan import CLUSTER_KEYS, Selection, new_oids_notice
 from shardforge.backup.recovery import Restored
 from shardforge.backup.state import moment_of
 from shardforge.backup.transfer import again
@@ -76,12 +78,21 @@ class RemoteCluster:
 
     async def begin_restore(self, name: str, catalog: bytes, wanted: Selection) -> Landing:
         """Send the backup's definitions, to begin the restore of that name or to go on with it."""
+        rows = msgpack.decode(catalog, type=list[tuple[bytes, bytes]])
         request = partial(
-            pb.BeginRestoreRequest, name=name, database=wanted.database, table=wanted.table, new_name=wanted.name
+            pb.BeginRestoreRequest,
+            name=name,
+            database=wanted.database,
+            table=wanted.table,
+            new_name=wanted.name,
+            cluster_rows=msgpack.encode([row for row in rows if row[0] in CLUSTER_KEYS]),
         )
+        catalog = msgpack.encode([row for row in rows if row[0] not in CLUSTER_KEYS])
         answer = await self._send("BeginRestore", request, "catalog", catalog)
-        spans = [(span.start, span.end) for span in answer.spans]
-        return Landing(spans, answer.position, list(answer.notices), answer.takes_blocks)
+        spans, notices = [(span.start, span.end) for span in answer.spans], list(answer.notices)
+        if wanted.is_everything and not answer.knows_cluster_rows:
+            notices.append(new_oids_notice("the node is of an earlier release"))
+        return Landing(spans, answer.position, notices, answer.takes_blocks)
 
     async def write(self, name: str, data: bytes, position: bytes) -> int:
         """Send rows of a restore. With them, everything up to `position` has been sent."""

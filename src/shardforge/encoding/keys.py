@@ -47,7 +47,7 @@ KeyColumn = tuple[int, bool, bool]
 """(type oid, descending, nulls first)."""
 
 BUCKETS: Final = 64
-_NO_TABLE: Final = 0xFFFF_FFFF
+NO_TABLE: Final = 0xFFFF_FFFF
 """No table has this id."""
 
 # Markers. The terminator of an array is below every marker, so a shorter array comes first.
@@ -513,12 +513,12 @@ def shard_key_prefix(shard_key: Sequence[Any], oids: Sequence[int]) -> bytes:
 
 def commit_key_prefix(bucket: int) -> bytes:
     """Prefix of one bucket of the records of commit keys."""
-    return hash_prefix(bucket, _NO_TABLE, 0)
+    return hash_prefix(bucket, NO_TABLE, 0)
 
 
 def journal_prefix(bucket: int, database: int) -> bytes:
     """Prefix of one bucket of a database's journal."""
-    return hash_prefix(bucket, _NO_TABLE, database)
+    return hash_prefix(bucket, NO_TABLE, database)
 
 
 def commit_key_record(*parts: str) -> bytes:

@@ -449,7 +449,7 @@ class ReadHistoryResponse(_message.Message):
     def __init__(self, versions: _Optional[bytes] = ..., page_bytes: _Optional[int] = ..., page_crc: _Optional[int] = ..., count: _Optional[int] = ..., first_key: _Optional[bytes] = ..., last_key: _Optional[bytes] = ..., cursor: _Optional[bytes] = ..., passed: _Optional[float] = ..., compressed: _Optional[bool] = ...) -> None: ...
 
 class BeginRestoreRequest(_message.Message):
-    __slots__ = ("name", "catalog", "database", "table", "new_name", "list", "offset", "bytes_left")
+    __slots__ = ("name", "catalog", "database", "table", "new_name", "list", "offset", "bytes_left", "cluster_rows")
     NAME_FIELD_NUMBER: _ClassVar[int]
     CATALOG_FIELD_NUMBER: _ClassVar[int]
     DATABASE_FIELD_NUMBER: _ClassVar[int]
@@ -458,6 +458,7 @@ class BeginRestoreRequest(_message.Message):
     LIST_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     BYTES_LEFT_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ROWS_FIELD_NUMBER: _ClassVar[int]
     name: str
     catalog: bytes
     database: str
@@ -466,7 +467,8 @@ class BeginRestoreRequest(_message.Message):
     list: bytes
     offset: int
     bytes_left: int
-    def __init__(self, name: _Optional[str] = ..., catalog: _Optional[bytes] = ..., database: _Optional[str] = ..., table: _Optional[str] = ..., new_name: _Optional[str] = ..., list: _Optional[bytes] = ..., offset: _Optional[int] = ..., bytes_left: _Optional[int] = ...) -> None: ...
+    cluster_rows: bytes
+    def __init__(self, name: _Optional[str] = ..., catalog: _Optional[bytes] = ..., database: _Optional[str] = ..., table: _Optional[str] = ..., new_name: _Optional[str] = ..., list: _Optional[bytes] = ..., offset: _Optional[int] = ..., bytes_left: _Optional[int] = ..., cluster_rows: _Optional[bytes] = ...) -> None: ...
 
 class KeySpan(_message.Message):
     __slots__ = ("start", "end")
@@ -477,16 +479,18 @@ class KeySpan(_message.Message):
     def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
 
 class BeginRestoreResponse(_message.Message):
-    __slots__ = ("spans", "position", "notices", "takes_blocks")
+    __slots__ = ("spans", "position", "notices", "takes_blocks", "knows_cluster_rows")
     SPANS_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     NOTICES_FIELD_NUMBER: _ClassVar[int]
     TAKES_BLOCKS_FIELD_NUMBER: _ClassVar[int]
+    KNOWS_CLUSTER_ROWS_FIELD_NUMBER: _ClassVar[int]
     spans: _containers.RepeatedCompositeFieldContainer[KeySpan]
     position: bytes
     notices: _containers.RepeatedScalarFieldContainer[str]
     takes_blocks: bool
-    def __init__(self, spans: _Optional[_Iterable[_Union[KeySpan, _Mapping]]] = ..., position: _Optional[bytes] = ..., notices: _Optional[_Iterable[str]] = ..., takes_blocks: _Optional[bool] = ...) -> None: ...
+    knows_cluster_rows: bool
+    def __init__(self, spans: _Optional[_Iterable[_Union[KeySpan, _Mapping]]] = ..., position: _Optional[bytes] = ..., notices: _Optional[_Iterable[str]] = ..., takes_blocks: _Optional[bool] = ..., knows_cluster_rows: _Optional[bool] = ...) -> None: ...
 
 class WriteRestoreRequest(_message.Message):
     __slots__ = ("name", "rows", "position", "list", "offset", "bytes_left")

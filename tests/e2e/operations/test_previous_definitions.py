@@ -12,6 +12,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from shardforge.backup.plan import new_oids_notice
+from shardforge.client import connect
 from shardforge.versions import NEWEST
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import until
@@ -139,3 +141,13 @@ def test_older_definitions_keep_their_meaning_and_their_release_refuses_a_newer_
     with started(tmp_path / "restored", of_old) as old:
         assert "a catalog row cannot be read: b'5'" in restore(old, tmp_path / "backup").stderr
         assert answer(old, "TABLE words") == "42P01"
+
+
+def test_this_command_restores_into_the_previous_release(tmp_path: Path) -> None:
+    backup = str(tmp_path / "backup")
+    with started(tmp_path / "new", {}) as new, started(tmp_path / "old", release(PREVIOUS_RELEASE, tmp_path)) as old:
+        execute(new, "CREATE TABLE t AS SELECT 1", "ALTER SYSTEM SET log_statement = ddl")
+        command(new, "backup", "create", backup)
+        with connect(old.advertised) as client:
+            assert client.restore(backup).notices == [new_oids_notice("the node is of an earlier release")]
+        assert answer(old, "TABLE t") == [(1,)]

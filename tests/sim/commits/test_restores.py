@@ -1,8 +1,9 @@
-"""A restore has shards cut ahead of its pages, and brings every row while they are cut and change their leaders."""
+"""A restore brings everything while shards are cut ahead of its pages, leaders change and nodes are lost."""
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from unittest.mock import patch
 
 import pytest
@@ -11,8 +12,12 @@ from shardforge.backup import by_workers, recovery
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
+from shardforge.backup.whole import commit_keys, processes
 from shardforge.cluster.splitpoint import before_filling
+from shardforge.errors import ConsensusError
 from shardforge.node.controller import splits
+from shardforge.sim.cluster import end_all
+from shardforge.sim.truth import leftovers
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk import restored_pages
 from tests.sim.mutation import mutated
@@ -58,3 +63,53 @@ def test_a_worker_that_ignores_deletions_is_noticed() -> None:
     broken = mutated(restored_pages.rows_of, "rows.pop(key[1:-8], None)", "pass")
     with broken, pytest.raises(AssertionError, match="rows differ"):
         play()
+
+
+async def a_whole_restore_whose_nodes_are_lost(cluster: Cluster) -> None:
+    order = ("BEGIN", "SET LOCAL shardforge.commit_key = 'tea'", "INSERT INTO t (what) VALUES ('t')", "COMMIT")
+    archive, source = memory_archive(), Cluster(1, 1, 1)
+    try:
+        await source.begin()
+        client = await source.session(1)
+        await client.run("CREATE ROLE boss SUPERUSER", "CREATE TABLE t (id serial PRIMARY KEY, what regclass)", *order)
+        await client.run("ALTER SYSTEM SET app.shop = 7")
+        await source[1].begin(create(LocalCluster(source[1].instance), archive))
+    finally:
+        await end_all([source[1]])
+    await (await cluster.session(3)).run("CREATE ROLE guest LOGIN")  # node 3 has reserved the backup's oids now
+
+    asked = LocalCluster(cluster[1].instance)
+    with patch.object(asked, "finish_restore", side_effect=ConsensusError("lost", "55000")), suppress(ConsensusError):
+        await cluster[1].begin(recovery.restore(asked, archive))
+    await cluster.crash(1)
+    await cluster.restart(1)
+    guest = await cluster.session(3, user="guest", database="shardforge")
+    await cluster[2].begin(recovery.restore(LocalCluster(cluster[2].instance), archive))
+
+    await guest.outcome("CREATE ROLE intruder")
+    client = await cluster.session(3)
+    assert await client.value("SELECT to_regrole('intruder')") is None, "a session has become another role"
+    await client.run(*order, "CREATE ROLE later")
+    assert await client.rows("SELECT what::text, current_setting('app.shop') FROM t") == [("t", "7")], "rows differ"
+    assert await client.value("SELECT 'later'::regrole::oid > max(oid) FROM pg_class WHERE relname LIKE 't\\_%'"), (
+        "oids"
+    )
+    assert await leftovers(cluster[cluster.controller].instance) == []
+
+
+def test_a_whole_restore_goes_on_at_another_node() -> None:
+    run_scene(a_whole_restore_whose_nodes_are_lost)
+
+
+@pytest.mark.mutant
+@pytest.mark.parametrize(
+    ("function", "piece", "noticed"),
+    [
+        (processes._release, "instance.catalog.forget_reserved()", "oids"),
+        (processes._end_replaced_sessions, "instance.interrupt_session(session, True)", "another role"),
+        (commit_keys.take_records, "transaction.put_all(as_records(rows), ())", "rows differ"),
+    ],
+)
+def test_a_whole_restore_that_leaves_a_step_out_is_noticed(function: object, piece: str, noticed: str) -> None:
+    with mutated(function, piece, "pass"), pytest.raises(AssertionError, match=noticed):
+        run_scene(a_whole_restore_whose_nodes_are_lost)

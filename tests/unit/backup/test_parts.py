@@ -285,3 +285,16 @@ async def test_a_plan_that_links_a_copy_to_a_living_table_is_refused(monkeypatch
             await site.restore("late", "copy")
         assert caught.value.sqlstate == "0A000"
         assert await site.value("SELECT to_regclass('copy')") is None
+
+
+async def test_names_may_stand_in_quotes() -> None:
+    made = """CREATE SCHEMA "a.b"; CREATE TABLE "a.b"."c.""d" AS SELECT 0; CREATE TABLE "x.y" AS SELECT 1;
+        CREATE TABLE "a.b"."Big" AS SELECT 2"""
+    spellings = (('"a.b"."c.""d"', 0), ('"x.y"', 1), ('public."x.y"', 1), ('"a.b".Big', 2), ("a.b.Big", 2))
+    async with backed_up(made, 'SET search_path = public, "a.b"') as site:
+        for number, (table, value) in enumerate(spellings):
+            await site.restore(table, f'"copy.{number}"', '"shardforge"')
+            assert await site.value(f'TABLE "copy.{number}"') == value
+        for table in ("x.y", '"x.y', '""'):
+            with pytest.raises(DatabaseError, match="no table"):
+                await site.restore(table, "copy")

@@ -170,13 +170,14 @@ async def _begin_restore(parts: Parts, cluster: LocalCluster, data: bytes) -> by
     if catalog is None:
         return b""
     wanted = Selection(request.database, request.table, request.new_name)
-    landing = await cluster.begin_restore(_name(request.name), catalog, wanted)
+    landing = await cluster.begin_restore(_name(request.name), catalog, wanted, request.cluster_rows)
     return answer(
         pb.BeginRestoreResponse(
             spans=[pb.KeySpan(start=start, end=end) for start, end in landing.spans],
             position=landing.position,
             notices=landing.notices,
             takes_blocks=landing.takes_blocks,
+            knows_cluster_rows=True,
         )
     )
 

@@ -4,6 +4,7 @@
     s catalogname <class> <database> <schema> <name>     the oid that holds a name (uniqueness among writers)
     s counter <name>                                     the oid allocator, and the position of the log
     s cataloglog <slot>                                  the changes of one commit (`sharing.journal`)
+    s cluster settings                                   the settings of ALTER SYSTEM, and the cluster's role
     s login key                                          what hides which roles exist (`passwords`)
     s sequence <storage id>                              a sequence's position
     s statistics <database> <table>                      a table's statistics (`statistics`)
@@ -76,6 +77,7 @@ DROPPED_PREFIX: Final = meta_key("dropped")
 SEQUENCE_PREFIX: Final = meta_key("sequence")
 OID_COUNTER: Final = meta_key("counter", "oid")
 LOGIN_KEY: Final = meta_key("login", "key")
+SETTINGS_KEY: Final = meta_key("cluster", "settings")
 
 
 def kind_prefix(kind: str) -> bytes:

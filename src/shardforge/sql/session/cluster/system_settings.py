@@ -16,18 +16,18 @@ import msgspec
 from msgspec.structs import replace
 
 from shardforge.config.live import ClusterRole
-from shardforge.encoding.keys import meta_key
 from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, META_SHARD, Timestamp
 from shardforge.rpc.calls import NOTHING, Method, pack, unpack
 from shardforge.rpc.questions import Question
 from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.sql.catalog.codec import SETTINGS_KEY
 from shardforge.sql.session.instance import Instance
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
 from shardforge.txn.membership import Membership
 
-_ROW: Final = meta_key("cluster", "settings")
+_ROW: Final = SETTINGS_KEY
 _ALTERED: Final = Method("settings.altered", NOTHING, NOTHING)
 _ROLE_CHANGED: Final = Method("role.changed", NOTHING, NOTHING)
 _AGAIN_SECONDS: Final = 0.5
@@ -107,18 +107,28 @@ def keep_settings_current(instance: Instance, membership: Membership) -> None:
 
 async def change_settings(instance: Instance, change: Callable[[dict[str, str]], dict[str, str]]) -> None:
     """Store what `change` makes of the settings, and return when every process has them. Raises DatabaseError."""
-    membership = instance.membership
-    assert membership is not None, "only a member writes"
-
-    async def write(transaction: Transaction) -> None:
-        stored = await _locked(transaction)
-        transaction.put(_ROW, pack(replace(stored, version=stored.version + 1, settings=change(stored.settings))))
-
     try:
-        await transact(instance.store.coordinator, write)
+        await transact(instance.store.coordinator, lambda transaction: write_settings(transaction, change))
     finally:  # a commit that has failed may have happened all the same
-        await read_settings(instance)
-        await membership.calls.everywhere(_ALTERED, None)
+        await announce_settings(instance)
+
+
+async def write_settings(transaction: Transaction, change: Callable[[dict[str, str]], dict[str, str]]) -> None:
+    """Write what `change` makes of the settings. `announce_settings` has to follow the commit."""
+    stored = await _locked(transaction)
+    transaction.put(_ROW, pack(replace(stored, version=stored.version + 1, settings=change(stored.settings))))
+
+
+async def announce_settings(instance: Instance) -> None:
+    """Return when every process has read the stored settings. Raises DatabaseError."""
+    assert instance.membership is not None, "only a member writes"
+    await read_settings(instance)
+    await instance.membership.calls.everywhere(_ALTERED, None)
+
+
+def settings_in(row: bytes | None) -> dict[str, str]:
+    """The settings that the stored row holds."""
+    return {} if row is None else unpack(row, _Stored).settings
 
 
 async def _locked(transaction: Transaction) -> _Stored:

@@ -338,6 +338,11 @@ class Settings:
             self._role_names.update(names)
             self._refresh()
 
+    def role_oids(self) -> frozenset[int]:
+        """The oids of the login, and of the roles that the session has become."""
+        layers = (self._reset, self._session, self._current)
+        return frozenset(int(values[key]) for values in layers for key in OIDS.values() if values[key])
+
     def login(self, catalog: CatalogSnapshot) -> Role:
         """The role that has logged in, as a catalog knows it."""
         return role_in(catalog, self._reset, SESSION)

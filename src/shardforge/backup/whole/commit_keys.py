@@ -1,0 +1,71 @@
+"""Restores the records of commit keys. They arrive as the rows of a staging table, which no descriptor names.
+
+A record makes a repeated transaction succeed without effect. So it must not count before that transaction's rows are
+seen, nor outlive a restore that was given up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Final
+
+from msgspec.structs import replace
+
+from shardforge.encoding.keys import NO_TABLE
+from shardforge.ids import TableId
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Sharding, Table
+from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.stored_rows import put_locked
+from shardforge.sql.stored.copied_pairs import Keys
+from shardforge.sql.stored.numbers import Numbers
+from shardforge.sql.types.oids import BYTEA
+from shardforge.storage.engine import Pair
+from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
+
+RECORDS: Final = Table(
+    id=TableId(NO_TABLE),
+    name="commit keys",
+    schema_id=0,
+    columns=(Column(1, "digest", BYTEA),),
+    indexes=(Index(TableId(0), "", 0, (IndexColumn(1),), primary=True),),
+    sharding=Sharding("hash"),
+    layouts=((),),
+)
+"""A table whose rows lie where the records do (`commit_key_prefix`)."""
+
+
+def staging_table(number: int) -> Table:
+    """The table in which the records wait. `number` is an unused oid."""
+    return replace(RECORDS, id=TableId(number))
+
+
+async def remove_records(transaction: Transaction) -> None:
+    """Remove this cluster's own records."""
+    async with aclosing(_rows(transaction.coordinator, RECORDS)) as chunks:
+        async for rows in chunks:
+            await put_locked(transaction, dict.fromkeys(key for key, _ in rows))
+            await transaction.stream()
+
+
+async def take_records(transaction: Transaction, staging: Table) -> None:
+    """Write the staged records, and leave the staging table to the purge."""
+    coordinator = transaction.coordinator
+    as_records = Keys([(staging, RECORDS)], Numbers({}))
+    async with aclosing(_rows(coordinator, staging)) as chunks:
+        async for rows in chunks:
+            transaction.put_all(as_records(rows), ())
+            await transaction.stream()
+    marker = codec.encode_dropped(codec.Dropped(staging), coordinator.cluster_version)
+    await put_locked(transaction, {codec.dropped_key(staging.id): marker})
+
+
+async def _rows(coordinator: Coordinator, table: Table) -> AsyncGenerator[list[Pair], None]:
+    reader = coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
+    try:
+        async with aclosing(reader.scan_index(IndexSpace(table, table.indexes[0]))) as chunks:
+            async for chunk in chunks:
+                yield list(chunk)
+    finally:
+        await reader.rollback()

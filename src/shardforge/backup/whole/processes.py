@@ -1,0 +1,57 @@
+"""Each process's part in a restore that brings oids which this cluster may have used itself."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from shardforge.errors import TransactionError
+from shardforge.rpc.calls import NOTHING, Method
+from shardforge.sql.catalog.sharing.journal import Revision
+from shardforge.versions import ClusterVersion
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.instance import Instance
+
+RELEASE_OIDS: Final = Method("restore.release_oids", NOTHING, list[int], since=ClusterVersion.V0_6)
+"""A process gives up its reserved oids, and answers with the sessions that have uncommitted definitions."""
+
+
+def serve_restores(instance: Instance) -> None:
+    """Take part in the restores of any process."""
+    instance.store.coordinator.membership.calls.answer(RELEASE_OIDS, lambda _sender, _: _release(instance))
+    instance.catalog.listeners.append(partial(_end_replaced_sessions, instance))
+
+
+async def release_oids(instance: Instance) -> None:
+    """Return when all objects that are still to be committed will get their oids from the counter as it is now.
+
+    Raises: TransactionError 40001 while a session has uncommitted definitions.
+    """
+    others = await instance.store.coordinator.membership.calls.everywhere(RELEASE_OIDS, None)
+    sessions = [pid for some in (await _release(instance), *others.values()) for pid in some]
+    if sessions:
+        hint = "End its transaction, and run the restore again."
+        raise TransactionError(f"session {sessions[0]} has uncommitted definitions", "40001", hint=hint)
+
+
+async def _release(instance: Instance) -> list[int]:
+    instance.catalog.forget_reserved()
+    return [pid for pid, session in instance.sessions.items() if session.overlay and session.overlay.changes]
+
+
+def _end_replaced_sessions(instance: Instance, revision: Revision) -> None:
+    """A session holds its roles by their oids, and must not become another role.
+
+    Only a restore removes a role's oid and then gives it out again.
+    """
+    removed: set[int] = set()
+    is_restore = False
+    for change in revision.changes:
+        if change.kind == "role" and change.descriptor is None:
+            removed.add(change.id)
+        elif change.kind == "role" and change.id in removed:
+            is_restore = True
+    for session in instance.node_sessions().values() if is_restore else ():
+        if removed & session.settings.role_oids():
+            instance.interrupt_session(session, True)

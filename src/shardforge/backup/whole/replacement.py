@@ -1,0 +1,125 @@
+"""Decides what becomes of a cluster's own objects when a backup's arrive with their oids. PURE.
+
+a role, database or schema of the backup's name    is replaced
+one that every new cluster has                     goes, as it has gone or was renamed in the backup's cluster
+any other role, database or schema                 stays, with a new oid if the backup needs its own
+any other object                                   was made during the restore, and must stay as it is
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TypeAlias
+
+from shardforge.backup.names import described, password_notices
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import each
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, PUBLIC_SCHEMA, SUPERUSER, Database, Role, Schema
+from shardforge.sql.catalog.snapshot import KIND_OF, Descriptor
+from shardforge.sql.catalog.stored_rows import names_of
+from shardforge.sql.stored.references import own_oids, references, rewritten
+from shardforge.versions import NEWEST
+
+Placed: TypeAlias = tuple[int, Descriptor]
+"""An object with the oid of its database, which is 0 for roles and databases."""
+Container: TypeAlias = Role | Database | Schema
+"""The kinds of objects that an empty cluster has."""
+
+
+def is_empty(living: Sequence[Placed]) -> bool:
+    """Whether these are the objects of an empty cluster."""
+    return all(isinstance(found, Container) for _, found in living)
+
+
+class Replacement:
+    """The change from the living catalog to the restored one. It yields while it is made."""
+
+    def __init__(self, living: Sequence[Placed], restored: Sequence[bytes], unused_oids: Iterator[int]) -> None:
+        """`restored` are the rows of a plan. Raises: QueryError 55000 if a living object is in their way."""
+        coming = [codec.decode_row(row) for row in each(restored)]
+        self.rows: dict[bytes, bytes | None] = {
+            _key(*one): row for one, row in zip(each(coming), restored, strict=True)
+        }
+        """The descriptors to write or delete."""
+        self.displaced: list[Placed] = []
+        """The living objects that go or get other oids."""
+        self.notices: list[str] = []
+        self._named = {name: found for database, found in each(coming) for name in names_of(database, found)}
+        self._taken = {oid for _, found in each(coming) for oid in own_oids(found) if oid >= FIRST_USER_OID}
+        self._unused = unused_oids
+        self._oids: dict[tuple[int, int], int] = {}
+        """The new oid of each container by its database and its old oid; 0: it goes."""
+        self._staying: dict[tuple[int, int], Container] = {}
+
+        for database, found in sorted(living, key=lambda one: one[0]):  # databases come before their schemas
+            if isinstance(found, Container):
+                self._oids[database, found.id] = self._decide(database, found)
+        for database, found in each(living):
+            if not isinstance(found, Container):
+                if self._is_in_the_way(database, found):
+                    message = f"{described(found)} was made after the restore began, and is in its way"
+                    raise QueryError(message, "55000", hint="Drop it, and run the restore again.")
+            elif self._changes(database, found.id) or self._changes(0, database):
+                self.displaced.append((database, found))
+                self.rows.setdefault(_key(database, found), None)
+        for (database, _), found in self._staying.items():
+            self._keep(database, found)
+
+        known = {oid for (database, oid), new in self._oids.items() if not database and oid == new} | {SUPERUSER}
+        roles = {found.id for _, found in (*living, *coming) if isinstance(found, Role)}
+        moved = {self._oids[0, found.id] for found in self._staying.values() if isinstance(found, Role)}
+        self.other_roles = sorted((roles | moved) - known)
+        """The oids that do not mean the same role before and afterwards."""
+
+    def _decide(self, database: int, found: Container) -> int:
+        """The oid that a container or its namesake has afterwards, or 0."""
+        home = self._new_oid(0, database)
+        if database and not home:
+            return 0
+        [name] = names_of(home, found)
+        if (namesake := self._named.get(name)) is not None:
+            if isinstance(found, Role) and isinstance(namesake, Role):
+                self.notices += password_notices(found, namesake)
+            return namesake.id
+        if self._is_superseded(database, found):
+            if not database:
+                self.notices.append(f'{KIND_OF[type(found)]} "{found.name}" is removed: the backup has none')
+            return SUPERUSER if isinstance(found, Role) else 0
+        must_move = found.id in self._taken
+        if isinstance(found, Schema) and found.temporary_session:  # its session makes another when it needs one
+            return 0 if must_move or home != database else found.id
+        self._staying[database, found.id] = found
+        return next(self._unused) if must_move else found.id
+
+    def _is_superseded(self, database: int, found: Container) -> bool:
+        if isinstance(found, Role):
+            return found.id == SUPERUSER
+        if isinstance(found, Schema):
+            return found.id == PUBLIC_SCHEMA and (0, database) not in self._staying
+        # A backup of release 0.1.0 has no templates.
+        return found.id <= FIRST_USER_OID and (not found.template or _key(0, found) in self.rows)
+
+    def _new_oid(self, database: int, oid: int) -> int:
+        return self._oids.get((database, oid), self._oids.get((0, oid), oid))
+
+    def _changes(self, database: int, oid: int) -> bool:
+        return self._new_oid(database, oid) != oid
+
+    def _is_in_the_way(self, database: int, found: Descriptor) -> bool:
+        return (
+            self._changes(0, database)
+            or any(self._changes(database, oid) for _, oid in references(found))
+            or not self._taken.isdisjoint(own_oids(found))
+            or any(name in self._named for name in names_of(database, found))
+        )
+
+    def _keep(self, database: int, found: Container) -> None:
+        inside = found.id if isinstance(found, Database) else database  # its default privileges name its schemas
+        new, _ = rewritten(found, lambda reference: self._new_oid(inside, reference.oid))
+        home = self._new_oid(0, database)
+        self.rows[_key(home, new)] = codec.encode_row(home, new, NEWEST)
+
+
+def _key(database: int, found: Descriptor) -> bytes:
+    return codec.descriptor_key(KIND_OF[type(found)], database, found.id)

@@ -1,0 +1,36 @@
+"""Decides which settings of ALTER SYSTEM a restore brings. PURE."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from shardforge.config import ConfigError
+from shardforge.config.live import SYSTEM_KEYS, LiveConfig, altered
+
+
+def restored_settings(theirs: Mapping[str, str], live: LiveConfig) -> tuple[dict[str, str], list[str]]:
+    """The backup's settings that this cluster takes, and notices. A value may be a secret, so they show none."""
+    taken: dict[str, str] = {}
+    notices = []
+    for name, value in theirs.items():
+        if reason := _reason_to_leave_out(name, value, live, taken):
+            notices.append(f'setting "{name}" is left out: {reason}')
+            continue
+        taken[name] = value
+        if live.altered.get(name, value) != value:
+            notices.append(f'setting "{name}" is replaced by that of the backup')
+    return taken, notices
+
+
+def _reason_to_leave_out(name: str, value: str, live: LiveConfig, taken: Mapping[str, str]) -> str:
+    if name not in SYSTEM_KEYS:
+        return ""
+    if name.startswith("backup."):
+        return "each cluster has its own schedule of backups"
+    if name == "cluster.hold_version":
+        return "it belongs to an upgrade of the other cluster"
+    try:
+        altered(live.under({**live.altered, **taken}), name, value)
+    except ConfigError:  # the nodes would store it and ignore it
+        return "it does not fit the configuration of this cluster"
+    return ""
