@@ -145,6 +145,14 @@ async def test_a_small_place_that_has_lost_its_full_backup_soon_gets_another(s: 
     assert (await s.archive.backups())[-1].full
 
 
+@given_by(play)
+async def test_another_key_file_is_tried_at_once(s: Stage) -> None:
+    await s.schedule("1h")
+    await s.next_backup()
+    await s.run("ALTER SYSTEM SET backup.key_file = '/keys'")
+    await s.next_backup(3)
+
+
 async def the_place_refuses_files_for_long(s: Stage) -> None:
     await s.run("CREATE TABLE t (id int PRIMARY KEY)")
     await s.schedule()

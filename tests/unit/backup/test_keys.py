@@ -13,14 +13,21 @@ import pytest
 
 from shardforge.backup import creation, header, upkeep
 from shardforge.backup.archive import Archive, chain
+from shardforge.backup.local import LocalCluster
+from shardforge.backup.place import StoredPlace
 from shardforge.backup.schedule import series
 from shardforge.backup.schedule.rules import Terms
+from shardforge.backup.standby.record import read_record
+from shardforge.backup.standby.roles import Roles
+from shardforge.backup.standby.source import open_source
 from shardforge.backup.state import State
 from shardforge.errors import QueryError
 from shardforge.scheduler.waiting import cancel_all
+from tests.inprocess import run, running_node, session_of
 from tests.unit.backup.test_each_call import NEW, OLD, Site
 from tests.unit.backup.test_merging import Counted, CrashError, rows_in, small
 from tests.unit.backup.test_series import crash_at, rounds
+from tests.unit.backup.test_standby_columns import applied
 
 __all__ = ["small"]
 pytestmark = pytest.mark.usefixtures("small")
@@ -138,3 +145,29 @@ async def test_a_series_notices_a_changed_file_between_its_backups(tmp_path: Pat
         await cancel_all([running])
     usable = await (await Archive.open(site.place, NEW)).backups()
     assert len(chain(usable, usable[-1])) == 2
+
+
+@pytest.mark.slow
+async def test_a_standby_names_a_missing_key_and_goes_on_when_its_file_has_it(tmp_path: Path) -> None:
+    place, file = str(tmp_path / "place"), tmp_path / "key"
+    file.write_bytes(OLD)
+    async with running_node() as primary, running_node() as standby:
+        writer, reader = session_of(primary), session_of(standby)
+
+        async def back_up(keys: bytes, statement: str):
+            await run(writer, statement)
+            archive = await Archive.open(StoredPlace(place, create=True), keys, create=True)
+            return await creation.create(LocalCluster(primary.instance), archive, keep_seconds=600)
+
+        first = await back_up(OLD, "CREATE TABLE t AS SELECT 1 AS n")
+        await Roles(standby.instance, open_source).follow(place, str(file), 0.0)
+        await applied(reader, first)
+        second = await back_up(NEW + OLD, "UPDATE t SET n = 2")
+        async with asyncio.timeout(30):
+            while NEW_ID not in (await read_record(reader.coordinator)).error:  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+        file.write_bytes(NEW + OLD)
+        await applied(reader, second)
+        file.write_bytes(NEW)
+        await applied(reader, await back_up(NEW, "UPDATE t SET n = 3"))
+        assert await run(reader, "SELECT n FROM t") == [(3,)]

@@ -197,7 +197,9 @@ class ScheduledBackups:
             self._opened_with = destination, config.key_file
             cluster, wall_us = LocalCluster(self._instance), self._instance.clock.wall_us
             self._series = Series(cluster, self._open, self._terms, self, wall_us, scheduled=True, place=record.place)
-            age = self._store.oracle.age_us(record.newest) / 1e6 if record.newest and not record.failing_us else inf
+            # Only a backup shows that this node's key file is right.
+            may_wait = record.newest and not record.failing_us and not config.key_file
+            age = self._store.oracle.age_us(record.newest) / 1e6 if may_wait else inf
             self._task = spawn(self._run_series(self._series, age), name="scheduled backups")
         if self._series is not None:  # a standby shall stop at the moment that `demote` has named
             self._series.rest(is_resting=self._instance.live.role is ClusterRole.DEMOTED)

@@ -257,6 +257,8 @@ class Follower:
     async def _archive(self, record: Record) -> Archive:
         """The backups that are followed. They stay the same object where they can, because it knows the manifests."""
         name = record.place, record.key_file
+        if self._opened is not None and await self._opened[1].has_old_keys():
+            self._opened = None
         if self._opened is None or self._opened[0] != name or self._is_doubted:
             archive = await watched(self._open(*name), self._forfeits, self._note_progress)
             if self._opened is None or (self._opened[0], self._opened[1].header) != (name, archive.header):
