@@ -77,6 +77,15 @@ CREATE TABLE stock.visit (
 INSERT INTO stock.visit VALUES
     (DEFAULT, '{[12:00,13:00)}', DEFAULT, '{"(a,1)","(,)"}', '[2026-01-01,2026-01-05]'),
     (NULL, '{}', home(), NULL, '(,2025-01-01)');
+CREATE FUNCTION stock.aisle(int, bigint) RETURNS bigint IMMUTABLE RETURN $1 / 100;
+CREATE OPERATOR stock.=== (LEFTARG = int, RIGHTARG = int, FUNCTION = int4eq);
+CREATE OPERATOR CLASS stock.by_aisle FOR TYPE int USING hash AS
+    OPERATOR 1 stock.===, FUNCTION 1 hashint4(int), FUNCTION 2 stock.aisle(int, bigint);
+ALTER OPERATOR FAMILY stock.by_aisle USING hash ADD OPERATOR 1 = (int, bigint);
+CREATE TABLE shelf (number int) PARTITION BY HASH (number stock.by_aisle);
+CREATE TABLE shelf_0 PARTITION OF shelf FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+CREATE TABLE shelf_1 PARTITION OF shelf FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+INSERT INTO shelf VALUES (101), (102), (201), (202), (NULL);
 COMMENT ON TABLE customer IS 'who buys; it''s them';
 COMMENT ON COLUMN customer.born IS 'for presents';
 COMMENT ON SCHEMA stock IS 'what there is';

@@ -10,8 +10,9 @@ import msgspec
 import pytest
 from msgspec import inspect
 
+from shardforge.errors import DatabaseError
 from shardforge.shard.transport import wire
-from shardforge.sql.catalog.sharing.declarations import declaration_of
+from shardforge.sql.catalog.sharing.declarations import checked_version, declaration_of
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.versions import OLDEST
 from tests.golden.forms import RECORDED, fits, forms, methods, shape_of
@@ -51,7 +52,12 @@ def misdeclared(info: Any, old: Any) -> Iterator[str]:
 def test_a_field_of_a_descriptor_says_whether_the_previous_release_lacks_it() -> None:
     """An old node ignores such a field, and drops it when it writes the descriptor again."""
     for kind in get_args(Descriptor):
-        assert not set(misdeclared(inspect.type_info(kind), PREVIOUS[f"stored {kind.__name__}"])), "see `Declared`"
+        if (old := PREVIOUS.get(f"stored {kind.__name__}")) is not None:
+            assert not set(misdeclared(inspect.type_info(kind), old)), "see `Declared`"
+        else:  # a new kind waits for the version, whatever its fields hold
+            with pytest.raises(DatabaseError) as refusal:
+                checked_version(kind(*(0 for field in msgspec.structs.fields(kind) if field.required)), OLDEST)
+            assert refusal.value.sqlstate == "55000"
 
 
 async def test_the_calls_that_can_be_read_are_those_that_have_a_handler(node) -> None:

@@ -116,7 +116,7 @@ def _leaves(catalog: CatalogSnapshot, root: Table, kept: Kept | None) -> Iterato
         for partition in reversed(partitions_in_order(catalog, table, kept)):
             renamed = attnums_in(table, partition)
             above = [replace_attnums(level, renamed) for level in within]
-            key = tuple(renamed.get(column.column_id, 0) for column in table.partitioning.columns)
+            key = tuple(renamed.get(column.pruning_column, 0) for column in table.partitioning.columns)
             theirs = {own: renamed[there] for own, there in attnums.items() if there in renamed}
             waiting.append(_Part(partition, theirs, (*above, Within(known, partition.id, key))))
 

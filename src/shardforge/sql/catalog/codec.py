@@ -37,7 +37,14 @@ from shardforge.sql.catalog.descriptors import (
     Table,
     View,
 )
-from shardforge.sql.catalog.named_objects import Collation, ExtendedStatistics, SearchConfiguration, SearchDictionary
+from shardforge.sql.catalog.named_objects import (
+    Collation,
+    ExtendedStatistics,
+    OperatorClass,
+    OperatorFamily,
+    SearchConfiguration,
+    SearchDictionary,
+)
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.roles import as_it_was
 from shardforge.sql.catalog.sharing.declarations import checked_version
@@ -61,6 +68,8 @@ _TAGS: Final[dict[type, bytes]] = {
     SearchDictionary: b"y",
     Collation: b"l",
     ExtendedStatistics: b"k",
+    OperatorFamily: b"m",
+    OperatorClass: b"a",
     Publication: b"p",
     Subscription: b"u",
 }

@@ -26,6 +26,8 @@ from shardforge.sql.catalog.named_objects import (
     Collation,
     ExtendedStatistics,
     NamedObject,
+    OperatorClass,
+    OperatorFamily,
     SearchConfiguration,
     SearchDictionary,
 )
@@ -79,6 +81,8 @@ KIND_OF: Final[dict[type, str]] = {
     SearchDictionary: "text search dictionary",
     Collation: "collation",
     ExtendedStatistics: "statistics object",
+    OperatorFamily: "operator family",
+    OperatorClass: "operator class",
     Publication: "publication",
     Subscription: "subscription",
 }

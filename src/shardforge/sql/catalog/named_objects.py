@@ -1,4 +1,4 @@
-"""Objects with a schema, a name and little else: those of text search, collations, and extended statistics.
+"""Objects with a schema, a name and little else: text search, collations, statistics, operator classes and families.
 
 Publications and subscriptions are kept with them, under the schema 0.
 
@@ -92,9 +92,68 @@ class ExtendedStatistics(msgspec.Struct, frozen=True):
     comment: str | None = None
 
 
+class FamilyMember(msgspec.Struct, frozen=True):
+    """An operator or a support function of a family: a row of pg_amop or pg_amproc."""
+
+    oid: int
+    kind: str
+    """The word "operator" or "function"."""
+    number: int
+    left: int
+    right: int
+    target: int
+    """The operator or function."""
+    sort_family: int = 0
+    """The family of FOR ORDER BY."""
+    of_class: int = 0
+    """The class that cannot be without it."""
+
+    @property
+    def slot(self) -> tuple[str, int, int, int]:
+        """What no two members of a family have in common."""
+        return self.kind, self.number, self.left, self.right
+
+
+class OperatorFamily(msgspec.Struct, frozen=True):
+    """An operator family. It also holds the members of its classes."""
+
+    id: int
+    name: str
+    schema_id: int
+    method: str
+    members: tuple[FamilyMember, ...] = ()
+    owner: int = 10
+    version: int = 1
+    comment: str | None = None
+
+
+class OperatorClass(msgspec.Struct, frozen=True):
+    """An operator class: the members of a family that are for one type."""
+
+    id: int
+    name: str
+    schema_id: int
+    method: str
+    family: int
+    type_oid: int
+    owner: int = 10
+    version: int = 1
+    comment: str | None = None
+
+
+OfMethod: TypeAlias = OperatorFamily | OperatorClass
 OfDatabase: TypeAlias = Publication | Subscription
-NamedObject: TypeAlias = SearchConfiguration | SearchDictionary | Collation | ExtendedStatistics | OfDatabase
+NamedObject: TypeAlias = SearchConfiguration | SearchDictionary | Collation | ExtendedStatistics | OfDatabase | OfMethod
 Kind = TypeVar("Kind", bound=NamedObject)
+
+
+def method_of(found: object) -> str:
+    """The access method within which an object's name is unique. Most kinds have none."""
+    return found.method if isinstance(found, OfMethod) else ""
+
+
+def _name_key(found: NamedObject) -> tuple[type, int, str, str]:
+    return type(found), found.schema_id, found.name, method_of(found)
 
 
 class NamedObjects:
@@ -104,7 +163,7 @@ class NamedObjects:
 
     def __init__(self, found: Iterable[NamedObject] = ()) -> None:
         self._by_id: SharedMap[int, NamedObject] = SharedMap()
-        self._named: SharedMap[tuple[type, int, str], NamedObject] = SharedMap()
+        self._named: SharedMap[tuple[type, int, str, str], NamedObject] = SharedMap()
         self._groups: Members = SharedMap()
         self._apply((known.id, known) for known in found)
 
@@ -115,9 +174,9 @@ class NamedObjects:
         """The object with an oid."""
         return self._by_id.get(oid)
 
-    def named(self, kind: type[Kind], schema_id: int, name: str) -> Kind | None:
+    def named(self, kind: type[Kind], schema_id: int, name: str, method: str = "") -> Kind | None:
         """The object of that kind and name in one schema."""
-        key: tuple[type, int, str] = (kind, schema_id, name)
+        key: tuple[type, int, str, str] = (kind, schema_id, name, method)
         found = self._named.get(key)
         return found if isinstance(found, kind) else None
 
@@ -132,10 +191,10 @@ class NamedObjects:
         for oid, new in changes:
             old = self._by_id.discard(oid)
             # An earlier change may have given the name to another object.
-            if old is not None and self._named.get(name := (type(old), old.schema_id, old.name)) is old:
+            if old is not None and self._named.get(name := _name_key(old)) is old:
                 del self._named[name]
             if new is not None:
-                self._by_id[oid] = self._named[type(new), new.schema_id, new.name] = new
+                self._by_id[oid] = self._named[_name_key(new)] = new
             move_member(self._groups, oid, _groups_of(old), _groups_of(new))
 
     def of_kind(self, kind: type[Kind]) -> list[Kind]:

@@ -11,7 +11,8 @@ from collections.abc import Iterator, Sequence
 from functools import cache
 from typing import Final
 
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import (
     BYTE_ORDER,
     NEWER,
@@ -31,10 +32,14 @@ from shardforge.sql.catalog.named_objects import (
     Kind,
     NamedObject,
     NamedObjects,
+    OperatorClass,
+    OperatorFamily,
     SearchConfiguration,
     SearchDictionary,
     SearchMapping,
+    method_of,
 )
+from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, METHOD_NAMES, OF_EXTENSIONS
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot
@@ -69,6 +74,13 @@ def _system() -> NamedObjects:
     for name, (oid, _) in libc_collations().items():
         locale = name if "." in name else f"{name}.utf8"
         found.append(Collation(oid, name, PG_CATALOG, "c", locale, locale, encoding=UTF8))
+    for oid, method, name in pgdata.opfamilies():
+        found.append(OperatorFamily(oid, name, PG_CATALOG, METHOD_NAMES[method]))
+    found += (
+        OperatorClass(row.oid, row.opcname, PG_CATALOG, METHOD_NAMES[row.opcmethod], row.opcfamily, row.opcintype)
+        for row in pgdata.opclasses()
+        if not row.extension
+    )
     return NamedObjects(found)
 
 
@@ -96,7 +108,12 @@ def object_by_id(catalog: CatalogSnapshot, oid: int) -> NamedObject | None:
 
 
 def find_object(
-    catalog: CatalogSnapshot, kind: type[Kind], schema: str | None, name: str, search_path: Sequence[str]
+    catalog: CatalogSnapshot,
+    kind: type[Kind],
+    schema: str | None,
+    name: str,
+    search_path: Sequence[str],
+    method: str = "",
 ) -> Kind | None:
     """The object that a name means. Raises: 3F000 for a schema that is not there."""
     if kind in (Publication, Subscription):
@@ -106,20 +123,56 @@ def find_object(
     else:
         path = search_path if "pg_catalog" in search_path else ("pg_catalog", *search_path)
         places = [place for entry in path if (place := catalog.schema_by_name(entry)) is not None]
-    found = [one for place in places for some in _sets(catalog) if (one := some.named(kind, place.id, name))]
+    found = [one for place in places for some in _sets(catalog) if (one := some.named(kind, place.id, name, method))]
     return min(found, key=lambda one: one.id in NEWER, default=None)  # a user's collation had such a name first
 
 
 def object_named(catalog: CatalogSnapshot, kind: type[Kind], names: Sequence[str], search_path: Sequence[str]) -> Kind:
-    """The object that a dotted name means. Raises: 42704, 3F000, 0A000."""
+    """The object that a dotted name means. Raises: 42704, 3F000, 0A000.
+
+    The access method of an operator class or family stands before its name, as the parser gives it.
+    """
+    method = ""
+    if kind in (OperatorClass, OperatorFamily):
+        method, names = names[0], names[1:]
+        require_method(catalog, method)
     schema = names[-2] if len(names) > 1 else None
     if len(names) > 2 and names[-3] != catalog.database.name:
         raise QueryError(f"cross-database references are not implemented: {'.'.join(names)}", "0A000")
-    found = find_object(catalog, kind, schema, names[-1], search_path)
+    found = find_object(catalog, kind, schema, names[-1], search_path, method)
     if found is None:
         encoding = ' for encoding "UTF8"' if kind is Collation else ""
-        raise QueryError(f'{KIND_OF[kind]} "{".".join(names)}"{encoding} does not exist', "42704")
+        raise QueryError(f'{KIND_OF[kind]} "{".".join(names)}"{encoding} does not exist{for_method(method)}', "42704")
     return found
+
+
+def require_method(catalog: CatalogSnapshot, method: str) -> None:
+    """Raises: 42704 unless the database has that access method for indexes."""
+    source = OF_EXTENSIONS.get(method)
+    if method not in ACCESS_METHODS or (source is not None and catalog.extensions.named(source) is None):
+        raise QueryError(f'access method "{method}" does not exist', "42704")
+
+
+def for_method(method: str) -> str:
+    """What messages add to the quoted name of an object that belongs to an access method."""
+    return method and f' for access method "{method}"'
+
+
+def own_class(
+    catalog: CatalogSnapshot, method: str, names: Sequence[str], search_path: Sequence[str]
+) -> OperatorClass | None:
+    """The operator class that a dotted name means, if a user has made it."""
+    if not names or not catalog.objects.of_kind(OperatorClass):
+        return None
+    found = find_object(catalog, OperatorClass, names[-2] if len(names) > 1 else None, names[-1], search_path, method)
+    return found if found is not None and found.id >= FIRST_USER_OID else None
+
+
+def refuse_own_class(catalog: CatalogSnapshot, method: str, names: Sequence[str], search_path: Sequence[str]) -> None:
+    """Raises: 0A000 for a user's class. Stored keys are compared by their bytes, so no function can order them."""
+    if (found := own_class(catalog, method, names, search_path)) is not None:
+        hint = "An operator class of your own serves only in PARTITION BY HASH."
+        raise unsupported(f'this use of operator class "{found.name}"', hint=hint)
 
 
 def collation_named(catalog: CatalogSnapshot | None, names: Sequence[str], search_path: Sequence[str]) -> str:
@@ -149,7 +202,7 @@ def collation_label(catalog: CatalogSnapshot, kept: str) -> str:
 
 def is_visible(catalog: CatalogSnapshot, found: NamedObject, search_path: Sequence[str]) -> bool:
     """Whether the bare name of an object means it."""
-    known = find_object(catalog, type(found), None, found.name, search_path)
+    known = find_object(catalog, type(found), None, found.name, search_path, method_of(found))
     return known is not None and known.id == found.id
 
 
@@ -159,6 +212,12 @@ def object_name(catalog: CatalogSnapshot, found: NamedObject, search_path: Seque
     if schema is None or is_visible(catalog, found, search_path):
         return quote_identifier(found.name)
     return quote_qualified(schema.name, found.name)
+
+
+def described(catalog: CatalogSnapshot, found: NamedObject, search_path: Sequence[str]) -> str:
+    """An object as messages name it: `collation loose`."""
+    method = method_of(found) and f" for access method {method_of(found)}"
+    return f"{KIND_OF[type(found)]} {object_name(catalog, found, search_path)}{method}"
 
 
 def dictionaries_of(configuration: SearchConfiguration) -> set[int]:

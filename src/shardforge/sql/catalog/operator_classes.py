@@ -26,6 +26,7 @@ ACCESS_METHODS: Final = {
     "hnsw": 15891,
     "bloom": 15892,
 }
+METHOD_NAMES: Final = {oid: name for name, oid in ACCESS_METHODS.items()}
 OF_EXTENSIONS: Final = {"ivfflat": "vector", "hnsw": "vector", "bloom": "bloom"}
 """Access methods that a database has with an extension."""
 ANYARRAY, ANYENUM, ANYRANGE, ANYMULTIRANGE, RECORD = 2277, 3500, 3831, 4537, 2249
@@ -57,6 +58,11 @@ def _accepted(type_oid: int) -> tuple[int, ...]:
     elif known is not None and known.kind in ("r", "m"):
         general = ANYRANGE if known.kind == "r" else ANYMULTIRANGE
     return tuple(filter(None, (type_oid, _STORED_ALIKE.get(type_oid), general)))
+
+
+def accepts(wanted: int, type_oid: int) -> bool:
+    """Whether a class or function for the type `wanted` takes the values of a type as they are."""
+    return wanted in _accepted(type_oid)
 
 
 def default_class(method: str, type_oid: int, sources: frozenset[str] = EVERY) -> OpclassRow | None:

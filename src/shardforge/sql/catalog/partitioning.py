@@ -12,16 +12,18 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import product
 from math import prod
-from typing import Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 
 from shardforge.encoding.keys import KeyEncoder, key_encoder
+from shardforge.errors import unsupported
 from shardforge.ids import TableId
 from shardforge.scheduler.yielding import each
 from shardforge.sql.types.collation.orders import is_deterministic, with_digest
 from shardforge.sql.types.collation.values import key_type, keys_in
 from shardforge.sql.types.hashes import partition_hash
+from shardforge.versions import ClusterVersion, Declared
 
 LIST, RANGE, HASH = "l", "r", "h"
 NULL_KEY: Final = b"\x03"
@@ -45,6 +47,15 @@ class PartitionColumn(msgspec.Struct, frozen=True):
     nondeterministic one, because others do not change which texts are equal."""
     digest: str = ""
     """The digest of the library ICU that has made the keys of the bounds. Releases up to 0.4.0 store none."""
+    own_class: Annotated[int, Declared(ClusterVersion.V0_6, copied=True)] = 0
+    """A hash operator class that a user has made."""
+    hash_function: Annotated[int, Declared(ClusterVersion.V0_6, copied=True)] = 0
+    """The function of that class by which rows are placed."""
+
+    @property
+    def pruning_column(self) -> int:
+        """The column whose value alone tells a plan this part of the key; 0 if something has to be evaluated."""
+        return 0 if self.own_class else self.column_id
 
     @property
     def recorded_order(self) -> str:
@@ -62,6 +73,11 @@ class Partitioning(msgspec.Struct, frozen=True):
 
     strategy: str
     columns: tuple[PartitionColumn, ...]
+
+    def check_referable(self) -> None:
+        """Raises: 0A000 if the check of a foreign key, which calls no function, could not find a row's partition."""
+        if any(column.own_class for column in self.columns):
+            raise unsupported("a foreign key to a table that is partitioned by an operator class of your own")
 
 
 class PartitionBound(msgspec.Struct, frozen=True):
@@ -111,6 +127,7 @@ class PartitionMap:
             for column in partitioning.columns
         ]
         self._types = [column.type_oid for column in columns]
+        self._hashed_by_caller = [place for place, column in enumerate(partitioning.columns) if column.own_class]
         self.orders = [column.recorded_order for column in columns]
         self._encode = bound_encoder(columns) if self._strategy != HASH else None
         self.default: int | None = None
@@ -143,12 +160,16 @@ class PartitionMap:
         return sorted(names, key=self._places.__getitem__)
 
     def find(self, values: Sequence[Any]) -> int | None:
-        """The partition for these values of the key; None: there is none."""
+        """The partition for these values of the key; None: there is none.
+
+        A map calls no function of a user. So the values are followed by the hash of each that has an `own_class`.
+        """
         return self._holder(values if self._keyed is None else self._keyed(values))
 
     def _holder(self, values: Sequence[Any]) -> int | None:
         if self._strategy == HASH:
-            number = partition_hash(values, self._types)
+            given = dict(zip(self._hashed_by_caller, values[len(self._types) :], strict=True))
+            number = partition_hash(values, self._types, given)
             found = (names.get(number % modulus) for modulus, names in self._hashed.items())
             return next((name for name in found if name is not None), None)
         assert self._encode is not None, "made for LIST and RANGE"

@@ -33,6 +33,8 @@ from shardforge.sql.catalog.named_objects import (
     Collation,
     ExtendedStatistics,
     NamedObject,
+    OperatorClass,
+    OperatorFamily,
     SearchConfiguration,
     SearchDictionary,
 )
@@ -72,6 +74,8 @@ _KINDS: Final[dict[type, tuple[str, str]]] = {
     SearchConfiguration: ("", "text search configuration"),
     SearchDictionary: ("", "text search dictionary"),
     Collation: ("", "collation"),
+    OperatorFamily: ("", "operator family"),
+    OperatorClass: ("", "operator class"),
     ExtendedStatistics: ("", "statistics object"),
     Publication: ("", "publication"),
     Subscription: ("", "subscription"),

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from shardforge.encoding.keys import prefix_end
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import RangeType, Routine, Sequence, Table, UserType, View
-from shardforge.sql.catalog.named_objects import NamedObject
+from shardforge.sql.catalog.named_objects import NamedObject, OfMethod
 from shardforge.sql.catalog.routines import signature
 from shardforge.sql.catalog.snapshot import KIND_OF, Change, Descriptor
 from shardforge.txn.coordinator import Coordinator, Isolation, LockStrength, Transaction, WaitPolicy
@@ -39,7 +39,8 @@ def names_of(database_id: int, descriptor: Descriptor) -> list[bytes]:
     if isinstance(descriptor, Routine):
         return [codec.name_key("routine", database_id, descriptor.schema_id, signature(descriptor))]
     schema = descriptor.schema_id if isinstance(descriptor, NamedObject) else 0
-    return [codec.name_key(KIND_OF[type(descriptor)], database_id, schema, descriptor.name)]
+    name = f"{descriptor.name} USING {descriptor.method}" if isinstance(descriptor, OfMethod) else descriptor.name
+    return [codec.name_key(KIND_OF[type(descriptor)], database_id, schema, name)]
 
 
 async def put_locked(transaction: Transaction, writes: Mapping[bytes, bytes | None]) -> None:

@@ -40,7 +40,7 @@ from shardforge.sql.ddl.privileges.policies import rename_policy
 from shardforge.sql.ddl.privileges.roles import rename_role
 from shardforge.sql.ddl.replication.dependents import retext_row_filters
 from shardforge.sql.ddl.routines.functions import move_routine, own_routine, rename_routine
-from shardforge.sql.ddl.routines.operators import own_operator
+from shardforge.sql.ddl.routines.operators import move_operator, own_operator
 from shardforge.sql.ddl.routines.triggers import rename_trigger
 from shardforge.sql.ddl.schema_ddl import rename_schema
 from shardforge.sql.ddl.tables import not_null
@@ -95,6 +95,8 @@ _TAG = {
     "OBJECT_PUBLICATION": "ALTER PUBLICATION",
     "OBJECT_SUBSCRIPTION": "ALTER SUBSCRIPTION",
     "OBJECT_OPERATOR": "ALTER OPERATOR",
+    "OBJECT_OPCLASS": "ALTER OPERATOR CLASS",
+    "OBJECT_OPFAMILY": "ALTER OPERATOR FAMILY",
 }
 _TYPES: Final[dict[str, type[Domain] | None]] = {"OBJECT_TYPE": None, "OBJECT_DOMAIN": Domain}
 _ROUTINES = ("OBJECT_FUNCTION", "OBJECT_PROCEDURE", "OBJECT_ROUTINE", "OBJECT_AGGREGATE")
@@ -269,6 +271,9 @@ async def alter_schema(ddl: Ddl, node: Node) -> str:
         return _TAG[kind]
     if kind in NAMED:
         await move_object(ddl, name_parts(node["object"]), NAMED[kind], node["newschema"])
+        return _TAG[kind]
+    if kind == "OBJECT_OPERATOR":
+        await move_operator(ddl, node["object"]["ObjectWithArgs"], node["newschema"])
         return _TAG[kind]
     if kind not in _KIND:
         raise unsupported(f"ALTER {sql_words(kind)} SET SCHEMA")

@@ -32,7 +32,7 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
-from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration
+from shardforge.sql.catalog.named_objects import NamedObject, OperatorClass, OperatorFamily, SearchConfiguration
 from shardforge.sql.catalog.object_names import dictionaries_of
 from shardforge.sql.catalog.snapshot import (
     KIND_OF,
@@ -533,6 +533,10 @@ def _types_below(descriptor: Descriptor | None) -> set[int]:
     """The enums, domains and dictionaries that an object uses."""
     if isinstance(descriptor, SearchConfiguration):
         return dictionaries_of(descriptor)
+    if isinstance(descriptor, OperatorClass):
+        return type_below(descriptor.type_oid)
+    if isinstance(descriptor, OperatorFamily):
+        return {oid for member in descriptor.members for oid in type_below(member.left) | type_below(member.right)}
     if isinstance(descriptor, UserType):
         return types_below(descriptor)
     if isinstance(descriptor, Routine):

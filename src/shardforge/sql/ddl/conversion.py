@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import partial
+from itertools import starmap
 from typing import Final, TypeAlias, TypeVar
 
 from msgspec.structs import replace
@@ -89,12 +90,14 @@ async def convert(ddl: Ddl, holder: Holder) -> list[str]:
 async def keep_meanings(ddl: Ddl) -> None:
     """Let the definitions without bindings mean what they have meant before the statement."""
     pairs = ((ddl.current(change, ddl.before), change.descriptor) for change in each(ddl.changes))
-    renamed = [old for old, new in pairs if old is not None and new is not None and _names(old) != _names(new)]
+    changed = [(old, new) for old, new in pairs if old is not None and new is not None]
+    renamed = [old for old, new in changed if _names(old) != _names(new) or _moved_operators(old, new)]
     if not renamed:
         return
     oids = {oid for old in renamed for oid in own_oids(old)}
     schemas = (ddl.before.schema_by_id(old.schema_id) for old in renamed if isinstance(old, Extension))
     words = {old.name.split('"')[0] for old in (*renamed, *schemas) if old is not None}
+    words.update(*starmap(_moved_operators, changed))
 
     def is_concerned(holder: Holder, part: View | Rule | Routine) -> bool:
         is_used = holder.id in oids or any(oid in oids for _, oid in references(part))
@@ -117,6 +120,14 @@ def _names(found: Descriptor) -> object:
     parts = found.labels if isinstance(found, Enum) else fields_of(found) if isinstance(found, RowType) else ()
     keys = [index.name for index in found.indexes if index.constraint] if isinstance(found, Table) else ()
     return found.name, getattr(found, "schema_id", 0), [(part.id, part.name) for part in parts], keys
+
+
+def _moved_operators(old: Descriptor, new: Descriptor) -> set[str]:
+    """The names of a function's operators that have got another schema."""
+    if not isinstance(old, Routine) or not isinstance(new, Routine):
+        return set()
+    schemas = {one.oid: one.schema_id for one in old.operators}
+    return {one.name for one in new.operators if schemas.get(one.oid, one.schema_id) != one.schema_id}
 
 
 def _texts(part: View | Rule | Routine) -> tuple[str, ...]:

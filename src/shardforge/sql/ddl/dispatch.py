@@ -28,6 +28,7 @@ from shardforge.sql.ddl.indexes.reindex import reindex
 from shardforge.sql.ddl.indexes.statistics import create_statistics, set_target
 from shardforge.sql.ddl.lock_table import lock_table
 from shardforge.sql.ddl.maintenance import checkpoint, cluster, vacuum
+from shardforge.sql.ddl.operator_classes.statements import alter_family, create_class, create_family
 from shardforge.sql.ddl.privileges import statement_rights
 from shardforge.sql.ddl.privileges.grants import grant
 from shardforge.sql.ddl.privileges.memberships import grant_role
@@ -93,6 +94,9 @@ _STATEMENTS: Final[dict[str, Run]] = {
     "AlterPolicyStmt": alter_policy,
     "DefineStmt": define,
     "AlterOperatorStmt": alter_operator,
+    "CreateOpClassStmt": create_class,
+    "CreateOpFamilyStmt": create_family,
+    "AlterOpFamilyStmt": alter_family,
     "CreateCastStmt": create_cast,
     "CreateStatsStmt": create_statistics,
     "AlterStatsStmt": set_target,
@@ -132,7 +136,6 @@ _REFUSED: Final = {
     "AlterFdwStmt": "ALTER FOREIGN DATA WRAPPER",
     "AlterForeignServerStmt": "ALTER SERVER",
     "AlterObjectDependsStmt": "ALTER ... DEPENDS ON EXTENSION",
-    "AlterOpFamilyStmt": "ALTER OPERATOR FAMILY",
     "AlterTableSpaceOptionsStmt": "ALTER TABLESPACE",
     "AlterTypeStmt": "ALTER TYPE ... SET",
     "AlterUserMappingStmt": "ALTER USER MAPPING",
@@ -142,8 +145,6 @@ _REFUSED: Final = {
     "CreateFdwStmt": "CREATE FOREIGN DATA WRAPPER",
     "CreateForeignServerStmt": "CREATE SERVER",
     "CreateForeignTableStmt": "CREATE FOREIGN TABLE",
-    "CreateOpClassStmt": "CREATE OPERATOR CLASS",
-    "CreateOpFamilyStmt": "CREATE OPERATOR FAMILY",
     "CreatePLangStmt": "CREATE LANGUAGE",
     "CreateTableSpaceStmt": "CREATE TABLESPACE",
     "CreateTransformStmt": "CREATE TRANSFORM",

@@ -1,4 +1,4 @@
-"""ALTER, COMMENT and DROP for collations, text search objects, extended statistics, publications and subscriptions.
+"""ALTER, COMMENT and DROP for collations, publications, operator classes and the other named objects.
 
 Source: PostgreSQL 15, src/backend/commands/{alter,dropcmds,comment}.c.
 """
@@ -16,11 +16,13 @@ from shardforge.sql.catalog.named_objects import (
     ExtendedStatistics,
     Kind,
     NamedObject,
+    OperatorClass,
+    OperatorFamily,
     SearchConfiguration,
     SearchDictionary,
+    method_of,
 )
-from shardforge.sql.catalog.object_names import object_named
-from shardforge.sql.catalog.quoting import quote_identifier
+from shardforge.sql.catalog.object_names import described, for_method, object_named, require_method
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -32,6 +34,8 @@ KINDS: Final[dict[str, type[NamedObject]]] = {
     "OBJECT_TSDICTIONARY": SearchDictionary,
     "OBJECT_COLLATION": Collation,
     "OBJECT_STATISTIC_EXT": ExtendedStatistics,
+    "OBJECT_OPCLASS": OperatorClass,
+    "OBJECT_OPFAMILY": OperatorFamily,
     "OBJECT_PUBLICATION": Publication,
     "OBJECT_SUBSCRIPTION": Subscription,
 }
@@ -60,9 +64,11 @@ async def altered_object(ddl: Ddl, names: Sequence[str], kind: type[Kind]) -> Ki
 
 
 def _ensure_free(ddl: Ddl, found: NamedObject, schema: Schema | None, name: str) -> None:
-    if ddl.catalog.objects.named(type(found), 0 if schema is None else schema.id, name) is not None:
+    if ddl.catalog.objects.named(type(found), 0 if schema is None else schema.id, name, method_of(found)) is not None:
         place = "" if schema is None else f' in schema "{schema.name}"'
-        raise QueryError(f'{KIND_OF[type(found)]} "{name}" already exists{place}', "42710")
+        raise QueryError(
+            f'{KIND_OF[type(found)]} "{name}"{for_method(method_of(found))} already exists{place}', "42710"
+        )
 
 
 async def rename_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObject], name: str) -> None:
@@ -110,6 +116,8 @@ async def comment_on_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObje
 
 def dropped_object(ddl: Ddl, names: Sequence[str], kind: type[Kind], *, missing_ok: bool) -> Kind | None:
     """The object to drop; None and a notice if it is missing and `missing_ok`. Raises: 42704, 3F000, 2BP01."""
+    if kind in (OperatorClass, OperatorFamily):
+        require_method(ddl.catalog, names[0])  # IF EXISTS does not excuse it
     try:
         found = object_named(ddl.catalog, kind, names, ddl.search_path)
     except QueryError as error:
@@ -119,7 +127,7 @@ def dropped_object(ddl: Ddl, names: Sequence[str], kind: type[Kind], *, missing_
         return None
     if found.id >= FIRST_USER_OID:
         return found
-    what = f"{KIND_OF[kind]} {quote_identifier(found.name)}"
+    what = described(ddl.catalog, found, ddl.search_path)
     owner = ddl.catalog.extensions.owner_of(found.id)
     if owner is None:
         raise QueryError(f"cannot drop {what} because it is required by the database system", "2BP01")

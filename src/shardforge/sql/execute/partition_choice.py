@@ -39,7 +39,7 @@ _OF_A_RUN: Final = (tree.ColumnRef, tree.Subquery, tree.Placeholder, tree.Listed
 _TIMES: Final = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL)
 
 Names: TypeAlias = tuple[str, ...]
-"""The columns of a partition key. A tree's levels number their columns differently. An expression has no name."""
+"""The columns of a partition key. A tree's levels number their columns differently. A computed one has no name."""
 Found: TypeAlias = dict[int, set[int]]
 Select: TypeAlias = Callable[[PartitionMap, Names], Iterable[int]]
 
@@ -225,7 +225,7 @@ def _add_moves(catalog: CatalogSnapshot, table: Table, row: _NewRow, values: _Va
 def _key_names(table: Table) -> Names:
     assert table.partitioning is not None, "asked of partitioned tables"
     names = {column.id: column.name for column in table.columns}
-    return tuple([names[part.column_id] if part.expression is None else "" for part in table.partitioning.columns])
+    return tuple([names[part.column_id] if part.pruning_column else "" for part in table.partitioning.columns])
 
 
 def _attnums(table: Table) -> dict[str, int]:

@@ -33,7 +33,7 @@ _SNAPSHOTS = ("txid_current_snapshot", "pg_current_snapshot")
 """These functions are stable, but may ask the controller. So may the `age` of an xid."""
 _VALIDATING = ("pg_input_is_valid", "pg_input_error_info", "jsonb_populate_record_valid")
 """These check domains, whose rules may call functions of users."""
-_WAITING = (*_NUMBERING, *_SNAPSHOTS, *_VALIDATING, "has_largeobject_privilege")
+_WAITING = (*_NUMBERING, *_SNAPSHOTS, *_VALIDATING, "has_largeobject_privilege", "satisfies_hash_partition")
 
 
 def may_wait(values: Any) -> bool:

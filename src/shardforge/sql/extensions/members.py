@@ -25,12 +25,12 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.extensions import InitialPrivileges
 from shardforge.sql.catalog.grants import Grant
-from shardforge.sql.catalog.named_objects import Collation, SearchConfiguration, SearchDictionary
+from shardforge.sql.catalog.named_objects import Collation, OfMethod, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.routine_parts import Cast, Operator
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot, Descriptor, StoredRelation
 
 _Granted: TypeAlias = Table | View | Sequence | UserType | Routine | Schema
-Described: TypeAlias = _Granted | Collation | SearchConfiguration | SearchDictionary
+Described: TypeAlias = _Granted | Collation | SearchConfiguration | SearchDictionary | OfMethod
 """The members that have a descriptor. The others are stored with their functions."""
 Member: TypeAlias = Described | Operator | Cast
 

@@ -31,6 +31,7 @@ _WORDS: Final = {
     "CONSTR_UNIQUE.without_overlaps": "WITHOUT OVERLAPS",
     "ColumnDef.compression": "COMPRESSION of a column",
     "ColumnDef.fdwoptions": "OPTIONS of a column",
+    "CreateOpClassStmt.isDefault": "a DEFAULT operator class",
     "DefElem.defaction": "ADD, SET or DROP in OPTIONS",
     "JsonParseExpr": "JSON()",
     "JsonScalarExpr": "JSON_SCALAR",

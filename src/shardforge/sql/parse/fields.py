@@ -204,6 +204,7 @@ _OTHER_OBJECTS: Final = {
     "AlterExtensionStmt": "extname options",
     "AlterFunctionStmt": "objtype func:ObjectWithArgs actions",
     "AlterObjectSchemaStmt": "objectType relation:RangeVar object newschema missing_ok",
+    "AlterOpFamilyStmt": "opfamilyname amname isDrop items",
     "AlterOwnerStmt": "objectType object newowner:RoleSpec",
     "AlterPublicationStmt": "pubname options pubobjects action=AP_(AddObjects|DropObjects|SetObjects)",
     "AlterSubscriptionStmt": "subname conninfo publication options kind=ALTER_SUBSCRIPTION_(OPTIONS|CONNECTION"
@@ -219,6 +220,9 @@ _OTHER_OBJECTS: Final = {
     "CreateEnumStmt": "typeName vals",
     "CreateExtensionStmt": "extname if_not_exists options",
     "CreateFunctionStmt": "is_procedure replace funcname parameters returnType:TypeName options sql_body",
+    "CreateOpClassItem": "itemtype name:ObjectWithArgs number order_family class_args storedtype:TypeName",
+    "CreateOpClassStmt": "opclassname opfamilyname amname datatype:TypeName items",
+    "CreateOpFamilyStmt": "opfamilyname amname",
     "CreatePublicationStmt": "pubname options pubobjects for_all_tables",
     "CreateRangeStmt": "typeName params",
     "CreateSchemaStmt": "schemaname authrole:RoleSpec schemaElts if_not_exists",

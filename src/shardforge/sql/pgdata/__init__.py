@@ -514,6 +514,13 @@ def opclasses() -> tuple[OpclassRow, ...]:
 
 
 @cache
+def opfamilies() -> tuple[tuple[int, int, str], ...]:
+    """The oid, the access method and the name of each built-in operator family."""
+    rows = (line.split("\t") for line in _lines("pg_opfamily"))
+    return tuple((int(f[0]), int(f[1]), f[2]) for f in rows)
+
+
+@cache
 def btree_operators() -> dict[tuple[int, int, int], int]:
     """(left type, right type, strategy) -> operator oid, over the default btree families."""
     return {

@@ -20,8 +20,10 @@ from shardforge.sql.bind.tables import bind_generated
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN, InheritanceMap
+from shardforge.sql.catalog.partitioning import PartitionColumn
 from shardforge.sql.catalog.replication.publishing import publications, published, refusals
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.functions.system.partitions import hash_collation
 from shardforge.sql.plan.lost_keys import may_lose_keys
 from shardforge.sql.plan.table_changes import (
     Membership,
@@ -32,6 +34,7 @@ from shardforge.sql.plan.table_changes import (
     TableChange,
 )
 from shardforge.sql.types import oids
+from shardforge.sql.types.hashes import PARTITION_SEED
 
 
 def _given(bound: tree.Insert | tree.Update | tree.Delete) -> frozenset[int]:
@@ -201,15 +204,17 @@ class ChangePlanner:
         return made
 
     def _key(self, table: Table) -> tuple[Expression, ...]:
-        """The partition key, over attnums."""
+        """What `PartitionMap.find` takes, over attnums."""
         assert table.partitioning is not None, "asked of partitioned tables"
         environment = BindEnvironment(catalog=self._catalog, search_path=("public",))
-        return tuple(
+        values = tuple(
             tree.ColumnRef(ColumnId(part.column_id), part.type_oid)
             if part.expression is None
             else bind_table_expression(part.expression, table, environment)
             for part in table.partitioning.columns
         )
+        pairs = zip(table.partitioning.columns, values, strict=True)
+        return *values, *(_hash_of(table, part, value) for part, value in pairs if part.own_class)
 
     def _partitions(self, table: Table, kept: Kept | None) -> Partitions | None:
         if is_whole(table):
@@ -280,11 +285,18 @@ class ChangePlanner:
                 yield from ((source, key) for key in keys if key.enforced)
 
 
+def _hash_of(table: Table, part: PartitionColumn, value: Expression) -> Expression:
+    """The call of an operator class's function. NULL is never hashed, whether the function is strict or not."""
+    args = value, tree.Const(PARTITION_SEED, oids.INT8)
+    return tree.Call(part.hash_function, args, oids.INT8, strict=True, collation=hash_collation(table, part))
+
+
 def referenced(catalog: CatalogSnapshot, key: ForeignKey, target: Table) -> Referenced:
     """What a foreign key refers to."""
     index = _unique_index(target, key)
     if target.partitioning is None:
         return Referenced(key, target, index)
+    target.partitioning.check_referable()
     places = {attnum: place for place, attnum in enumerate(key.target_columns)}
     order = tuple(places[part.column_id] for part in target.partitioning.columns)
     return Referenced(key, target, index, ReferencedParts(partition_map(catalog, target), order))

@@ -21,7 +21,7 @@ from shardforge.sql.catalog.descriptors import (
     Trigger,
 )
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
-from shardforge.sql.catalog.object_names import collation_name
+from shardforge.sql.catalog.object_names import collation_name, object_name
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.typenames import hidden_schema, visible_row
@@ -163,6 +163,8 @@ class Definitions:
         for part in table.partitioning.columns:
             text = self.index_column(table, IndexColumn(part.column_id, part.expression, part.type_oid))
             text += f" COLLATE {self.collation(part.collation)}" if part.collation else ""
+            if (own := self._snapshot.objects.get(part.own_class)) is not None:
+                text += f" {object_name(self._snapshot, own, self._search_path)}"
             columns.append(text + (f" {quote_identifier(part.operator_class)}" if part.operator_class else ""))
         word = {"l": "LIST", "r": "RANGE", "h": "HASH"}[table.partitioning.strategy]
         return f"{word} ({', '.join(columns)})"

@@ -5,11 +5,11 @@ Source: PostgreSQL 15, src/common/hashfn.c (Bob Jenkins's lookup3). Answers are 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from shardforge.encoding.storedtypes import element_of, kind_of
-from shardforge.errors import unsupported
+from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import each, yield_point
 
@@ -79,7 +79,7 @@ def plain_bytes(value: Any, kind: str) -> bytes | None:
 
 # ---- partitions ----------------------------------------------------------------------------------
 
-_PARTITION_SEED: Final = 0x7A5B22367996DCFD
+PARTITION_SEED: Final = 0x7A5B22367996DCFD
 
 
 def _partition_bytes(value: Any, kind: str) -> bytes:
@@ -94,21 +94,24 @@ def _value_hash(value: Any, oid: int) -> int:
     """FROZEN, as `_partition_bytes` is."""
     kind = kind_of(oid)
     if kind or not element_of(oid):
-        return hash_bytes(_partition_bytes(value, kind), _PARTITION_SEED)
+        return hash_bytes(_partition_bytes(value, kind), PARTITION_SEED)
     found = 1
     for element in each(value.elements):
         found = found * 31 + (0 if element is None else _value_hash(element, element_of(oid))) & MASK_64
     return found
 
 
-def partition_hash(values: Sequence[Any], types: Sequence[int]) -> int:
+def partition_hash(values: Sequence[Any], types: Sequence[int], given: Mapping[int, int | None]) -> int:
     """PostgreSQL's hash of a partition key, so that dumped rows fit into the partitions that they come from.
 
+    `given` has the hashes that users' functions have computed, by their places in the key.
     Source: PostgreSQL 15, src/backend/partitioning/partbounds.c (compute_partition_hash_value).
     """
     found = 0
-    for value, oid in zip(values, types, strict=True):
-        if value is not None:
-            part = _value_hash(value, oid)
+    for place, oid in enumerate(types):
+        if values[place] is not None:
+            part = given[place] if place in given else _value_hash(values[place], oid)
+            if part is None:
+                raise QueryError("the hash function of a partition key returned NULL", "39004")
             found ^= part + 0x49A0F4DD15E5A8E3 + (found << 54) + (found >> 7) & MASK_64
     return found

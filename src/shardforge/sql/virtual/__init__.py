@@ -38,6 +38,7 @@ _MODULES = (
     "information_usage",
     "large_objects",
     "listings",
+    "operator_classes",
     "partitions",
     "policies",
     "progress",

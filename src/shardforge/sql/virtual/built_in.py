@@ -1,4 +1,4 @@
-"""Catalog tables that hold what PostgreSQL 15 itself brings, and nothing else: their rows are data files."""
+"""The rows of catalog tables that PostgreSQL 15 itself brings. They are data files."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.types import oids
 from shardforge.sql.virtual.base import Record, lines_of, rows_of
 
-TABLES: Final = ("pg_amop", "pg_amproc", "pg_conversion")
 _TEXTS: Final = frozenset({oids.NAME, oids.CHAR, oids.VARCHAR})
 
 
@@ -27,5 +26,4 @@ def rows_in_file(schema: str, name: str, ctx: VirtualContext) -> Iterator[Record
         yield {column: read(text) for (column, read), text in zip(readers, line, strict=True) if text != r"\N"}
 
 
-for _name in TABLES:
-    rows_of(_name)(partial(rows_in_file, "pg_catalog", _name))
+rows_of("pg_conversion")(partial(rows_in_file, "pg_catalog", "pg_conversion"))

@@ -20,7 +20,14 @@ from shardforge.sql.catalog.descriptors import (
     View,
 )
 from shardforge.sql.catalog.grants import AccessList
-from shardforge.sql.catalog.named_objects import ExtendedStatistics, NamedObject, SearchConfiguration
+from shardforge.sql.catalog.named_objects import (
+    ExtendedStatistics,
+    FamilyMember,
+    NamedObject,
+    OperatorClass,
+    OperatorFamily,
+    SearchConfiguration,
+)
 from shardforge.sql.catalog.object_names import dictionaries_of
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, OF_EXTENSIONS
 from shardforge.sql.catalog.parts import column_oid
@@ -57,6 +64,8 @@ from shardforge.sql.virtual.relations import (
     DEFAULT_ACL,
     EXTENDED_STATISTICS,
     EXTENSION,
+    FAMILY_FUNCTION,
+    FAMILY_OPERATOR,
     NAMESPACE,
     OPCLASS,
     OPERATOR,
@@ -148,6 +157,23 @@ def named_depends(ctx: VirtualContext, named: NamedObject) -> Iterator[Record]:
             yield from _calls(ctx, EXTENDED_STATISTICS, named.id, text)
     for used in dictionaries_of(named) if isinstance(named, SearchConfiguration) else ():
         yield _depends(SEARCH_CONFIGURATION, named.id, SEARCH_DICTIONARY, used, "n")
+    if isinstance(named, OperatorClass):
+        yield _depends(OPCLASS, named.id, OPFAMILY, named.family, "a")
+        yield from (_depends(OPCLASS, named.id, TYPE, used, "n") for used in type_below(named.type_oid))
+    for member in named.members if isinstance(named, OperatorFamily) else ():
+        yield from _member_depends(named.id, member)
+
+
+def _member_depends(family: int, member: FamilyMember) -> Iterator[Record]:
+    """These rows tell pg_dump whether a member is written with its class or with its family."""
+    own, target = (FAMILY_OPERATOR, OPERATOR) if member.kind == "operator" else (FAMILY_FUNCTION, PROC)
+    for table, used in ((target, member.target), (OPFAMILY, member.sort_family)):
+        if used >= FIRST_USER_OID or used in pgdata.EXTENSION_OIDS:
+            yield _depends(own, member.oid, table, used, "n" if member.of_class else "a")
+    if member.of_class:
+        yield _depends(own, member.oid, OPCLASS, member.of_class, "i")
+    else:
+        yield _depends(own, member.oid, OPFAMILY, family, "a")
 
 
 @kept_rows_of_each("pg_depend", Divided.BY_TYPE)
@@ -278,6 +304,8 @@ def _partition_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
     """The dependencies of a partitioned table on its key, and of a partition or child on its parent."""
     for part in () if table.partitioning is None else table.partitioning.columns:
         yield _depends(CLASS, table.id, CLASS, table.id, "i", sub=part.column_id)
+        if part.own_class:
+            yield _depends(CLASS, table.id, OPCLASS, part.own_class, "n")
     if table.bound is not None:
         yield _depends(CLASS, table.id, CLASS, table.bound.parent, "a")
     for parent in () if table.inheritance is None else table.inheritance.parents:

@@ -1,11 +1,10 @@
-"""pg_index, pg_am, pg_opclass, pg_opfamily."""
+"""pg_index and pg_am."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Final
 
-from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import collation_oid
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, OF_EXTENSIONS, class_of
@@ -13,7 +12,7 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.values import Array
-from shardforge.sql.virtual.base import Record, kept_rows_of, lines_of, rows_of
+from shardforge.sql.virtual.base import Record, kept_rows_of, rows_of
 from shardforge.sql.virtual.relations import visible_indexes
 from shardforge.sql.virtual.types import function_named
 
@@ -93,34 +92,3 @@ def pg_am(ctx: VirtualContext) -> Iterator[Record]:
     own = [(ACCESS_METHODS[name], name, function_named(_HANDLERS[name]), "i") for name in names]
     for oid, name, handler, kind in (*METHODS, *own):
         yield {"oid": oid, "amname": name, "amhandler": handler, "amtype": kind}
-
-
-@kept_rows_of("pg_opclass")
-def pg_opclass(ctx: VirtualContext) -> Iterator[Record]:
-    """Operator classes."""
-    for row in pgdata.opclasses():
-        extension = ctx.snapshot.extensions.named(row.extension)
-        if extension is not None:
-            yield {**row._asdict(), "opcnamespace": extension.schema_id, "opcfamily": row.oid}
-        elif not row.extension:
-            yield row._asdict()
-
-
-@rows_of("pg_opfamily")
-def pg_opfamily(ctx: VirtualContext) -> Iterator[Record]:
-    """Operator families."""
-    return families(ctx.snapshot)
-
-
-def families(snapshot: CatalogSnapshot) -> Iterator[Record]:
-    """Operator families; each class of an extension is a family of its own, with the oid of the class."""
-    for oid, method, name, schema, owner in lines_of("pg_opfamily"):
-        yield _family(int(oid), int(method), name, int(schema), int(owner))
-    for row in pgdata.opclasses():
-        extension = snapshot.extensions.named(row.extension)
-        if extension is not None:
-            yield _family(row.oid, row.opcmethod, row.opcname, extension.schema_id, row.opcowner)
-
-
-def _family(oid: int, method: int, name: str, schema: int, owner: int) -> Record:
-    return {"oid": oid, "opfmethod": method, "opfname": name, "opfnamespace": schema, "opfowner": owner}

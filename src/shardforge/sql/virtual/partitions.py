@@ -23,7 +23,7 @@ def pg_partitioned_table(ctx: VirtualContext) -> Iterator[Record]:
         columns = table.partitioning.columns
         parts = [IndexColumn(c.column_id, c.expression, c.type_oid, operator_class=c.operator_class) for c in columns]
         method = "hash" if table.partitioning.strategy == HASH else "btree"
-        classes = [class_of(method, part) for part in parts]
+        classes = [0 if (found := class_of(method, part)) is None else found.oid for part in parts]
         expressions = [part.expression for part in parts if part.expression is not None]
         yield {
             "partrelid": table.id,
@@ -31,7 +31,7 @@ def pg_partitioned_table(ctx: VirtualContext) -> Iterator[Record]:
             "partnatts": len(parts),
             "partdefid": _default(ctx, table),
             "partattrs": vector([part.column_id for part in parts]),
-            "partclass": vector([0 if found is None else found.oid for found in classes]),
+            "partclass": vector([column.own_class or oid for column, oid in zip(columns, classes, strict=True)]),
             "partcollation": vector(
                 [_collation(table, column, part) for column, part in zip(columns, parts, strict=True)]
             ),

@@ -26,7 +26,14 @@ from shardforge.sql.catalog.descriptors import (
     View,
 )
 from shardforge.sql.catalog.inheritance import OWN
-from shardforge.sql.catalog.named_objects import Collation, ExtendedStatistics, SearchConfiguration, SearchDictionary
+from shardforge.sql.catalog.named_objects import (
+    Collation,
+    ExtendedStatistics,
+    OperatorClass,
+    OperatorFamily,
+    SearchConfiguration,
+    SearchDictionary,
+)
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS
 from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.privileges import list_text
@@ -59,6 +66,8 @@ OPERATOR: Final = 2617
 ACCESS_METHOD: Final = 2601
 OPCLASS: Final = 2616
 OPFAMILY: Final = 2753
+FAMILY_OPERATOR: Final = 2602
+FAMILY_FUNCTION: Final = 2603
 CAST: Final = 2605
 EXTENSION: Final = 3079
 REWRITE: Final = 2618
@@ -73,6 +82,8 @@ HEAP, BTREE, HASH = 2, 403, 405
 TABLES: Final[dict[type, int]] = {
     Collation: COLLATION,
     ExtendedStatistics: EXTENDED_STATISTICS,
+    OperatorClass: OPCLASS,
+    OperatorFamily: OPFAMILY,
     Publication: 6104,
     Subscription: 6100,
     SearchConfiguration: SEARCH_CONFIGURATION,

@@ -106,7 +106,7 @@ def test_a_hash_of_texts_is_that_of_postgresql_with_the_same_library() -> None:
     if not same:
         pytest.skip("ICU 72 is not installed")
     key = icu.key_function(same[0], "und-u-ks-level2", deterministic=False)
-    assert [partition_hash([key(text)], [BYTEA]) % 3 for text in ("ann", "Bob", "CY", "dee", "Émile")] == [
+    assert [partition_hash([key(text)], [BYTEA], {}) % 3 for text in ("ann", "Bob", "CY", "dee", "Émile")] == [
         2,
         0,
         1,

@@ -13,7 +13,7 @@ from msgspec import NODEFAULT, Struct
 from msgspec.structs import FieldInfo, fields, replace
 
 from shardforge.sql.catalog.extensions import PGAUDIT, Extension
-from shardforge.sql.catalog.named_objects import SearchDictionary
+from shardforge.sql.catalog.named_objects import OfMethod, SearchDictionary
 from shardforge.versions import OLDEST, ClusterVersion, Declared, too_early
 
 S = TypeVar("S", bound=Struct)
@@ -28,6 +28,8 @@ def checked_version(descriptor: Struct, allowed: ClusterVersion) -> ClusterVersi
         used.append((ClusterVersion.V0_6, "the text search template ispell"))
     if isinstance(descriptor, Extension) and descriptor.name == PGAUDIT:
         used.append((ClusterVersion.V0_6, f'extension "{PGAUDIT}"'))
+    if isinstance(descriptor, OfMethod):
+        used.append((ClusterVersion.V0_6, "an operator class or family"))
     since, name = max(used, default=(OLDEST, ""))
     if since > allowed:
         raise too_early(name, since)

@@ -53,7 +53,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.drop.descriptions import describe, describe_operator, visible_name
 from shardforge.sql.ddl.drop.plan import DropPlan
-from shardforge.sql.ddl.drop.reverse_index import Mentions, used_by
+from shardforge.sql.ddl.drop.reverse_index import Mentions, used_by, used_by_key
 from shardforge.sql.ddl.tables.partition_keys import is_in_key
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.stored.expressions import columns_of
@@ -93,6 +93,20 @@ class Dependents:
                 self._add_part(plan.policies, table, policy, because)
         if not column:
             self._expressions(oid, because)
+            self._classes(oid, because)
+
+    def _classes(self, oid: int, because: str) -> None:
+        """Add the operator classes and the members of families that name an object."""
+        for found in self._mentions.classes(oid):
+            if found.family == oid:  # it goes silently
+                self._plan.objects[found.id] = found
+            self._object(found, because)
+            self._of_object(found)
+        for family, member in self._mentions.members(oid):
+            self._plan.members[member.oid] = family
+            if (needing := self._catalog.objects.get(member.of_class)) is not None:
+                self._object(needing, because)
+                self._of_object(needing)
 
     def _expressions(self, oid: int, because: str) -> None:
         """Add the routines, domains and parts of tables whose expressions or types name an object."""
@@ -258,7 +272,7 @@ class Dependents:
             self._plan.reports.append((describe(self._ddl, found), because))
 
     def _of_object(self, found: NamedObject) -> None:
-        """Follow the dependents of a configuration or dictionary of text search."""
+        """Follow the dependents of a collation, an operator class or another named object."""
         if found.id in self._followed:
             return
         self._followed.add(found.id)
@@ -328,6 +342,8 @@ class Dependents:
         types = (row.oid for row in pgdata.extension_types() if pgdata.extension_of(row.oid) == extension.name)
         for oid in (*types, *(row.oid for row in pgdata.procs(extension.name))):
             self.of_name(oid, self._of_extensions(oid))
+        for operator in pgdata.operators(extension.name):
+            self._classes(operator.oid, f"extension {extension.name}")
 
     def _index(self, table: Table, index: Index, because: str) -> None:
         if index.id not in self._plan.indexes:
@@ -445,7 +461,7 @@ class Dependents:
         def named(text: str | None) -> bool:
             return text is not None and used in oids_named(text)
 
-        if table.partitioning is not None and any(named(part.expression) for part in table.partitioning.columns):
+        if table.partitioning is not None and any(used in used_by_key(part) for part in table.partitioning.columns):
             self._add(table, because)
         if table.id in self._plan.relations:
             return

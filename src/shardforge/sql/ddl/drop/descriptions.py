@@ -11,9 +11,8 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
-from shardforge.sql.catalog.kinds import KIND_OF
 from shardforge.sql.catalog.named_objects import NamedObject
-from shardforge.sql.catalog.object_names import object_name
+from shardforge.sql.catalog.object_names import described
 from shardforge.sql.catalog.routine_parts import Operator, Parameter
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
@@ -37,7 +36,7 @@ def visible_name(ddl: Ddl, relation: StoredRelation) -> str:
 def describe(ddl: Ddl, relation: StoredRelation | UserType | Routine | NamedObject) -> str:
     """The object as messages name it: `table t`."""
     if isinstance(relation, NamedObject):
-        return f"{KIND_OF[type(relation)]} {object_name(ddl.catalog, relation, ddl.search_path)}"
+        return described(ddl.catalog, relation, ddl.search_path)
     if isinstance(relation, Routine):
         schema = ddl.catalog.schema_by_id(relation.schema_id)
         found = [known for known in ddl.catalog.routines.named(relation.name) if known.routine.id == relation.id]

@@ -11,7 +11,6 @@ from typing import Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.indexes.create_index import check_method
 from shardforge.sql.ddl.names import sql_words, strings
 
 _ABSENT: Final = {
@@ -22,8 +21,6 @@ _ABSENT: Final = {
     "OBJECT_FOREIGN_SERVER": "server",
     "OBJECT_FOREIGN_TABLE": "foreign table",
     "OBJECT_LANGUAGE": "language",
-    "OBJECT_OPCLASS": "operator class",
-    "OBJECT_OPFAMILY": "operator family",
     "OBJECT_STATISTIC_EXT": "statistics object",
     "OBJECT_TSPARSER": "text search parser",
     "OBJECT_TSTEMPLATE": "text search template",
@@ -39,14 +36,10 @@ def drop_absent(ddl: Ddl, node: Node, kind: str) -> str:
         raise unsupported(f"DROP {sql_words(kind)}")
     for item in node["objects"]:
         names = strings(item["List"]["items"]) if "List" in item else [item["String"]["sval"]]
-        method = ""
-        if kind in ("OBJECT_OPCLASS", "OBJECT_OPFAMILY"):
-            check_method(ddl, {"accessMethod": names[0], "indexParams": []})
-            method = f' for access method "{names.pop(0)}"'
         if names[-1] in _PRESENT:
             needs = "it is required by the database system"
             raise QueryError(f"cannot drop {word} {names[-1]} because {needs}", "2BP01")
-        text = f'{word} "{".".join(names)}" does not exist{method}'
+        text = f'{word} "{".".join(names)}" does not exist'
         if not node.get("missing_ok"):
             raise QueryError(text, "42704")
         ddl.notice(f"{text}, skipping")

@@ -23,7 +23,7 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
-from shardforge.sql.catalog.named_objects import NamedObject
+from shardforge.sql.catalog.named_objects import NamedObject, OperatorFamily
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor, StoredRelation
 from shardforge.sql.ddl.context import Ddl
@@ -51,6 +51,8 @@ class DropPlan:
     rules: dict[int, tuple[Table | View, Rule]] = field(default_factory=dict)
     indexes: dict[int, tuple[Table, Index]] = field(default_factory=dict)
     """The dropped indexes of tables that stay."""
+    members: dict[int, OperatorFamily] = field(default_factory=dict)
+    """The families that lose an operator or a support function, by the member's oid."""
     parts: dict[tuple[int, int], str] = field(default_factory=dict)
     """Operators, constraints and attributes that the caller removes itself: their descriptions, by oid and column."""
 

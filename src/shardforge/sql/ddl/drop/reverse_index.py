@@ -24,7 +24,9 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
+from shardforge.sql.catalog.named_objects import FamilyMember, OperatorClass, OperatorFamily
 from shardforge.sql.catalog.operator_classes import class_of
+from shardforge.sql.catalog.partitioning import PartitionColumn
 from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.rules import Rule
@@ -35,6 +37,7 @@ from shardforge.sql.catalog.typenames import (
     relations_named,
     row_types_of,
     texts_of,
+    type_below,
     types_below,
     types_of,
 )
@@ -126,6 +129,16 @@ class Mentions:
         """The composite types with an attribute of one of the types."""
         return [one for one in self._catalog.types_referring(oids, _in_type) if isinstance(one, CompositeType)]
 
+    def classes(self, oid: int) -> list[OperatorClass]:
+        """The operator classes of a family or for a type. A database has few, so they need no index."""
+        every = self._catalog.objects.of_kind(OperatorClass)
+        return [one for one in every if oid == one.family or oid in type_below(one.type_oid)]
+
+    def members(self, *oids: int) -> list[tuple[OperatorFamily, FamilyMember]]:
+        """The members of operator families that name one of the oids."""
+        families = self._catalog.objects.of_kind(OperatorFamily)
+        return [(family, one) for family in families for one in family.members if not _in_member(one).isdisjoint(oids)]
+
     def extension_users(self, name: str) -> list[Table | View]:
         """The tables and views that use a type, a function or an operator class of an extension."""
         return self._relations([("user", name)], _of_extensions)
@@ -159,6 +172,8 @@ def _in_relation(relation: StoredRelation) -> set[int]:
         return set()
     found = types_of(relation).union(*map(oids_named, texts_of(relation)))
     found.update(*map(used_by, relation.triggers))
+    if isinstance(relation, Table) and relation.partitioning is not None:
+        found.update(*map(used_by_key, relation.partitioning.columns))
     query = relation.query if isinstance(relation, Table) else relation
     return found if query is None else found.union(query.depends_on_types, query.depends_on_routines)
 
@@ -166,6 +181,17 @@ def _in_relation(relation: StoredRelation) -> set[int]:
 def used_by(trigger: Trigger) -> set[int]:
     """The function of a trigger, and all that its WHEN names."""
     return {trigger.routine, *oids_named(trigger.condition or "")}
+
+
+def used_by_key(part: PartitionColumn) -> set[int]:
+    """The objects that a part of a partition key names."""
+    return {part.own_class, part.hash_function, *oids_named(part.expression or "")} - {0}
+
+
+def _in_member(member: FamilyMember) -> set[int]:
+    return (
+        {member.target, member.sort_family, member.of_class} - {0} | type_below(member.left) | type_below(member.right)
+    )
 
 
 def _in_query(query: View | Rule) -> Iterable[int]:

@@ -14,6 +14,7 @@ from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.errors import QueryError
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import ForeignKey, Sequence, Table, View
+from shardforge.sql.catalog.named_objects import OperatorFamily
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.replication.publishing import publications
 from shardforge.sql.catalog.snapshot import (
@@ -76,6 +77,8 @@ _TAGS: Final = {
     "OBJECT_ROUTINE": "DROP ROUTINE",
     "OBJECT_AGGREGATE": "DROP AGGREGATE",
     "OBJECT_PUBLICATION": "DROP PUBLICATION",
+    "OBJECT_OPCLASS": "DROP OPERATOR CLASS",
+    "OBJECT_OPFAMILY": "DROP OPERATOR FAMILY",
     "OBJECT_COLLATION": "DROP COLLATION",
     "OBJECT_STATISTIC_EXT": "DROP STATISTICS",
     "OBJECT_TSCONFIGURATION": "DROP TEXT SEARCH CONFIGURATION",
@@ -292,7 +295,7 @@ async def carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> No
 async def drop_users(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:
     """Drop what depends on the `parts` of a plan. The caller has checked its rights on these. Raises: 2BP01."""
     mentions, named = Mentions(ddl.catalog), [oid for oid, _ in plan.parts]
-    if plan.reports or mentions.holders(named) or mentions.bodies(*named):
+    if plan.reports or mentions.holders(named) or mentions.bodies(*named) or mentions.members(*named):
         with ddl.permitted():
             await _carry_out(ddl, plan, what, cascade=cascade)
 
@@ -326,7 +329,7 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
         await ddl.lock_exclusively(other)
     for parent in [table for relation in plan.relations.values() for table in _parents(ddl, relation)]:
         await ddl.lock(parent, TableLockMode.SHARE_UPDATE_EXCLUSIVE)  # who reads its children has locked these
-    for gone in (*plan.types.values(), *plan.objects.values(), *plan.domain_checks.values()):
+    for gone in (*plan.types.values(), *plan.objects.values(), *plan.domain_checks.values(), *plan.members.values()):
         await ddl.lock_type(gone, TableLockMode.ACCESS_EXCLUSIVE)
     if ddl.may_repeat and ddl.catalog is not expanded:  # who held those locks may have made more dependents
         raise OutdatedError
@@ -377,6 +380,10 @@ async def remove(ddl: Ddl, plan: DropPlan) -> None:
         changes.append(
             ddl.change(replace(domain, checks=checks, constraint_comments=comments, version=domain.version + 1))
         )
+    for family in ddl.catalog.objects.of_kind(OperatorFamily) if plan.members else ():
+        members = tuple(member for member in family.members if member.oid not in plan.members)
+        if members != family.members:
+            changes.append(ddl.change(replace(family, members=members, version=family.version + 1)))
     database = ddl.catalog.database
     kept = tuple(entry for entry in database.default_acls if entry.schema not in plan.schemas)
     if kept != database.default_acls:

@@ -15,7 +15,8 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table, View
 from shardforge.sql.catalog.indexes import NEAREST
-from shardforge.sql.catalog.operator_classes import OF_EXTENSIONS, class_named, default_class
+from shardforge.sql.catalog.object_names import refuse_own_class, require_method
+from shardforge.sql.catalog.operator_classes import class_named, default_class
 from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
@@ -33,7 +34,6 @@ from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.registry import format_type
 
-_METHODS: Final = ("btree", "hash", "gin", "gist", "spgist", "brin")
 _SINGLE: Final = ("hash", "spgist", *NEAREST)
 """The access methods whose indexes have one column."""
 _IN_ORDER: Final = ("gist", "spgist", "brin", "bloom")
@@ -120,9 +120,7 @@ def check_kept(index: Index) -> None:
 def check_method(ddl: Ddl, node: Node) -> None:
     """Raises: 42704 for an access method that there is not, 0A000 for what one cannot do."""
     method = node.get("accessMethod", "btree")
-    source = OF_EXTENSIONS.get(method)
-    if method not in _METHODS and (source is None or ddl.catalog.extensions.named(source) is None):
-        raise QueryError(f'access method "{method}" does not exist', "42704")
+    require_method(ddl.catalog, method)
     if method != "btree" and node.get("unique"):
         raise QueryError(f'access method "{method}" does not support unique indexes', "0A000")
     if method not in ("btree", "gist", "spgist") and node.get("indexIncludingParams"):
@@ -150,6 +148,7 @@ def index_part(ddl: Ddl, table: Table, node: Node, method: str) -> IndexColumn:
         column_id, type_oid = column.id, column.type_oid
     else:
         column_id, expression, type_oid = expressions.index_key(ddl, table, node["expr"])
+    refuse_own_class(ddl.catalog, method, strings(node.get("opclass", [])), ddl.search_path)
     sources = CORE | {extension.name for extension in ddl.catalog.extensions}
     if method not in ("btree", "hash"):
         _check_unordered(method, node, type_oid, sources)
@@ -159,7 +158,7 @@ def index_part(ddl: Ddl, table: Table, node: Node, method: str) -> IndexColumn:
     if "collation" in node:
         wanted = check_collation(ddl, {"collname": node["collation"]}, type_oid)
         part = replace(part, collation="" if wanted == collation_below(table, part) else wanted or "default")
-    if "opclass" in node:
+    if node.get("opclass"):
         check_class_options(node.get("opclassopts", []))
         named = class_named(method, strings(node["opclass"])[-1], type_oid, sources)
         part = replace(part, operator_class="" if named == default_class(method, type_oid) else named.opcname)

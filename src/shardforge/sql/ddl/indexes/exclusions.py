@@ -33,7 +33,7 @@ from shardforge.sql.execute.constraints.exclusions import Comparison
 from shardforge.sql.pgdata import OperatorRow, operator_by_oid
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.types.registry import format_type
-from shardforge.sql.virtual.indexes import families
+from shardforge.sql.virtual.operator_classes import families
 
 _OF_RANGES: Final = ("=", "&&", "-|-")
 _OF_SHAPES: Final = ("~=", "&&")

@@ -198,6 +198,27 @@ async def own_operator(ddl: Ddl, target: Node, owner: int) -> None:
     await _put(ddl, known.routine, [replace(o, owner=owner) if o is operator else o for o in known.routine.operators])
 
 
+async def move_operator(ddl: Ddl, target: Node, schema_name: str) -> None:
+    """ALTER OPERATOR ... SET SCHEMA. Raises: 23505 for a taken name, as PostgreSQL does."""
+    known, operator = altered_operator(ddl, target)
+    schema, old = (
+        ddl.catalog.schema_for_lookup(schema_name, ddl.search_path),
+        ddl.catalog.schema_by_id(operator.schema_id),
+    )
+    if schema.id == operator.schema_id:
+        return
+    if schema.temporary_session or (old is not None and old.temporary_session):
+        raise QueryError("cannot move objects into or out of temporary schemas", "0A000")
+    if ddl.ctx.access is not None:
+        ownership.check_place(ddl.ctx.access, ddl.catalog, schema.id)
+    await ddl.keep([("schema", schema.id)])
+    for _, other in _named(ddl, operator.name):
+        if (other.schema_id, other.left, other.right) == (schema.id, operator.left, operator.right):
+            raise QueryError(f'operator {operator.name} already exists in schema "{schema.name}"', "23505")
+    moved = replace(operator, schema_id=schema.id)
+    await _put(ddl, known.routine, [moved if one is operator else one for one in known.routine.operators])
+
+
 async def comment_on_operator(ddl: Ddl, target: Node, text: str | None) -> None:
     """COMMENT ON OPERATOR."""
     known, operator = altered_operator(ddl, target)

@@ -179,7 +179,7 @@ async def _build(
         table = build.add_default(ddl, table, column, extras.sequences)
         table = build.add_generated(ddl, table, column)
     if partition_by is not None:
-        partitioning = partitions.read_partitioning(ddl, table, partition_by)
+        partitioning = await partitions.read_partitioning(ddl, table, partition_by)
         table = with_text_order(ddl, table, replace(table, partitioning=partitioning))
     inherited = {check.name for check in definition.checks if check.inherited}
     for check in definition.checks:

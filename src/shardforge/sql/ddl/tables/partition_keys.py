@@ -6,6 +6,7 @@ Source: PostgreSQL 15, src/backend/catalog/partition.c (has_partition_attrs), sr
 from __future__ import annotations
 
 from shardforge.errors import QueryError
+from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Column, Index, Table
 from shardforge.sql.catalog.partitioning import PartitionColumn
 from shardforge.sql.ddl import expressions
@@ -72,3 +73,10 @@ def _check_equality(index: Index, column: Column) -> None:
     if "=" not in names:
         message = f'cannot match partition key to index on column "{column.name}" using non-equal operator "{names[0]}"'
         raise QueryError(message, "0A000")
+
+
+def check_referable(ddl: Ddl, table: Table) -> None:
+    """Raises: 0A000 if a foreign key could not find its rows at some level of a table."""
+    for level in with_partitions(ddl.catalog, table):
+        if level.partitioning is not None:
+            level.partitioning.check_referable()

@@ -22,6 +22,7 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bulk.formulas import Belongs, Level, Row
 from shardforge.sql.catalog.collations import is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, IndexColumn, Table, Trigger
+from shardforge.sql.catalog.object_names import own_class
 from shardforge.sql.catalog.partitioning import (
     ABOVE_ALL,
     HASH,
@@ -45,12 +46,13 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
 from shardforge.sql.ddl.indexes.create_index import index_part
 from shardforge.sql.ddl.indexes.exclusions import build_exclusion
-from shardforge.sql.ddl.names import schema_of
+from shardforge.sql.ddl.names import schema_of, strings
+from shardforge.sql.ddl.operator_classes.hash_keys import hashed_by
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_key, drop_key
 from shardforge.sql.ddl.tables.definition import CheckDefinition, ColumnDefinition, Definition
 from shardforge.sql.ddl.tables.like import key_like
-from shardforge.sql.ddl.tables.partition_keys import check_indexes, columns_in
+from shardforge.sql.ddl.tables.partition_keys import check_indexes, check_referable, columns_in
 from shardforge.sql.ddl.tables.text_orders import renewed
 from shardforge.sql.execute.dml.rowwriter import stored_positions
 from shardforge.sql.execute.expressions import compile_expression
@@ -70,7 +72,7 @@ _STRATEGIES: Final = {
 _NAMES: Final = {LIST: "list", RANGE: "range", HASH: "hash"}
 
 
-def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
+async def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
     """A PARTITION BY clause over the table's columns. Raises: 42703, 42P17."""
     strategy = _STRATEGIES[node["strategy"]]
     elements = [item["PartitionElem"] for item in node["partParams"]]
@@ -87,7 +89,9 @@ def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
             _check_computed_from(table, {build.existing_column(table, name).id})
         if "sval" in element.get("expr", {}).get("A_Const", {}):
             raise QueryError(f"partition key column {len(columns) + 1} has pseudo-type unknown", "42P16")
-        part = index_part(ddl, table, element, "btree")
+        named = strings(element.get("opclass", [])) if strategy == HASH else []
+        own = own_class(ddl.catalog, "hash", named, ddl.search_path)
+        part = index_part(ddl, table, element if own is None else {**element, "opclass": []}, "btree")
         if strategy != HASH and not can_be_key(part.type_oid):
             raise unsupported(f"partitioning by a column of type {format_type(part.type_oid)}")
         column = PartitionColumn(part.column_id, part.expression, part.type_oid, part.operator_class, part.collation)
@@ -96,8 +100,12 @@ def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
             column = replace(column, order=order, digest=digest)
         elif strategy == RANGE:
             column = replace(column, order=part.order, digest=part.digest)
-        columns.append(column)
+        columns.append(column if own is None else await hashed_by(ddl, column, own))
         _check_computed_from(table, columns_in(ddl, table, columns[-1]))
+        if own is not None and part.expression is not None and collation != part.collation:
+            raise unsupported("an operator class of your own on an expression over a column with a collation")
+    if any(one.own_class for one in columns) and any(one.order for one in columns):
+        raise unsupported("a partition key with a nondeterministic collation and an operator class of your own")
     return Partitioning(strategy, tuple(columns))
 
 
@@ -295,6 +303,10 @@ def inherited(parent: Table, into: Definition) -> None:
 
 async def join(ddl: Ddl, parent: Table, partition: Table, bound: PartitionBound, *, empty: bool) -> None:
     """Make a stored table a partition, with all that its table has."""
+    if partition.partitioning is not None and any(
+        ddl.existing_table(oid).referenced_by for oid in lineage(ddl, parent)
+    ):
+        check_referable(ddl, partition)
     await ddl.revise(partition, bound=bound)
     current = ddl.existing_table(parent.id)
     await ddl.revise(current, partitions=(*current.partitions, partition.id))

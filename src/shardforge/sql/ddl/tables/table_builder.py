@@ -43,7 +43,7 @@ from shardforge.sql.ddl.tables.definition import (
     KeyDefinition,
 )
 from shardforge.sql.ddl.tables.own_names import finding
-from shardforge.sql.ddl.tables.partition_keys import check_unique
+from shardforge.sql.ddl.tables.partition_keys import check_referable, check_unique
 from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, with_order, with_text_order
 from shardforge.sql.execute.constraints.key_types import check_comparable
 from shardforge.sql.parse.options import options_by_name
@@ -484,6 +484,7 @@ async def add_foreign_key(ddl: Ddl, table: Table, wanted: ForeignKeyDefinition, 
         delete_columns=_delete_columns(table, columns, wanted),
     )
     check_key_columns(ddl, table, key, target)
+    check_referable(ddl, target)
     if target.id != table.id:
         may_reference(ddl, target, key.target_columns)
     table = replace(table, foreign_keys=(*table.foreign_keys, key))

@@ -12,6 +12,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import column_order, order_of
 from shardforge.sql.catalog.descriptors import RangeType
+from shardforge.sql.catalog.object_names import refuse_own_class
 from shardforge.sql.catalog.operator_classes import class_named, default_class
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, split_name, strings
@@ -42,6 +43,7 @@ async def create_range(ddl: Ddl, node: Node) -> str:
         raise unsupported("a range type over a domain")
     known = default_class("btree", written.oid)
     if "subtype_opclass" in given:
+        refuse_own_class(ddl.catalog, "btree", _names(given["subtype_opclass"]), ddl.search_path)
         known = class_named("btree", _names(given["subtype_opclass"])[-1], written.oid)
     if known is None:
         raise QueryError(

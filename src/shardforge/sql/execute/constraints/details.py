@@ -66,7 +66,7 @@ class Viewer:
         """`(a, lower(b)) = (1, x)` for a row of a partitioned table."""
         assert table.partitioning is not None, "every row of an inheritance tree has its table"
         parts = [(part.column_id, part.expression, part.type_oid) for part in table.partitioning.columns]
-        names, texts = self._parts(table, parts, values)
+        names, texts = self._parts(table, parts, values[: len(parts)])  # hashes may follow
         return f"({', '.join(names)}) = ({', '.join(map(_cut, texts))})" if names else ""
 
     def _parts(

@@ -93,12 +93,13 @@ def pg_type_is_visible(context: EvalContext, oid: int) -> bool | None:
 
 
 implements("pg_operator_is_visible")(lambda oid: True if pgdata.operator_by_oid(oid) else None)
-implements(
-    "pg_opclass_is_visible",
-    "pg_opfamily_is_visible",
-    "pg_conversion_is_visible",
-    "pg_ts_parser_is_visible",
-)(lambda oid: True)
+implements("pg_conversion_is_visible", "pg_ts_parser_is_visible")(lambda oid: True)
+
+
+@implements("pg_opclass_is_visible", "pg_opfamily_is_visible", context=True)
+def class_is_visible(context: EvalContext, oid: int) -> bool | None:
+    """Whether the bare name finds this operator class or family. Those of extensions are found under any path."""
+    return oid in pgdata.EXTENSION_OIDS or context.catalog.object_is_visible(oid)
 
 
 _forward(lambda catalog: catalog.object_is_visible, "pg_collation_is_visible", "pg_statistics_obj_is_visible")

@@ -37,13 +37,19 @@ from shardforge.sql.catalog.routines import inputs, row_of, signature
 from shardforge.sql.catalog.sequences import SequenceFunctions, SequenceState
 from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation, Relation
-from shardforge.sql.catalog.typenames import catalog_row_type, catalog_table_of, extension_name, newer_name
+from shardforge.sql.catalog.typenames import (
+    catalog_row_type,
+    catalog_table_of,
+    extension_name,
+    hidden_schema,
+    newer_name,
+)
 from shardforge.sql.ddl.routines.bodies import bound_statements
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS
 from shardforge.sql.parse import parse_type_name
 from shardforge.sql.session.info.comments import comment_on
 from shardforge.sql.session.info.named_types import NamedType, NamedTypes
-from shardforge.sql.session.info.object_descriptions import describe_object
+from shardforge.sql.session.info.object_descriptions import describe_object, operator_signature
 from shardforge.sql.session.info.partition_trees import partition_ancestors, partition_tree
 from shardforge.sql.session.info.privilege_functions import has_privilege, has_role
 from shardforge.sql.session.info.published_tables import PublishedTables
@@ -250,6 +256,10 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         """The oid of the operator with a name and operand types. Raises: 42883, 42704."""
         return self._written(oids.REGOPERATOR, text)
 
+    def regoperator_out(self, oid: int) -> str:
+        """The operator's name with the types of its operands."""
+        return operator_signature(self, oid)
+
     def regproc_out(self, oid: int) -> str:
         """The function's name; with its schema when the bare name is not unique, as PostgreSQL shows it."""
         if oid == 0:
@@ -276,7 +286,9 @@ class CatalogFunctions(SearchObjects, PublishedTables):
             if pgdata.is_newer(oid):
                 name = newer_name(name, self.snapshot, self.search_path)
             elif name.isidentifier():
-                name = quote_identifier(name)
+                name = quote_qualified(hidden_schema(pgdata.extension_of(oid), self.snapshot, self.search_path), name)
+            if oid in pgdata.EXTENSION_OIDS and (row := pgdata.proc_by_oid(oid)) is not None:
+                types = f"{','.join(self.format_type(one, None) for one in row.proargtypes)})"
             return name + parenthesis + types
         name = quote_identifier(own.routine.name)
         schema = self.snapshot.schema_by_id(own.routine.schema_id)

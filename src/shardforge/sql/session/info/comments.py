@@ -14,6 +14,8 @@ from shardforge.sql.virtual.comments import system_descriptions
 _OF_NAMED_OBJECTS: Final = (
     None,
     "pg_collation",
+    "pg_opclass",
+    "pg_opfamily",
     "pg_statistic_ext",
     "pg_ts_config",
     "pg_ts_dict",

@@ -12,24 +12,23 @@ from typing import Final, Protocol
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import CompositeType, Sequence, Table, View
-from shardforge.sql.catalog.kinds import KIND_OF
-from shardforge.sql.catalog.object_names import object_by_id, object_name
-from shardforge.sql.catalog.operator_classes import ACCESS_METHODS
+from shardforge.sql.catalog.named_objects import OperatorFamily
+from shardforge.sql.catalog.object_names import described, object_by_id
+from shardforge.sql.catalog.operator_classes import METHOD_NAMES
 from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
-from shardforge.sql.catalog.typenames import visible_types
-from shardforge.sql.ddl.drop.descriptions import describe_operator
+from shardforge.sql.catalog.typenames import hidden_schema
 from shardforge.sql.extensions.built_in import PLPGSQL, PLPGSQL_OID
 from shardforge.sql.stored.holders import policy_by_oid, rule_by_oid, view_by_rule
 from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
-from shardforge.sql.types.integers import regoperator_text
 from shardforge.sql.types.registry import UNNAMED
 from shardforge.sql.types.textsearch_names import PARSER, TEMPLATES
 from shardforge.sql.virtual.functions import LANGUAGES
-from shardforge.sql.virtual.indexes import METHODS, families
+from shardforge.sql.virtual.indexes import METHODS
+from shardforge.sql.virtual.operator_classes import families
 
-_METHOD_NAMES: Final = {oid: name for name, oid in ACCESS_METHODS.items()} | {oid: name for oid, name, _, _ in METHODS}
+_METHOD_NAMES: Final = METHOD_NAMES | {oid: name for oid, name, _, _ in METHODS}
 _NEW_OBJECTS: Final = {"r": "relations", "S": "sequences", "f": "functions", "T": "types", "n": "schemas"}
 
 
@@ -122,12 +121,27 @@ def _function(catalog: ObjectNames, oid: int) -> str | None:
     return f"function {text}" if "(" in text else None
 
 
-def _operator(catalog: ObjectNames, oid: int) -> str | None:
+def operator_signature(catalog: ObjectNames, oid: int) -> str:
+    """The text of a regoperator. pg_dump writes the operators of a family by it."""
     for _, operator in catalog.snapshot.routines.operators():
         if operator.oid == oid:
-            described = describe_operator(catalog.snapshot, operator, catalog.search_path)
-            return visible_types(described, catalog.snapshot, catalog.search_path)
-    text = regoperator_text(oid)
+            schema = catalog.snapshot.schema_by_id(operator.schema_id)
+            hidden = None if schema is None or schema.name in catalog.search_path else schema.name
+            return _signature(catalog, hidden, operator.name, operator.left, operator.right)
+    row = pgdata.operator_by_oid(oid)
+    if row is None:
+        return str(oid)
+    hidden = hidden_schema(pgdata.extension_of(oid), catalog.snapshot, catalog.search_path)
+    return _signature(catalog, hidden, row.oprname, row.oprleft, row.oprright)
+
+
+def _signature(catalog: ObjectNames, schema: str | None, name: str, *sides: int) -> str:
+    place = "" if schema is None else f"{quote_identifier(schema)}."
+    return f"{place}{name}({','.join(catalog.format_type(side, None) if side else 'NONE' for side in sides)})"
+
+
+def _operator(catalog: ObjectNames, oid: int) -> str | None:
+    text = operator_signature(catalog, oid)
     return f"operator {text}" if "(" in text else None
 
 
@@ -143,13 +157,24 @@ def _class(catalog: ObjectNames, oid: int) -> str | None:
     for row in pgdata.opclasses():
         if row.oid == oid:
             return f"operator class {row.opcname} for access method {_METHOD_NAMES[row.opcmethod]}"
-    return None
+    return _object(catalog, oid)
 
 
 def _family(catalog: ObjectNames, oid: int) -> str | None:
     for row in families(catalog.snapshot):
         if row["oid"] == oid:
             return f"operator family {row['opfname']} for access method {_METHOD_NAMES[row['opfmethod']]}"
+    return _object(catalog, oid)
+
+
+def _member(catalog: ObjectNames, oid: int) -> str | None:
+    for family in catalog.snapshot.objects.of_kind(OperatorFamily):
+        for member in family.members:
+            if member.oid == oid:
+                types = ", ".join(catalog.format_type(side, None) for side in (member.left, member.right))
+                target = (_operator if member.kind == "operator" else _function)(catalog, member.target) or ""
+                place = f"{member.kind} {member.number} ({types}) of {_object(catalog, family.id)}"
+                return f"{place}:{target.removeprefix(member.kind)}"
     return None
 
 
@@ -194,9 +219,7 @@ def _language(catalog: ObjectNames, oid: int) -> str | None:
 
 def _object(catalog: ObjectNames, oid: int) -> str | None:
     found = object_by_id(catalog.snapshot, oid)
-    return (
-        None if found is None else f"{KIND_OF[type(found)]} {object_name(catalog.snapshot, found, catalog.search_path)}"
-    )
+    return None if found is None else described(catalog.snapshot, found, catalog.search_path)
 
 
 def _search_parser(catalog: ObjectNames, oid: int) -> str | None:
@@ -210,6 +233,8 @@ def _search_template(catalog: ObjectNames, oid: int) -> str | None:
 
 _KINDS: Final[dict[str, Callable[[ObjectNames, int], str | None]]] = {
     "pg_am": _method,
+    "pg_amop": _member,
+    "pg_amproc": _member,
     "pg_attrdef": _default,
     "pg_authid": _role,
     "pg_cast": _cast,

@@ -1,0 +1,60 @@
+"""A user's operator class in PARTITION BY HASH.
+
+The key keeps the class's function, which places its rows. So that function cannot leave the family before the table.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql import pgdata
+from shardforge.sql.catalog.named_objects import OperatorClass, OperatorFamily
+from shardforge.sql.catalog.operator_classes import accepts
+from shardforge.sql.catalog.partitioning import PartitionColumn
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.functions.registry import is_implemented, signature
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import format_type
+
+
+def hash_slot(own: OperatorClass) -> tuple[str, int, int, int]:
+    """Where a family has the function that hashes a class's values with a seed."""
+    return "function", 2, own.type_oid, own.type_oid
+
+
+async def hashed_by(ddl: Ddl, column: PartitionColumn, own: OperatorClass) -> PartitionColumn:
+    """A part of a partition key with that class. Raises: 42804, 42P17, 0A000."""
+    what = f'operator class "{own.name}"'
+    if not accepts(own.type_oid, column.type_oid):
+        raise QueryError(f"{what} does not accept data type {format_type(column.type_oid)}", "42804")
+    await ddl.lock_type(own, TableLockMode.ACCESS_SHARE)
+    family = ddl.catalog.objects.get(own.family)
+    assert isinstance(family, OperatorFamily), "a class goes with its family"
+    family = await ddl.lock_type(family, TableLockMode.ACCESS_SHARE)
+    targets = {member.slot: member.target for member in family.members}
+    function, equality = targets.get(hash_slot(own)), targets.get(("operator", 1, own.type_oid, own.type_oid))
+    if function is None:
+        lack = f"is missing support function 2 for type {format_type(own.type_oid)}"
+        raise QueryError(f"{what} of access method hash {lack}", "42P17")
+    if equality is not None and not _is_usual_equality(ddl, equality):  # a unique index might not hold
+        raise unsupported(f"partitioning by {what}, which has an equality of its own,")
+    known = ddl.catalog.routines.get(function)
+    row = pgdata.proc_by_oid(function) or (None if known is None else known.row)
+    assert row is not None, "a member goes with its function"
+    if row.proretset or not accepts(row.proargtypes[0], own.type_oid) or row.proargtypes[1] != oids.INT8:
+        raise QueryError(f"support function 2 of {what} must hash a value of its type with a bigint seed", "42P17")
+    if pgdata.proc_by_oid(function) and not is_implemented(row):
+        raise unsupported(f"function {signature(row)}")
+    if row.provolatile != "i":  # UPDATE and DELETE find the partition of a row by hashing it again
+        raise QueryError(f"support function 2 of {what} must be marked IMMUTABLE", "42P17")
+    return replace(column, own_class=own.id, hash_function=function)
+
+
+def _is_usual_equality(ddl: Ddl, operator: int) -> bool:
+    """Whether an operator is a built-in `=`, or another name for one."""
+    if (row := pgdata.operator_by_oid(operator)) is not None:
+        return row.oprname == "="
+    functions = {known.routine.id for known, own in ddl.catalog.routines.operators() if own.oid == operator}
+    return any(usual.oprcode in functions for usual in pgdata.operators_named("="))

@@ -1,0 +1,196 @@
+"""Reads and checks the OPERATOR and FUNCTION items of an operator class or family.
+
+Source: PostgreSQL 15, section 38.16 and ALTER OPERATOR FAMILY.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql import pgdata
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.catalog.named_objects import FamilyMember, OperatorFamily
+from shardforge.sql.catalog.object_names import object_named
+from shardforge.sql.catalog.routines import operator_row
+from shardforge.sql.catalog.snapshot import PG_CATALOG
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.names import split_name, strings
+from shardforge.sql.ddl.types import type_name
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import format_type
+
+KINDS: Final = {1: "operator", 2: "function", 3: "storage"}
+"""By the parser's `itemtype`."""
+_ANY_NUMBER: Final = 32767
+
+
+class Method(NamedTuple):
+    """The highest numbers of an access method's members, and the number of its function for options."""
+
+    operators: int
+    functions: int
+    options: int
+    has_distances: bool = False
+
+
+METHODS: Final = {
+    "btree": Method(5, 5, 5),
+    "hash": Method(1, 3, 3),
+    "gist": Method(_ANY_NUMBER, 11, 10, has_distances=True),
+    "spgist": Method(_ANY_NUMBER, 7, 7, has_distances=True),
+    "gin": Method(_ANY_NUMBER, 7, 7),
+    "brin": Method(_ANY_NUMBER, 15, 5),
+}
+
+
+class _Signature(NamedTuple):
+    """What a support function takes and returns. `operands` are the arguments that have the types which it is for."""
+
+    name: str
+    arguments: int
+    result: int
+    operands: tuple[int, ...] = ()
+
+
+_SIGNATURES: Final = {
+    ("btree", 1): _Signature("btree comparison functions", 2, oids.INT4, (0, 1)),
+    ("btree", 2): _Signature("btree sort support functions", 1, oids.VOID),
+    ("btree", 3): _Signature("btree in_range functions", 5, oids.BOOL, (0, 2)),
+    ("btree", 4): _Signature("btree equal image functions", 1, oids.BOOL),
+    ("hash", 1): _Signature("hash function 1", 1, oids.INT4, (0, 0)),
+    ("hash", 2): _Signature("hash function 2", 2, oids.INT8, (0, 0)),
+}
+_COUNTS: Final = {1: "one argument", 2: "two arguments", 5: "five arguments"}
+
+
+def member_type(ddl: Ddl, node: Node) -> int:
+    """A type that a class or member is for. Raises: 0A000 for a domain."""
+    written = type_name(ddl, node)
+    if written.domain:
+        raise unsupported("an operator class or family for a domain")
+    return written.oid
+
+
+def written_types(ddl: Ddl, item: Node) -> tuple[int, ...]:
+    """The left and the right type behind an item's number, or none. Raises: 42601."""
+    types = [member_type(ddl, one["TypeName"]) for one in item.get("class_args", [])]
+    if len(types) > 2:
+        raise QueryError("one or two argument types must be specified", "42601")
+    return (types[0], types[-1]) if types else ()
+
+
+def number_of(method: str, item: Node) -> int:
+    """Raises: 42P17 for a number that the access method has not."""
+    kind, number = KINDS[item["itemtype"]], int(item.get("number", 0))
+    highest = METHODS[method].operators if kind == "operator" else METHODS[method].functions
+    if not 1 <= number <= highest:
+        raise QueryError(f"invalid {kind} number {number}, must be between 1 and {highest}", "42P17")
+    return number
+
+
+async def read_members(ddl: Ddl, method: str, items: Sequence[Node], class_type: int = 0) -> list[FamilyMember]:
+    """New members, whose targets nobody can drop meanwhile. `class_type` stands for types that are not written."""
+    members: list[FamilyMember] = []
+    for item in items:
+        kind = KINDS[item["itemtype"]]
+        if kind == "storage":
+            raise QueryError("STORAGE cannot be specified in ALTER OPERATOR FAMILY", "42601")
+        new = await (_operator if kind == "operator" else _function)(ddl, method, item, class_type)
+        if any(member.slot == new.slot for member in members):
+            types = f"({format_type(new.left)},{format_type(new.right)})"
+            raise QueryError(f"{kind} number {new.number} for {types} appears more than once", "42P17")
+        members.append(new)
+    return members
+
+
+async def _operator(ddl: Ddl, method: str, item: Node, class_type: int) -> FamilyMember:
+    number, given = number_of(method, item), item["name"].get("objargs", [])
+    if not given and not class_type:
+        raise QueryError("operator argument types must be specified in ALTER OPERATOR FAMILY", "42601")
+    if not all(given):
+        raise QueryError("index operators must be binary", "42P17")
+    left, right = [member_type(ddl, one["TypeName"]) for one in given] or (class_type, class_type)
+    row, sort_family = _operator_named(ddl, strings(item["name"]["objname"]), left, right), 0
+    if "order_family" in item:
+        order = object_named(ddl.catalog, OperatorFamily, ["btree", *strings(item["order_family"])], ddl.search_path)
+        if not METHODS[method].has_distances:
+            raise QueryError(f'access method "{method}" does not support ordering operators', "42P17")
+        if order.id >= FIRST_USER_OID:
+            await ddl.lock_type(order, TableLockMode.ACCESS_SHARE)
+        sort_family = order.id
+    elif row.oprresult != oids.BOOL:
+        raise QueryError("index search operators must return boolean", "42P17")
+    await ddl.keep([("routine", row.oprcode)])  # DROP OPERATOR locks the function
+    row = _operator_named(ddl, strings(item["name"]["objname"]), left, right)  # and may just have ended
+    return FamilyMember(await ddl.new_oid(), "operator", number, left, right, row.oid, sort_family)
+
+
+async def _function(ddl: Ddl, method: str, item: Node, class_type: int) -> FamilyMember:
+    number, row, types = number_of(method, item), _function_named(ddl, item["name"]), written_types(ddl, item)
+    if number == METHODS[method].options:
+        _check_options_function(row, {*types, class_type} - {0})
+    elif (wanted := _SIGNATURES.get((method, number))) is not None:
+        _check_signature(wanted, row, types)
+        types = types or tuple(row.proargtypes[place] for place in wanted.operands)
+    if not types and not class_type:
+        raise QueryError("associated data types must be specified for index support function", "42P17")
+    left, right = types or (class_type, class_type)
+    await ddl.keep([("routine", row.oid)])
+    return FamilyMember(await ddl.new_oid(), "function", number, left, right, row.oid)
+
+
+def _check_options_function(row: pgdata.ProcRow, types: set[int]) -> None:
+    if len(types) > 1:
+        message = "left and right associated data types for operator class options parsing functions must match"
+        raise QueryError(message, "42P17")
+    if (row.proargtypes, row.prorettype) != ((oids.INTERNAL,), oids.VOID):
+        raise QueryError("invalid operator class options parsing function", "42P17")
+
+
+def _check_signature(wanted: _Signature, row: pgdata.ProcRow, types: tuple[int, ...]) -> None:
+    if wanted is _SIGNATURES["btree", 2] and row.proargtypes != (oids.INTERNAL,):
+        raise QueryError(f'{wanted.name} must accept type "internal"', "42P17")
+    if len(row.proargtypes) != wanted.arguments:
+        raise QueryError(f"{wanted.name} must have {_COUNTS[wanted.arguments]}", "42P17")
+    if row.prorettype != wanted.result:
+        raise QueryError(f"{wanted.name} must return {format_type(wanted.result)}", "42P17")
+    if wanted is _SIGNATURES["btree", 4] and len(set(types)) > 1:
+        raise QueryError(f"{wanted.name} must not be cross-type", "42P17")
+
+
+def _places(ddl: Ddl, names: list[str]) -> Iterator[tuple[int, frozenset[str]]]:
+    """The schemas in which a name is sought, each with the sources of its built-in functions and operators."""
+    catalog, path, (written, _) = ddl.catalog, ddl.search_path, split_name(ddl, names)
+    on_path = map(catalog.schema_by_name, path if "pg_catalog" in path else ("pg_catalog", *path))
+    for schema in filter(None, on_path) if written is None else [catalog.schema_for_lookup(written, path)]:
+        if not schema.temporary_session:
+            yield schema.id, pgdata.CORE if schema.id == PG_CATALOG else catalog.sources((schema.name,)) - pgdata.CORE
+
+
+def _operator_named(ddl: Ddl, names: list[str], left: int, right: int) -> pgdata.OperatorRow:
+    for schema, sources in _places(ddl, names):
+        own = (operator_row(*one) for one in ddl.catalog.routines.operators(names[-1]) if one[1].schema_id == schema)
+        for row in (*pgdata.operators_named(names[-1], sources), *own):
+            if (row.oprleft, row.oprright) == (left, right):
+                return row
+    raise QueryError(f"operator does not exist: {format_type(left)} {'.'.join(names)} {format_type(right)}", "42883")
+
+
+def _function_named(ddl: Ddl, target: Node) -> pgdata.ProcRow:
+    names = strings(target["objname"])
+    visible: dict[tuple[int, ...], pgdata.ProcRow] = {}
+    for schema, sources in _places(ddl, names):
+        own = (one.row for one in ddl.catalog.routines.named(names[-1]) if one.routine.schema_id == schema)
+        for row in (*pgdata.procs_named(names[-1], sources), *own):
+            if row.prokind == "f":
+                visible.setdefault(row.proargtypes, row)
+    types = tuple(type_name(ddl, one["TypeName"]).oid for one in target.get("objargs", []))
+    found = [row for row in visible.values() if target.get("args_unspecified") or row.proargtypes == types]
+    if len(found) > 1:
+        raise QueryError(f'function name "{".".join(names)}" is not unique', "42725")
+    if not found:
+        raise QueryError(f"function {'.'.join(names)}({', '.join(map(format_type, types))}) does not exist", "42883")
+    return found[0]

@@ -1,0 +1,128 @@
+"""CREATE OPERATOR CLASS, CREATE OPERATOR FAMILY, and ALTER OPERATOR FAMILY ... ADD or DROP.
+
+Invariant: whoever changes a family's members or adds a class to it holds the family's lock.
+Source: PostgreSQL 15, the pages of these commands.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError, unsupported
+from shardforge.sql.catalog.kinds import KIND_OF
+from shardforge.sql.catalog.named_objects import FamilyMember, OfMethod, OperatorClass, OperatorFamily
+from shardforge.sql.catalog.object_names import for_method, require_method
+from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.ddl.drop.descriptions import describe
+from shardforge.sql.ddl.drop.reverse_index import Mentions
+from shardforge.sql.ddl.named_objects import altered_object, creation_place
+from shardforge.sql.ddl.names import strings
+from shardforge.sql.ddl.operator_classes.hash_keys import hash_slot
+from shardforge.sql.ddl.operator_classes.members import (
+    KINDS,
+    METHODS,
+    member_type,
+    number_of,
+    read_members,
+    written_types,
+)
+from shardforge.sql.types.registry import format_type
+
+
+async def create_family(ddl: Ddl, node: Node) -> str:
+    """CREATE OPERATOR FAMILY."""
+    schema, name = creation_place(ddl, strings(node["opfamilyname"]))
+    method = _method(ddl, node, "create an operator family")
+    made = OperatorFamily(await ddl.new_oid(), name, schema.id, method, owner=ddl.owner)
+    _ensure_new(ddl, made)
+    await ddl.put(made)
+    return "CREATE OPERATOR FAMILY"
+
+
+async def create_class(ddl: Ddl, node: Node) -> str:
+    """CREATE OPERATOR CLASS. Without FAMILY, it joins the family of its own name, which is made if it is missing."""
+    schema, name = creation_place(ddl, strings(node["opclassname"]))
+    method, type_oid = _method(ddl, node, "create an operator class"), member_type(ddl, node["datatype"])
+    if method not in ("btree", "hash"):
+        raise unsupported(f"an operator class{for_method(method)}")
+    if "opfamilyname" in node:
+        family = await altered_object(ddl, [method, *strings(node["opfamilyname"])], OperatorFamily)
+    elif (namesake := ddl.catalog.objects.named(OperatorFamily, schema.id, name, method)) is not None:
+        family = await ddl.lock_type(namesake, TableLockMode.ACCESS_EXCLUSIVE)
+    else:
+        family = OperatorFamily(await ddl.new_oid(), name, schema.id, method, owner=ddl.owner)
+    items = [item["CreateOpClassItem"] for item in node["items"]]
+    members = await read_members(ddl, method, [item for item in items if "storedtype" not in item], type_oid)
+    stored = [member_type(ddl, item["storedtype"]) for item in items if "storedtype" in item]
+    if len(stored) > 1:
+        raise QueryError("storage type specified more than once", "42P17")
+    if stored not in ([], [type_oid]):
+        raise QueryError(f"storage type cannot be different from data type{for_method(method)}", "42P17")
+    made = OperatorClass(await ddl.new_oid(), name, schema.id, method, family.id, type_oid, ddl.owner)
+    _ensure_new(ddl, made)
+    await ddl.put(_with_members(family, members, [made, *Mentions(ddl.catalog).classes(family.id)]), made)
+    return "CREATE OPERATOR CLASS"
+
+
+async def alter_family(ddl: Ddl, node: Node) -> str:
+    """ALTER OPERATOR FAMILY ... ADD or DROP."""
+    method = _method(ddl, node, "alter an operator family")
+    family = await altered_object(ddl, [method, *strings(node["opfamilyname"])], OperatorFamily)
+    items = [item["CreateOpClassItem"] for item in node["items"]]
+    if node.get("isDrop"):
+        for item in items:
+            family = _without_member(ddl, family, item)
+        await ddl.revise(family)
+    else:
+        members = await read_members(ddl, method, items)
+        await ddl.put(_with_members(family, members, Mentions(ddl.catalog).classes(family.id)))
+    return "ALTER OPERATOR FAMILY"
+
+
+def _method(ddl: Ddl, node: Node, action: str) -> str:
+    """The access method of a statement that only a superuser may run. Raises: 42704, 42501, 0A000."""
+    method: str = node["amname"]
+    require_method(ddl.catalog, method)
+    if ddl.ctx.access is not None:
+        raise QueryError(f"must be superuser to {action}", "42501")
+    if method not in METHODS:
+        raise unsupported(f"an operator class or family{for_method(method)}")
+    return method
+
+
+def _ensure_new(ddl: Ddl, made: OfMethod) -> None:
+    if ddl.catalog.objects.named(type(made), made.schema_id, made.name, made.method) is not None:
+        raise QueryError(f'{KIND_OF[type(made)]} "{made.name}"{for_method(made.method)} already exists', "42710")
+
+
+def _shown(kind: str, number: int, left: int, right: int) -> str:
+    return f"{kind} {number}({format_type(left)},{format_type(right)})"
+
+
+def _with_members(family: OperatorFamily, new: list[FamilyMember], classes: list[OperatorClass]) -> OperatorFamily:
+    """A family with more members. A class needs the operators and the first function that are for its type alone."""
+    members = list(family.members)
+    for member in new:
+        if any(other.slot == member.slot for other in family.members):
+            raise QueryError(f'{_shown(*member.slot)} already exists in operator family "{family.name}"', "42710")
+        is_needed = member.kind == "operator" or member.number == 1
+        needing = (one.id for one in classes if is_needed and member.left == member.right == one.type_oid)
+        members.append(replace(member, of_class=next(needing, 0)))
+    return replace(family, members=tuple(members), version=family.version + 1)
+
+
+def _without_member(ddl: Ddl, family: OperatorFamily, item: Node) -> OperatorFamily:
+    """Raises: 42704, and 2BP01 if a class or a table needs the member."""
+    number, (left, right) = number_of(family.method, item), written_types(ddl, item)
+    slot = KINDS[item["itemtype"]], number, left, right
+    member = next((one for one in family.members if one.slot == slot), None)
+    if member is None:
+        raise QueryError(f'{_shown(*slot)} does not exist in operator family "{family.name}"', "42704")
+    mentions = Mentions(ddl.catalog)
+    hashing = [one.id for one in mentions.classes(family.id) if hash_slot(one) == slot]
+    user = ddl.catalog.objects.get(member.of_class) or next(iter(mentions.relations(*hashing)), None)
+    if user is not None:
+        what = f"{_shown(*slot)} of {describe(ddl, family)}"
+        raise QueryError(f"cannot drop {what} because {describe(ddl, user)} requires it", "2BP01")
+    return replace(family, members=tuple(one for one in family.members if one is not member))
