@@ -18,7 +18,7 @@ from shardforge.sql.catalog.descriptors import (
     View,
 )
 from shardforge.sql.catalog.kinds import KIND_OF
-from shardforge.sql.catalog.named_objects import NamedObject
+from shardforge.sql.catalog.named_objects import NamedObject, method_of
 from shardforge.sql.catalog.routines import signature
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Relation
 from shardforge.sql.stored.chosen_names import NAME_MAX
@@ -92,7 +92,7 @@ class Names:
             wanted = signature(like).removeprefix(like.name)
             return next((other for other in others if signature(other) == name + wanted), None)
         if isinstance(like, NamedObject):
-            return inside.objects.named(type(like), schema.id, name)
+            return inside.objects.named(type(like), schema.id, name, method_of(like))
         return inside.relation_in(schema, name) or inside.type_in(schema, name)
 
     def is_free(self, like: InSchema, name: str) -> bool:

@@ -31,6 +31,7 @@ from shardforge.sql.catalog.descriptors import (
     View,
     fields_of,
 )
+from shardforge.sql.catalog.named_objects import FamilyMember, OperatorFamily
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.typenames import type_below
@@ -241,6 +242,8 @@ def _alone(found: Object) -> Object:
     """An object without what would change the living database's other objects or statements."""
     if isinstance(found, Routine):
         return replace(found, operators=(), casts=())
+    if isinstance(found, OperatorFamily):
+        return replace(found, members=_members(found))
     if isinstance(found, Sequence):
         return replace(found, owned_by=None, identity=False)
     return replace(found, extension="") if isinstance(found, Domain) else found
@@ -250,6 +253,8 @@ def _is_alike(old: InSchema, known: object) -> bool:
     """Whether a living object can stand for an old one of its kind, which has living oids."""
     if isinstance(old, Enum) and isinstance(known, Enum):
         return {(one.name, one.order) for one in old.labels} <= {(one.name, one.order) for one in known.labels}
+    if isinstance(old, OperatorFamily) and isinstance(known, OperatorFamily):
+        return {(one.slot, one.target) for one in _members(old)} <= {(one.slot, one.target) for one in known.members}
     if isinstance(old, RangeType) and isinstance(known, RangeType):
         return old.subtype == known.subtype
     if isinstance(old, Domain) and isinstance(known, Domain):
@@ -260,6 +265,11 @@ def _is_alike(old: InSchema, known: object) -> bool:
         return False
     fields = _OF_ROUTINE if isinstance(old, Routine) else set(old.__struct_fields__) - _WITHOUT_MEANING
     return all(getattr(old, field) == getattr(known, field) for field in fields)
+
+
+def _members(family: OperatorFamily) -> tuple[FamilyMember, ...]:
+    """The members of a family but for the operators of users, which are not restored."""
+    return tuple(one for one in family.members if one.kind == "function" or 0 < one.target < FIRST_USER_OID)
 
 
 def _rules(domain: Domain) -> tuple[object, ...]:
