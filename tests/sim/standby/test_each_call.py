@@ -86,7 +86,9 @@ async def take_over(trials: Trials, arm: Callable[[], None]) -> None:
     await repeated(pair.roles.take_over)
     trials.place.disarm()
     archive = await pair.open()
-    assert await owner_of(archive) == (await archive.backups())[-1].cluster == pair.standby.instance.cluster_id
+    first, *_, last = await archive.backups()
+    assert await owner_of(archive) == last.cluster == pair.standby.instance.cluster_id
+    assert last.lineage.ancestors == (first.cluster,), "the primary's other standbys would not follow"
 
 
 @pytest.mark.parametrize("fault", [Fault.FAIL, Fault.DELAY, Fault.LOSE], ids=lambda fault: fault.name)

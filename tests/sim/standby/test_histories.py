@@ -280,6 +280,22 @@ async def test_an_oid_names_another_table_at_each_node_and_for_no_older_snapshot
     assert await truth.leftovers(pair.standby.instance) == []
 
 
+@pytest.mark.slow
+@on_a_pair
+async def test_a_session_does_not_become_the_role_that_has_its_oid_in_another_history(pair: Pair) -> None:
+    await followed(pair)
+    snapshot = pair.snapshot(PRIMARY)
+    await pair.restart(PRIMARY)
+    await pair.pass_on("CREATE ROLE clerk LOGIN")
+    oid, clerk = await rows_of(pair.first, "SELECT 'clerk'::regrole::int"), pair.nodes[STANDBY].connect()
+    await clerk.log_in(user="clerk", database="shardforge")
+    await pair.restart(PRIMARY, snapshot)
+    await pair.pass_on("CREATE ROLE chief SUPERUSER", take_over=True)
+    assert await rows_of(pair.standby, "SELECT 'chief'::regrole::int") == oid
+    with pytest.raises(DatabaseError):
+        await clerk.execute("TABLE t")
+
+
 CHANGES = (
     "INSERT INTO t VALUES (#, 'm#')",
     "DELETE FROM t WHERE id % 3 = # % 3",

@@ -171,3 +171,4 @@ async def test_a_standby_names_a_missing_key_and_goes_on_when_its_file_has_it(tm
         file.write_bytes(NEW)
         await applied(reader, await back_up(NEW, "UPDATE t SET n = 3"))
         assert await run(reader, "SELECT n FROM t") == [(3,)]
+        assert not (await read_record(reader.coordinator)).compared, "a new key is no new history"

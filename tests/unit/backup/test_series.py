@@ -22,6 +22,7 @@ from shardforge.backup.place import NoPlaceError, StoredPlace
 from shardforge.backup.schedule import chores, rules
 from shardforge.backup.schedule.job import open_stored
 from shardforge.backup.schedule.series import Series
+from shardforge.backup.standby.offer import Offer
 from shardforge.backup.standby.record import Record
 from shardforge.backup.standby.steps import next_step
 from shardforge.backup.state import State
@@ -88,8 +89,8 @@ async def follow_a_series(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     async def look() -> None:
         nonlocal applied
         usable = (await standby.recent()).usable
-        while (step := next_step(usable, Record("place", applied=applied), 0)) is not None:
-            assert (step.backup.full, step.backup.after) == (False, applied)
+        while (step := next_step(Offer(usable, {}), Record("place", applied=applied, witness=applied), 0)) is not None:
+            assert (step.backup.full, step.backup.after, step.doubt) == (False, applied, None)
             applied = step.at
 
     for _ in range(40):

@@ -6,6 +6,7 @@ import sys
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,6 +22,7 @@ from shardforge.backup.standby.source import open_source
 from shardforge.backup.state import moment_of
 from shardforge.node import Node
 from shardforge.sql.ddl.conversion import unconverted
+from shardforge.sql.session.background import conversions
 from shardforge.versions import NEWEST
 from tests.golden.format_5.record import DIARY, KEY
 from tests.golden.releases import FORMAT_4, FORMAT_5, check_answers, go_back_to, unpack, unpacked
@@ -122,10 +124,14 @@ async def test_the_backups_are_restored_whole_and_to_moments_inside_a_merged_one
 
 
 @finds_the_place
-async def test_the_schedule_and_the_standby_go_on_and_the_standby_is_promoted(tmp_path: Path) -> None:
+async def test_the_schedule_and_the_standby_go_on_and_the_standby_is_promoted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with running_node(unpacked(FORMAT_5, tmp_path / "standby", "standby")) as standby:
         assert await diary(standby) == MOMENTS[0][1]
         bring_backups(tmp_path)
+        converting = Mock(wraps=conversions.upkeep_session)
+        monkeypatch.setattr(conversions, "upkeep_session", converting)
         async with running_node(unpacked(FORMAT_5, tmp_path)) as primary:
             await run(session_of(primary), "CREATE TABLE upgraded AS SELECT 6 AS release")
             time_us = await back_up_now(primary.instance)
@@ -136,6 +142,7 @@ async def test_the_schedule_and_the_standby_go_on_and_the_standby_is_promoted(tm
         assert await run(session_of(standby), "TABLE upgraded") == [(6,)]
         await check_answers(session_of(standby), FORMAT_5)
         assert (await failure(session_of(standby), "DELETE FROM upgraded")).sqlstate == "25006"
+        assert all(call.args[0] is not standby.instance for call in converting.call_args_list), "it converts too early"
         await Roles(standby.instance, open_source).promote()
         await run(session_of(standby), "DELETE FROM upgraded")
         await check_every_object(standby)

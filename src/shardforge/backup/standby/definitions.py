@@ -23,7 +23,7 @@ from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.descriptors import Database, Index, Schema, Table
+from shardforge.sql.catalog.descriptors import Database, Index, Role, Schema, Table
 from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.replication import slots
@@ -227,8 +227,7 @@ class _Translation:
             new = replace(new, readable_from=old.readable_from)
         if old == new:
             return
-        # A whole state may be of another history, in which the same oid names another object.
-        is_other = self._is_whole and old is not None and KIND_OF[type(old)] not in ("database", "role", "schema")
+        is_other = self._is_whole and old is not None and new is not None and _may_be_other(old, new)
         if isinstance(new, Table) and is_other:
             self.ahead.append(storage_number(new))
             new = replace(new, readable_from={})
@@ -283,6 +282,13 @@ class _Translation:
                 found.append(codec.Dropped(_sparing(table, guards), numbers))
                 named |= places
         return found
+
+
+def _may_be_other(old: Descriptor, new: Descriptor) -> bool:
+    """Whether a changed object is dropped and made anew, because another history may have given its oid to another."""
+    if isinstance(old, Role):  # that ends its sessions
+        return old.name != new.name
+    return not isinstance(old, Database | Schema)
 
 
 def _sparing(table: Table, guards: set[tuple[int, int]]) -> Table:

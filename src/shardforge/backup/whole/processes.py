@@ -43,7 +43,7 @@ async def _release(instance: Instance) -> list[int]:
 def _end_replaced_sessions(instance: Instance, revision: Revision) -> None:
     """A session holds its roles by their oids, and must not become another role.
 
-    Only a restore removes a role's oid and then gives it out again.
+    Only a restore and a standby's comparison remove a role's oid and then give it out again.
     """
     removed: set[int] = set()
     is_restore = False

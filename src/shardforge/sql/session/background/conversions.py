@@ -57,12 +57,18 @@ class Conversions:
             if self._examined.get(holder.id) != holder.version and not getattr(holder, "temporary_session", 0)
         ]
 
+    def _may_convert(self) -> bool:
+        """A standby has its primary's definitions, and must change none of them."""
+        coordinator = self._store.coordinator
+        is_writable = META_SHARD not in coordinator.frozen and not coordinator.write_gate.is_shut
+        return is_writable and coordinator.cluster_version >= ClusterVersion.V0_6
+
     async def _round(self) -> None:
         self._due.clear()
         if not self._waiting():
             return
-        coordinator, failures = self._store.coordinator, []
-        while coordinator.cluster_version < ClusterVersion.V0_6 or META_SHARD in coordinator.frozen:
+        failures = []
+        while not self._may_convert():
             await self._instance.clock.sleep(POLL_SECONDS)
         for catalog, holder in each(self._waiting()):
             try:
