@@ -216,7 +216,7 @@ def test_a_standby_whose_place_is_lost_is_promoted_only_by_now(regions: Regions)
     regions.first.kill()
     regions.place.rename(regions.place.with_name("lost"))
     refused = command_at(regions.second, "standby", "promote")
-    assert (refused.returncode, "--now" in refused.stderr, status(regions.second)["role"]) == (1, True, "standby")
+    assert (refused.returncode, "--now" in refused.stderr, status(regions.second)["role"]) == (2, True, "standby")
     done = command_at(regions.second, "standby", "promote", "--now")
     assert "has the commits up to" in done.stdout
     assert "may have later commits" in done.stderr
