@@ -123,6 +123,7 @@ OWN = [
     "INSERT INTO {q}secret VALUES " + ", ".join(f"(100 + nextval('t0.author_id_seq'), -{n})" for n in range(20)),
     "SELECT pg_typeof(mood)::oid, ROW(mood, 1), ROW('low'::{q}mood, 1), mood = 'low'::mood FROM {q}diary ORDER BY id",
     "SELECT id FROM {q}diary WHERE mood = 'low'::t0.mood",
+    "SELECT a.name, f.name FROM {q}author a, public.first_names f ORDER BY 1, 2",
 ]
 TENANTS = 5
 
@@ -312,7 +313,7 @@ MUTANTS = {
     "named schema": (models.Model.pattern, "self._names_only_as_qualifier(schema)", "True", OWN[1], ""),
     "labels": (matching.Pattern._pair, "_labels(answer) == _labels(known)", "True", SHARED[19], DIFFERENCES[26]),
     "cast": (matching.Pattern.match, "if self.enums and", "if False and", SHARED[20], DIFFERENCES[29]),
-    "common view": (matching.Pattern._note_common, "if self._name:", "if False:", OWN[7], ""),
+    "common view": (matching.Pattern._note_common, "if self._name:", "if False:", OWN[12], ""),
 }
 
 
