@@ -30,8 +30,15 @@ from shardforge.shard.disk.files import DiskFiles, metadata_of
 from shardforge.shard.log.consensus import found
 from shardforge.shard.log.log import ShardLog
 from shardforge.shard.oracle.timestamps import WINDOW_US
-from shardforge.shard.repair.survivor import Extent, extent_of, go_on_alone, unapplied_commands, unapplied_voters
-from shardforge.shard.state.command import WINDOW_ANCHOR, Commit, CommitRecord, Split, Window
+from shardforge.shard.repair.survivor import (
+    Extent,
+    extent_of,
+    go_on_alone,
+    log_continues,
+    unapplied_commands,
+    unapplied_voters,
+)
+from shardforge.shard.state.command import WINDOW_ANCHOR, Commit, CommitRecord, Split, Window, applied_of
 from shardforge.shard.state.description import described
 from shardforge.shard.state.descriptor import KEY_SPACE_START, ShardDescriptor
 from shardforge.shard.timeline.records import timeline_in
@@ -44,6 +51,7 @@ from shardforge.txn.hosts import rocksdb_engines
 from shardforge.txn.shards.shardmap import SHARDS_START, ShardRow, decode_row, existing, load_rows, shard_key
 
 HINT: Final = "Restore a backup, or name more data directories with --from."
+LOG_LOST: Final = "a part of its log is lost, so only its data files count"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +65,8 @@ class Survivor:
     """How many of its voters' replicas were looked at."""
     children: frozenset[ShardId]
     """The shards that splits in its log will make."""
+    has_log: bool
+    """False: it is among the damaged ones too, and has only what was flushed."""
 
     @property
     def complete(self) -> bool:
@@ -65,7 +75,7 @@ class Survivor:
 
 
 class Damaged(NamedTuple):
-    """A replica that cannot be read."""
+    """A replica that cannot be read, or only in part."""
 
     shard: ShardId
     directory: DataDirectory
@@ -172,6 +182,8 @@ def _replicas(
             except DamageError as error:
                 damaged.append(Damaged(shard.id, directory, error.message))
                 continue
+            if not replica.has_log:
+                damaged.append(Damaged(shard.id, directory, LOG_LOST))
             if replica.extent.voters:  # else nothing has reached it yet
                 replicas.setdefault(shard.id, []).append(replica)
     return replicas, damaged
@@ -180,9 +192,9 @@ def _replicas(
 def _replica(directory: DataDirectory, shard: ShardDescriptor, config: Config) -> Survivor:
     with opened(directory, shard, config) as (engine, log):
         extent = extent_of(engine, log)
-        voters = sorted({*extent.voters, *unapplied_voters(engine, log)})
+        extent = extent._replace(voters=sorted({*extent.voters, *unapplied_voters(engine, log)}))
         children = frozenset(one.child for one in unapplied_commands(engine, log) if isinstance(one, Split))
-        return Survivor(described(engine, shard), extent._replace(voters=voters), directory, 0, children)
+        return Survivor(described(engine, shard), extent, directory, 0, children, log_continues(engine, log))
 
 
 def _furthest(replicas: Sequence[Survivor], damaged: Sequence[Damaged]) -> Survivor:
@@ -217,11 +229,16 @@ def _has_gap(shards: Iterable[ShardDescriptor]) -> bool:
 
 @contextmanager
 def opened(directory: DataDirectory, shard: ShardDescriptor, config: Config) -> Iterator[tuple[Engine, ShardLog]]:
-    """A replica's engine and log, as a start finds them. Raises DamageError if they do not fit each other."""
+    """A replica's engine and log, as a start finds them. Raises DamageError if the engine is lost."""
+    data, _ = directory.engine_folder(shard.id)
+    # Opening would make an empty engine. But the rows that a split or merge has brought were never in the log.
+    if shard.epoch > 1 and shard.voters and not any(data.glob("*")):
+        raise DamageError(f'"{data}" has no files')
     engine, log = DiskFiles(directory, shard.id, rocksdb_engines(config)).open()
     try:
         # Before its first flush a shard is only in its log. Without a log it must not pass for a new, empty one.
-        found(engine, log, shard.voters if log.last_index else ())
+        if not applied_of(engine).index:
+            found(engine, log, shard.voters if log.last_index else ())
         yield engine, log
     finally:
         log.close()
@@ -235,8 +252,11 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
     # The meta shard may lack the last window of timestamps, out of which other shards have commits.
     newest = max(survey.timeline.timestamp_at(wall_us), *(one.extent.newest for one in survey.survivors))
     above = Window(WINDOW_ANCHOR, Timestamp(newest + WINDOW_US))
-    for damaged in survey.damaged:
-        if damaged.directory is home:
+    staying = {one.shard.id for one in survey.survivors if one.directory is home}
+    for damaged in (one for one in survey.damaged if one.directory is home):
+        if damaged.shard in staying:
+            home.keep_damaged(damaged.shard, home.shard(damaged.shard).wal, damaged.problem)
+        else:
             home.put_aside(damaged.shard, damaged.problem)
     for one in survey.survivors:
         if one.directory is not home:

@@ -63,6 +63,11 @@ async def read(path: Path) -> list[bytes | None]:
         return [await store.coordinator.read_latest(key) for key in (LOW, HIGH)]
 
 
+async def split(path: Path) -> ShardId:
+    async with running_store(path, CONFIG, threads=8) as store:
+        return await (await map_of(store)).split(ShardId(2), HIGH[:3])
+
+
 def of_three(path: Path) -> None:
     """Let the directory's groups have had three voters."""
     with recovery.survey(path, [], CONFIG) as survey:
@@ -173,7 +178,9 @@ def test_shards_that_were_never_flushed_go_on_from_their_logs(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("is_flushed", [False, True])
-def test_a_shard_without_its_log_is_given_up_only_by_the_option(tmp_path: Path, is_flushed: bool) -> None:
+def test_a_shard_without_its_log_goes_on_with_its_data_files_only_by_the_option(
+    tmp_path: Path, is_flushed: bool
+) -> None:
     path = snapshot_before_any_flush(tmp_path)
     if is_flushed:
         path = tmp_path / "running"
@@ -183,9 +190,20 @@ def test_a_shard_without_its_log_is_given_up_only_by_the_option(tmp_path: Path, 
     for _ in range(2):  # looking at it must not make it a new, empty shard
         refused = command(path)
         assert (refused.exit_code, DataDirectory.known(path)) == (2, before)
-        assert "shard 2 has no replica" in refused.output
+        assert ("shard 2 may have more" if is_flushed else "shard 2 has no replica") in refused.output
     assert command(path, "--accept-data-loss").exit_code == 0
-    assert asyncio.run(read(path)) == [b"row", None]
+    assert asyncio.run(read(path)) == [b"row", b"row" if is_flushed else None]
+
+
+@pytest.mark.slow
+def test_a_meta_shard_without_its_log_goes_on_too(tmp_path: Path) -> None:
+    before = asyncio.run(write(tmp_path, b"row"))
+    for file in (folder_of(tmp_path, META_SHARD) / "wal").iterdir():
+        file.unlink()
+    assert command(tmp_path).exit_code == 2
+    assert command(tmp_path, "--accept-data-loss").exit_code == 0
+    assert asyncio.run(read(tmp_path)) == [b"row", b"row"]
+    assert asyncio.run(write(tmp_path, b"new")) > before
 
 
 def test_an_older_copy_replaces_a_damaged_replica_only_by_the_option(tmp_path: Path) -> None:
@@ -223,12 +241,7 @@ def test_a_missing_child_comes_from_the_split_in_its_parents_log(tmp_path: Path)
     path, before = tmp_path / "data", tmp_path / "before"
     asyncio.run(write(path, b"row"))
     shutil.copytree(folder_of(path, 2), before, ignore=shutil.ignore_patterns("wal"))
-
-    async def split() -> ShardId:
-        async with running_store(path, CONFIG, threads=8) as store:
-            return await (await map_of(store)).split(ShardId(2), HIGH[:3])
-
-    shutil.rmtree(folder_of(path, asyncio.run(split())))
+    shutil.rmtree(folder_of(path, asyncio.run(split(path))))
     shutil.rmtree(folder_of(path, 2) / "data")
     shutil.copytree(before, folder_of(path, 2), dirs_exist_ok=True)
     assert "the commits since its split are lost" in command(path, "--accept-data-loss").output
@@ -246,3 +259,12 @@ def test_a_voter_that_only_the_log_knows_may_have_more(tmp_path: Path) -> None:
         assert survey.survivors[1].complete
     with recovery.survey(tmp_path, [], CONFIG) as survey:
         assert [one.complete for one in survey.survivors] == [True, False, True]
+
+
+@pytest.mark.slow
+def test_a_child_without_its_data_files_is_not_taken_for_an_unflushed_shard(tmp_path: Path) -> None:
+    asyncio.run(write(tmp_path, b"row"))
+    child = asyncio.run(split(tmp_path))
+    shutil.rmtree(folder_of(tmp_path, child) / "data")
+    for _ in range(2):
+        assert f"shard {child} has no replica" in command(tmp_path).output

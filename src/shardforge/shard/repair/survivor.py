@@ -54,10 +54,15 @@ class Extent(NamedTuple):
         return self.last_term, self.last
 
 
+def log_continues(engine: Engine, log: ShardLog) -> bool:
+    """Whether the log goes on where the engine ends. If not, some of its files are lost, and only the engine counts."""
+    return log.base_index <= applied_of(engine).index <= log.last_index
+
+
 def extent_of(engine: Engine, log: ShardLog) -> Extent:
     """Look at a replica that nobody uses. Raises DamageError."""
     applied, members = applied_of(engine), membership_of(engine)
-    last = log.last_index
+    last = log.last_index if log_continues(engine, log) else applied.index
     voters = tuple(sorted({*members.voters, *members.voters_outgoing}))
     return Extent(applied, last, log.term(last) or applied.term, voters, _newest(log))
 
@@ -78,6 +83,8 @@ def _newest(log: ShardLog) -> Timestamp:
 
 def _unapplied(engine: Engine, log: ShardLog) -> Iterator[tuple[int, int, bytes]]:
     """The entries that the engine lacks. After a crash these are all since its last flush."""
+    if not log_continues(engine, log):
+        return
     for start in range(applied_of(engine).index + 1, log.last_index + 1, 100):
         yield from log.read(start, min(start + 100, log.last_index + 1))
 
@@ -106,14 +113,17 @@ def go_on_alone(engine: Engine, log: ShardLog, node: NodeId, then: Sequence[Comm
     After a crash it may be done again.
     """
     applied = applied_of(engine)
+    if not log_continues(engine, log):
+        log.reset(applied.index, applied.term)
     entries = log.read(applied.index + 1, log.last_index + 1) if log.last_index > applied.index else []
     changed = next((at for at, entry in enumerate(entries) if entry[2][:1] != NORMAL), None)
     if changed is not None:
         log.append([(index, term, data if data[:1] == NORMAL else NORMAL) for index, term, data in entries[changed:]])
     hard = log.hard_state
-    log.set_hard_state(hard.term + 1, 0, hard.commit)
+    new_term = max(hard.term, applied.term) + 1
+    log.set_hard_state(new_term, 0, min(hard.commit, log.last_index))
     if then:
-        log.append([(log.last_index + 1, hard.term + 1, NORMAL + encode(then))])
+        log.append([(log.last_index + 1, new_term, NORMAL + encode(then))])
     log.sync()
     engine.write([mvcc.put_membership(encode_membership(ConfState(voters=(node,)))), change_notes.give_up()])
     engine.flush()
