@@ -160,3 +160,18 @@ async def test_the_trial_accepts_all_kinds_of_indexes_and_finds_an_orphan() -> N
         broken = await trial_restore(site.archive, None, lambda *_: None)
         assert broken.states == {"broken"}
         assert "orphans: 1" in broken.lines[0]
+
+
+async def test_a_slot_stays_with_its_database() -> None:
+    async with backed_up("CREATE DATABASE shop") as site, elsewhere(site, "CREATE DATABASE spare") as other:
+        spare = session_of(other.node, database="spare")
+        await run(spare, "SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
+        await spare.close()
+        await other.restore(database="")
+        assert await other.value("SELECT database FROM pg_replication_slots") == "spare"
+
+
+async def test_the_command_says_that_other_rules_decide_the_next_login() -> None:
+    async with backed_up("ALTER SYSTEM SET security.authentication = trust") as site, elsewhere(site) as other:
+        [notice] = await other.restore(database="")
+        assert 'setting "security.authentication" of the backup decides the next login' in notice

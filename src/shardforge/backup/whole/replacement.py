@@ -72,6 +72,10 @@ class Replacement:
         self.other_roles = sorted((roles | moved) - known)
         """The oids that do not mean the same role before and afterwards."""
 
+    def database_oid(self, oid: int) -> int:
+        """The oid that a living database or its namesake has afterwards, or 0."""
+        return self._oids.get((0, oid), 0)
+
     def _decide(self, database: int, found: Container) -> int:
         """The oid that a container or its namesake has afterwards, or 0."""
         home = self._new_oid(0, database)

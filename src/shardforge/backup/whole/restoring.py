@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from shardforge.backup.plan import ClusterState, Contents, Plan, Planner, Selection, new_oids_notice
@@ -18,6 +19,7 @@ from shardforge.errors import TransactionError
 from shardforge.scheduler.yielding import each, preemptible, run_preemptible
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Database
+from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.sharing.journal import POSITION_KEY
 from shardforge.sql.catalog.snapshot import KIND_OF, Change
 from shardforge.sql.catalog.store import CatalogStore
@@ -84,6 +86,7 @@ async def write_cluster(instance: Instance, transaction: Transaction, owner: Loc
             await catalog.locks.acquire(owner, key, TableLockMode.ACCESS_EXCLUSIVE)
     changes = await write_definitions(catalog, transaction, replacement.rows | plan.position_rows(), [], is_whole=False)
     await lock_changed(instance, owner, changes)
+    await _move_slots(transaction, replacement)
     if settings := plan.cluster.settings:
         await write_settings(transaction, lambda own: own | settings)
 
@@ -94,6 +97,16 @@ async def write_cluster(instance: Instance, transaction: Transaction, owner: Loc
         raise TransactionError("definitions have changed meanwhile", "40001", hint="Run the restore again.")
     # These removals make each process end the sessions that have the oids.
     return [*(Change("role", 0, oid, None) for oid in replacement.other_roles), *changes]
+
+
+async def _move_slots(transaction: Transaction, replacement: Replacement) -> None:
+    """Keep each replication slot with its database. The controller removes those whose database has gone."""
+    [rows] = await stored_rows(transaction.coordinator, slots.PREFIX)
+    for key, _ in rows:
+        _, row = await transaction.claim(key)
+        if row is not None:
+            slot = slots.decode_slot(row)
+            transaction.put(key, msgpack.encode(replace(slot, database=replacement.database_oid(slot.database))))
 
 
 async def _living(catalog: CatalogStore) -> list[Placed]:
