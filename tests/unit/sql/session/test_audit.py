@@ -140,6 +140,8 @@ async def test_no_line_shows_a_secret(session, trail, with_values):
         "ALTER SUBSCRIPTION s CONNECTION 'postgresql://ann:hunter2@127.0.0.1/shop'",
         "CREATE USER MAPPING FOR ann SERVER s OPTIONS (password 'hunter2')",
         "SET app.api_key TO hunter2",
+        "SET app.api_keys TO a$hunter2, hunter2",
+        'SET app.api_key TO U&"hunter2"',
         'ALTER ROLE ann SET app.token = "hunter2"',
         "EXECUTE p ('hunter2')",
     ]:

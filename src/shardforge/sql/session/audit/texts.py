@@ -18,7 +18,10 @@ _SECRET: Final = re.compile(
     r"|crypt|hmac|digest|pgp_|armor|subscription|conninfo|dblink|://|u&"  # U&"..." can spell any of these
 )
 _EXECUTE: Final = re.compile(r"\bexecute\b", re.IGNORECASE)
-_SETTING: Final = re.compile(r"""(\bset\b[\w\s."]{1,200}?(?:=|\bto\b)\s*+)(?:\w++|(?:"[^"]*+")++)""", re.IGNORECASE)
+_NAME: Final = r'(?:(?:u&)?(?:"[^"]*+")++|\w[\w$]*+)'
+_SETTING: Final = re.compile(
+    rf"""(\bset\b[\w\s."]{{1,200}}?(?:=|\bto\b)\s*+){_NAME}(?:\s*+,\s*+{_NAME})*""", re.IGNORECASE
+)
 
 
 def may_be_secret(text: str) -> bool:
