@@ -123,6 +123,16 @@ async def test_a_full_disk_lets_xmins_be_read_but_not_matched_by_a_writer(cluste
     assert not await edit(client, xmin)
 
 
+@partial(played, nodes=1)
+async def test_a_full_disk_moves_no_row_behind_a_snapshot_that_has_seen_it(cluster: Cluster) -> None:
+    client = await cluster.session(1)
+    await client.run(*TABLE)
+    mark = await client.value(MARK)
+    await client.run("INSERT INTO t VALUES (3, 0)")
+    with patch.object(cluster[1].store.number_service, "_commit", side_effect=disk_full("no reserve is left")):
+        assert await client.value(f"SELECT count(*) FROM t WHERE xmin::text::bigint < {mark % 2**32}") == 2
+
+
 @partial(played, streaming=True)
 async def test_rows_that_were_stored_early_count_from_their_commit(cluster: Cluster) -> None:
     await cluster.lead(0, 1)

@@ -90,6 +90,11 @@ class NumberClient:
         counter = counter_of(await self._coordinator.read_latest(COUNTER_KEY))
         return timed_number(self._clock.wall_us()) + 1 if counter is None else counter.next
 
+    async def last_cut(self) -> Timestamp:
+        """The timestamp up to which versions have their numbers, so that asking for them takes no commit."""
+        counter = counter_of(await self._coordinator.read_latest(COUNTER_KEY))
+        return Timestamp(0) if counter is None or counter.cut < counter.floor else counter.cut
+
     async def entries(self, timestamps: Collection[Timestamp], *, keeps: bool) -> dict[Timestamp, Entry]:
         """The entry that numbers the versions of each timestamp. With `keeps`, later callers may get the same."""
         now_ns = self._clock.monotonic_ns()

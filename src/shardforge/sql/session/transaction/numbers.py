@@ -153,17 +153,26 @@ class SessionNumbers:
         shown = await self._shown_at(table) if rows else None
         if shown is None:
             return {}
-        transaction, is_standby = self._transaction(), self._is_standby
-        versions = await (_locked_versions if are_locked else _seen_versions)(transaction, rows)
+        versions = await (_locked_versions if are_locked else _seen_versions)(self._transaction(), rows)
         times = {key: Timestamp(max(at, shown)) for key, at in zip(rows, versions, strict=True)}
         try:
-            known = await self._client.entries(times.values(), keeps=not is_standby)
-            entries = {key: known[timestamp] for key, timestamp in times.items()}
-            outdated = set(rows) if is_standby else set() if are_locked else await _replaced(transaction, entries)
+            return await self._numbers(times, are_locked=are_locked)
         except DatabaseError as error:
             if not self._reads_on_after(error):
                 raise
-            return dict.fromkeys(rows, await self._client.next_seen())
+            is_full = error.sqlstate == "53100"
+        numbers = dict.fromkeys(rows, await self._client.next_seen())
+        if is_full:  # a copy of the rows below its snapshot would miss the older ones for ever
+            cut = await self._client.last_cut()
+            numbers |= await self._numbers({key: at for key, at in times.items() if at <= cut}, are_locked=are_locked)
+        return numbers
+
+    async def _numbers(self, times: Mapping[bytes, Timestamp], *, are_locked: bool) -> dict[bytes, int]:
+        """The numbers of rows whose versions have these timestamps."""
+        transaction, is_standby = self._transaction(), self._is_standby
+        known = await self._client.entries(times.values(), keeps=not is_standby)
+        entries = {key: known[timestamp] for key, timestamp in times.items()}
+        outdated = set(times) if is_standby else set() if are_locked else await _replaced(transaction, entries)
         return {key: entry.number - (key in outdated) for key, entry in entries.items()}
 
     async def _shown_at(self, table: Table) -> int | None:
