@@ -50,6 +50,10 @@ class Variables(Protocol):
         """The value that a dotted name means."""
         ...
 
+    def is_labelled_input(self, names: Sequence[str]) -> bool:
+        """Whether `f.a` means the parameter `a`, even if a parameter `f` has such a field."""
+        ...
+
     def collated(self, parameter: Param, catalog: CatalogSnapshot) -> Expression:
         """A parameter with the collation of its variable, unless that is the one of the routine's arguments."""
         ...

@@ -76,6 +76,8 @@ class Shared:
         """The first collation that was met."""
         self._row_types: frozenset[int] = frozenset()
         """The row types whose fields were met."""
+        self.lost_fields: dict[tuple[object, int, int], str] = {}
+        """The texts in row literals that their columns can no longer read, by definition, row type and offset."""
         self.silent = 0
         """A depth above 0 while stored text is bound, whose locations mean nothing to the client."""
         self.definition = BY_PATH

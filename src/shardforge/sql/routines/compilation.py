@@ -168,7 +168,9 @@ def compiled(routine: Routine, arg_types: Sequence[int], result: int, environmen
     if routine.language in OF_SYMBOLS:
         routine = replace(routine, language="sql", source=call_of(routine))
     definition = stored_definition(routine.bindings)
-    names = Names(label=definition.routine or routine.name, label_first=routine.language == "sql")
+    names = Names(label=definition.routine or routine.name)
+    if routine.language == "sql":
+        names.inputs = frozenset(one.name for one in routine.parameters if one.mode in INPUT_MODES)
     variables, outputs = _declare(routine.parameters, arg_types, names)
     result, fields = _result(routine, result, variables, outputs, environment.catalog)
     body = Compiled(

@@ -65,8 +65,12 @@ class Names:
     slots: dict[str, int] = field(default_factory=dict)
     relations: dict[str, tuple[int, int]] = field(default_factory=dict)
     """Transition tables: (slot that holds the rows, their type)."""
-    label_first: bool = False
-    """Whether `f.a` means the parameter `a` rather than a field of the parameter `f`, as in LANGUAGE sql."""
+    inputs: frozenset[str] = frozenset()
+    """The input parameters of a body in LANGUAGE sql."""
+
+    def is_labelled_input(self, names: Sequence[str]) -> bool:
+        """Whether `f.a` means the parameter `a`, even if a parameter `f` has such a field."""
+        return len(names) > 1 and names[0] == self.label and names[1] in self.inputs
 
     def find(self, names: Sequence[str]) -> tuple[int, Sequence[str]] | None:
         """(slot, fields that follow) of a dotted name."""
@@ -74,7 +78,7 @@ class Names:
         while scope is not None:
             slot = scope.slots.get(names[0])
             is_labelled = len(names) > 1 and scope.label == names[0] and names[1] in scope.slots
-            if is_labelled and (slot is None or scope.label_first):
+            if is_labelled and (slot is None or scope.is_labelled_input(names)):
                 return scope.slots[names[1]], names[2:]
             if slot is not None:
                 return slot, names[1:]
@@ -133,6 +137,10 @@ class Meaning:
             expression = FieldSelect(expression, place, type_oid, typmod)
             fields = row_fields(catalog, type_oid)
         return expression
+
+    def is_labelled_input(self, names: Sequence[str]) -> bool:
+        """See `Names`."""
+        return self._names.is_labelled_input(names)
 
     def collated(self, parameter: Param, catalog: CatalogSnapshot) -> Expression:
         """A parameter with the collation of its variable, unless that is the one of the routine's arguments."""

@@ -479,4 +479,6 @@ def named_field(shared: Shared, row: Expression, offset: int, type_oid: int, typ
     found = shared.catalog.row_type(row.type) if shared.definition.has_bindings else None
     if found is not None:
         shared.definition.record_use(found.id, fields_of(found)[offset].id)
+        if (lost := shared.lost_fields.get((shared.definition, row.type, offset))) is not None:
+            read_literal(shared, lost, type_oid, typmod, None)  # it raises, for NULL would be a wrong answer
     return field_of(shared, row, offset, type_oid, typmod)

@@ -132,8 +132,7 @@ def _or_variable(scope: Scope, names: list[str], column: Expression | None, loca
     if variables is None or (column is not None and variables.preferred == "column"):
         return column
     if scope.shared.definition.has_bindings and len(names) > 1:
-        is_labelled = names[:-1] == [scope.shared.definition.routine]
-        is_parameter = is_labelled and variables.find(names[1:], scope.shared.catalog) is not None
+        is_parameter = len(names) == 2 and variables.is_labelled_input(names)
         row = None if is_parameter else _or_variable(scope, names[:-1], None, location)
         if row is not None and is_row_type(row.type):
             return select_field(scope, row, names[-1], location)

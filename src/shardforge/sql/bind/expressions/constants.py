@@ -6,11 +6,10 @@ A definition keeps the value of each literal whose meaning could change: a label
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from shardforge.encoding.storedtypes import ENUM_OIDS, element_of, range_of, subtype_of
 from shardforge.errors import DatabaseError, QueryError
-from shardforge.sql.bind.definitions import is_unbound
 from shardforge.sql.bind.expressions.coercion import (
     REG_TYPES,
     array_type_of,
@@ -40,6 +39,7 @@ from shardforge.sql.types.registry import (
 from shardforge.sql.types.values import Array, Record
 
 T = TypeVar("T")
+_INVALID_SYNTAX: Final = ("22P02", "22007")
 
 
 def read_literal(shared: Shared, text: str | None, target: int, typmod: int, location: int | None) -> Expression:
@@ -106,21 +106,28 @@ def _row(shared: Shared, text: str, row: RowType) -> Expression:
     fields = [] if fields == [None] and not count else fields
     check_count(text, len(fields), count)
     args = []
-    for column, field in by_column(shared, row, fields):
+    for offset, (column, field) in enumerate(by_column(shared, row, fields)):
         try:
             args.append(_field(shared, field, column))
         except QueryError as error:
-            if not (shared.definition.is_fixed and is_unbound(error)):
+            if field is None or not shared.definition.is_fixed or error.sqlstate not in _INVALID_SYNTAX:
                 raise
             # The column has got a type without this value. It is NULL, as if it had been dropped and added.
             args.append(_field(shared, None, column))
+            shared.lost_fields[shared.definition, row.type_oid, offset] = field
     return RowExpr(tuple(args), tuple(column.name for column in fields_of(row)), row.type_oid)
 
 
 def _field(shared: Shared, text: str | None, column: Column) -> Expression:
     read = _read(shared, text, column.type_oid, column.typmod)
     if isinstance(read, Const):
-        return Const(apply_typmod(column.type_oid, column.typmod, read.value, False), column.type_oid, column.typmod)
+        try:
+            value = apply_typmod(column.type_oid, column.typmod, read.value, False)
+        except QueryError:
+            if not shared.definition.is_fixed:
+                raise
+            return read  # the column has become narrower, and PostgreSQL keeps the value too
+        return Const(value, column.type_oid, column.typmod)
     if isinstance(read, IoCast) and column.typmod >= 0:
         return LengthCoercion(read, column.type_oid, column.typmod, False)
     return read
