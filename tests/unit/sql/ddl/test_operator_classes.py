@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from shardforge.errors import QueryError
 from shardforge.node import Node
-from tests.inprocess import failure, run, run_script, session_of
+from tests.inprocess import answer, failure, run, run_script, running_node, session_of
 from tests.unit.backup.test_parts import backed_up
 from tests.unit.sql.bulk.test_copy import copying
+from tests.unit.sql.ddl.test_extensions import DESCRIBED, with_folder, write
 
 FUNCTION = "CREATE OR REPLACE FUNCTION tens(int, bigint) RETURNS bigint IMMUTABLE LANGUAGE sql AS 'SELECT $1 / {}'"
 SEATS = f"""
@@ -44,6 +47,7 @@ REFUSED = {
     "ALTER OPERATOR FAMILY by_tens USING hash DROP FUNCTION 2 (int)": "2BP01",
     "ALTER OPERATOR FAMILY by_tens USING hash DROP OPERATOR 1 (int)": "2BP01",
     "DROP FUNCTION tens": "2BP01",
+    "DROP FUNCTION tens CASCADE": "2BP01",
 }
 
 
@@ -51,6 +55,60 @@ async def test_a_class_is_refused_wherever_it_would_not_be_obeyed(node: Node) ->
     session = session_of(node)
     await run_script(session, SEATS + OTHERS)
     assert {sql: (await failure(session, sql)).sqlstate for sql in REFUSED} == REFUSED
+
+
+async def test_the_function_goes_along_with_its_table(node: Node) -> None:
+    session = session_of(node)
+    await run_script(session, SEATS + "DROP SCHEMA public CASCADE")
+    assert await run(session, "SELECT 1 FROM pg_opclass WHERE opcname = 'by_tens'") == []
+
+
+async def test_a_class_needs_usage_on_its_schema(node: Node) -> None:
+    session = session_of(node)
+    await run_script(session, f"CREATE SCHEMA s; SET search_path = s; {SEATS} CREATE ROLE ann; SET ROLE ann")
+    create = "CREATE TEMP TABLE t (n int) PARTITION BY HASH (n s.by_tens)"
+    assert (await failure(session, create)).message == "permission denied for schema s"
+    await run_script(session, f"RESET ROLE; GRANT USAGE ON SCHEMA s TO ann; SET ROLE ann; {create}")
+
+
+async def test_an_operator_is_not_moved_onto_a_built_in_one(node: Node) -> None:
+    session = session_of(node)
+    await run(session, "CREATE OPERATOR = (leftarg = int, rightarg = int, function = int4ne)")
+    for schema, sqlstate in (("pg_catalog", "23505"), ("pg_toast", "0A000")):
+        assert (await failure(session, f"ALTER OPERATOR public.= (int, int) SET SCHEMA {schema}")).sqlstate == sqlstate
+
+
+@pytest.mark.parametrize("key", ["n by_tens", "tens(n, 0)"])
+async def test_a_function_with_new_results_damages_no_index(node: Node, key: str) -> None:
+    session = session_of(node)
+    await run_script(session, SEATS.replace(" PRIMARY KEY", "").replace("n by_tens", key))
+    await run_script(session, "CREATE UNIQUE INDEX ON seats_0 (n); CREATE UNIQUE INDEX ON seats_1 (n)")
+    await run(session, FUNCTION.format("10 + 3"))
+    changes = "UPDATE seats SET n = n + 30", "DELETE FROM seats"
+    assert [await answer(session, change) for change in changes] == ["23514"] * 2
+    for partition in ("seats_0", "seats_1"):
+        await run(session, f"WITH gone AS (DELETE FROM {partition} RETURNING *) INSERT INTO seats TABLE gone")
+    assert [len(await run(session, f"{change} RETURNING n")) for change in changes] == [20] * 2
+
+
+async def test_a_class_is_a_member_of_the_extension_that_makes_it(tmp_path: Path) -> None:
+    function, operator_class, tables = SEATS.split(";", 2)
+    write(tmp_path, "own", f"{function}; {operator_class}", "relocatable = on\ntrusted = on")
+    async with running_node(with_folder(tmp_path)) as node:
+        session = session_of(node)
+        await run_script(session, "CREATE ROLE ann; GRANT CREATE ON DATABASE shardforge TO ann; SET ROLE ann")
+        await run_script(session, f"CREATE EXTENSION own; RESET ROLE; {tables} CREATE SCHEMA s")
+        await run(session, "ALTER EXTENSION own SET SCHEMA s")
+        for kind in ("class", "family"):
+            member = f"OPERATOR {kind} s.by_tens USING hash"
+            assert (f"operator {kind} s.by_tens for access method hash",) in await run(session, DESCRIBED)
+            await run_script(session, f"ALTER EXTENSION own DROP {member}; ALTER EXTENSION own ADD {member}")
+            assert "extension own requires it" in (await failure(session, f"DROP {member} CASCADE")).message
+        await run(session, "CREATE DATABASE copied TEMPLATE shardforge")
+        for each in (session, session_of(node, database="copied")):
+            assert await answer(each, "INSERT INTO seats VALUES (15)") == "23505"
+            assert await answer(each, "DROP EXTENSION own") == "2BP01"
+            await run_script(each, "DROP EXTENSION own CASCADE; DROP SCHEMA s, public")
 
 
 async def test_the_function_may_wait(node: Node) -> None:

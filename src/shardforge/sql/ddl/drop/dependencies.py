@@ -53,7 +53,7 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.drop.descriptions import describe, describe_operator, visible_name
 from shardforge.sql.ddl.drop.plan import DropPlan
-from shardforge.sql.ddl.drop.reverse_index import Mentions, used_by, used_by_key
+from shardforge.sql.ddl.drop.reverse_index import Mentions, used_by
 from shardforge.sql.ddl.tables.partition_keys import is_in_key
 from shardforge.sql.parse import parse_expression
 from shardforge.sql.stored.expressions import columns_of
@@ -461,8 +461,11 @@ class Dependents:
         def named(text: str | None) -> bool:
             return text is not None and used in oids_named(text)
 
-        if table.partitioning is not None and any(used in used_by_key(part) for part in table.partitioning.columns):
-            self._add(table, because)
+        for part in () if table.partitioning is None else table.partitioning.columns:
+            if used == part.own_class or named(part.expression):
+                self._add(table, because)
+            elif used == part.hash_function:
+                self._plan.hashed[table.id] = describe(self._ddl, table), because
         if table.id in self._plan.relations:
             return
         place = describe(self._ddl, table)

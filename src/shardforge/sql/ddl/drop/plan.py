@@ -53,6 +53,8 @@ class DropPlan:
     """The dropped indexes of tables that stay."""
     members: dict[int, OperatorFamily] = field(default_factory=dict)
     """The families that lose an operator or a support function, by the member's oid."""
+    hashed: dict[int, tuple[str, str]] = field(default_factory=dict)
+    """The tables whose rows a dropped function places: the descriptions of both, by the table's oid."""
     parts: dict[tuple[int, int], str] = field(default_factory=dict)
     """Operators, constraints and attributes that the caller removes itself: their descriptions, by oid and column."""
 
@@ -75,6 +77,10 @@ class DropPlan:
 
 def settle(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:
     """Raise 2BP01 for a plan with reports under RESTRICT; tell the client about them under CASCADE."""
+    for oid, (table, function) in plan.hashed.items():
+        if oid not in plan.relations:  # PostgreSQL keeps such a table, so nobody expects CASCADE to take its rows
+            message = f"cannot drop {function} because {table} requires it"
+            raise QueryError(message, "2BP01", hint="The function places the table's rows. Drop the table first.")
     if not plan.reports:
         return
     if not cascade:

@@ -173,7 +173,7 @@ def _in_relation(relation: StoredRelation) -> set[int]:
     found = types_of(relation).union(*map(oids_named, texts_of(relation)))
     found.update(*map(used_by, relation.triggers))
     if isinstance(relation, Table) and relation.partitioning is not None:
-        found.update(*map(used_by_key, relation.partitioning.columns))
+        found.update(*map(_in_key, relation.partitioning.columns))
     query = relation.query if isinstance(relation, Table) else relation
     return found if query is None else found.union(query.depends_on_types, query.depends_on_routines)
 
@@ -183,7 +183,7 @@ def used_by(trigger: Trigger) -> set[int]:
     return {trigger.routine, *oids_named(trigger.condition or "")}
 
 
-def used_by_key(part: PartitionColumn) -> set[int]:
+def _in_key(part: PartitionColumn) -> set[int]:
     """The objects that a part of a partition key names."""
     return {part.own_class, part.hash_function, *oids_named(part.expression or "")} - {0}
 

@@ -17,7 +17,7 @@ from shardforge.sql.bind.expressions.polymorphic import TYPES
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routine_parts import Operator, Parameter
 from shardforge.sql.catalog.routines import Known
-from shardforge.sql.catalog.snapshot import PG_CATALOG, real_schema_name
+from shardforge.sql.catalog.snapshot import PG_CATALOG, PG_TOAST, real_schema_name
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions.guards import check_droppable
 from shardforge.sql.ddl.names import shown, split_name, strings
@@ -209,12 +209,16 @@ async def move_operator(ddl: Ddl, target: Node, schema_name: str) -> None:
         return
     if schema.temporary_session or (old is not None and old.temporary_session):
         raise QueryError("cannot move objects into or out of temporary schemas", "0A000")
+    if schema.id == PG_TOAST:
+        raise QueryError("cannot move objects into or out of TOAST schema", "0A000")
     if ddl.ctx.access is not None:
         ownership.check_place(ddl.ctx.access, ddl.catalog, schema.id)
     await ddl.keep([("schema", schema.id)])
-    for _, other in _named(ddl, operator.name):
-        if (other.schema_id, other.left, other.right) == (schema.id, operator.left, operator.right):
-            raise QueryError(f'operator {operator.name} already exists in schema "{schema.name}"', "23505")
+    sources = pgdata.CORE if schema.id == PG_CATALOG else ddl.catalog.sources((schema.name,)) - pgdata.CORE
+    taken = [(row.oprleft, row.oprright) for row in pgdata.operators_named(operator.name, sources)]
+    taken += [(other.left, other.right) for _, other in _named(ddl, operator.name) if other.schema_id == schema.id]
+    if (operator.left, operator.right) in taken:
+        raise QueryError(f'operator {operator.name} already exists in schema "{schema.name}"', "23505")
     moved = replace(operator, schema_id=schema.id)
     await _put(ddl, known.routine, [moved if one is operator else one for one in known.routine.operators])
 

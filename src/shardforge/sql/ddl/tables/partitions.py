@@ -91,6 +91,8 @@ async def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
             raise QueryError(f"partition key column {len(columns) + 1} has pseudo-type unknown", "42P16")
         named = strings(element.get("opclass", [])) if strategy == HASH else []
         own = own_class(ddl.catalog, "hash", named, ddl.search_path)
+        if own is not None and ddl.ctx.access is not None and len(named) > 1:
+            ddl.ctx.access.require(ddl.catalog.schema_for_lookup(named[-2], ddl.search_path), "U")
         part = index_part(ddl, table, element if own is None else {**element, "opclass": []}, "btree")
         if strategy != HASH and not can_be_key(part.type_oid):
             raise unsupported(f"partitioning by a column of type {format_type(part.type_oid)}")

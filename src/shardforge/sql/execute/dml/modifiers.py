@@ -228,7 +228,7 @@ class Updater(Modifier):
     async def _move(self, target: PartitionedTarget, change: Changed, run: Run) -> Row | None:
         """Delete a row from its partition and insert it into another, with the row triggers of both."""
         old, triggers = change.old or (), target.triggers
-        source = target.of_row(old, run)
+        source = target.of_old_row(change, run)
         before = source.down(old)
         new = source.up(source.target.rules.computed(source.down(change.new or ()), run))
         if await source.target.before(DELETE, before, None, run) is None:

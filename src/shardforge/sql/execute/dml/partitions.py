@@ -11,7 +11,7 @@ Source: PostgreSQL 15, src/backend/executor/execPartition.c.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import Any
 
@@ -21,6 +21,7 @@ from shardforge.sql.bind.inheritance import attnums_by_name
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
+from shardforge.sql.catalog.keyspace import table_finder
 from shardforge.sql.catalog.sharing.row_numbers import NEAR_ROWS_MAX
 from shardforge.sql.execute.constraints.basic import PartitionRules
 from shardforge.sql.execute.constraints.details import current_viewer
@@ -31,6 +32,7 @@ from shardforge.sql.execute.dml.target import Changed, Target
 from shardforge.sql.execute.dml.triggers import has_before
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.host import PlannedPartition
+from shardforge.sql.execute.rows import may_wait
 from shardforge.sql.plan.table_changes import TableChange
 
 
@@ -71,6 +73,7 @@ class Partition:
         self._up = None if places == list(range(width)) else picker(places)
         self._number = own.position.get(ROWID_COLUMN)
         self._storage_id = change.table.storage_id or change.table.id
+        self._table_of: Callable[[bytes], int | None] | None = None
         self.target.rules.shown_above = lambda row, ctx: above.rules.shown(self.up(row), ctx)
 
     def down(self, row: Row) -> Row:
@@ -83,6 +86,12 @@ class Partition:
     def up(self, row: Row) -> Row:
         """A row of the partition as one of the table."""
         return row if self._up is None else tuple(self._up((*row, None, self._oid)))
+
+    def has_key(self, key: bytes) -> bool:
+        """Whether a stored row's key is one of this partition."""
+        if self._table_of is None:
+            self._table_of = table_finder([self.target.table])
+        return self._table_of(key) is not None
 
     def columns(self, attnums: Iterable[int]) -> frozenset[int]:
         """The partition's numbers of the table's columns."""
@@ -202,6 +211,8 @@ class PartitionedTarget(Target):
         self.rules = PartitionRules(change, self.writer, self.of_new_row)
         self.keys.any = True  # those of the partitions
         self.fires = any(part.table.triggers for part in self._tables)
+        self._may_misplace = any(may_wait(part.partitions.key) for part in self._tables if part.partitions is not None)
+        """Whether a key calls a function of users, which may have been replaced since it placed the rows."""
 
     async def reach(self, rows: Sequence[Row], run: Run, *, updates: bool) -> None:
         """Lock and plan the partitions of new rows, where the plan lacks them. `updates`: ON CONFLICT may update."""
@@ -210,6 +221,18 @@ class PartitionedTarget(Target):
     def of_row(self, row: Row, ctx: Any) -> Partition:
         """The partition that stores a row."""
         return self._top.find(row, ctx)
+
+    def of_old_row(self, change: Changed, ctx: Any) -> Partition:
+        """The partition that has a changed row. Raises: 23514, rather than change the indexes of another one."""
+        partition = self.of_row(change.old or (), ctx)
+        if self._may_misplace and not partition.has_key(change.key):
+            raise QueryError(
+                f'a row of relation "{self.table.name}" is not in the partition that its key selects',
+                "23514",
+                detail="A function of the partition key gives other results than it did.",
+                hint="Restore the function, or delete the rows from each partition by its name and insert them again.",
+            )
+        return partition
 
     def of_new_row(self, row: Row, ctx: Any) -> Partition:
         """The partition that a new row belongs to. Raises: 23514."""
@@ -300,7 +323,7 @@ class PartitionedTarget(Target):
 
     def _by_old_row(self, changes: Sequence[Changed], run: Run) -> Iterator[tuple[Partition, Sequence[Changed]]]:
         found: dict[Partition, Sequence[Changed]] = {}
-        for partition, own in groupby(each(changes), lambda change: self.of_row(change.old or (), run)):
+        for partition, own in groupby(each(changes), lambda change: self.of_old_row(change, run)):
             found[partition] = run.spools.extended(found.get(partition, []), own)
         for partition in list(found):
             yield partition, found.pop(partition)
