@@ -230,10 +230,6 @@ def _has_gap(shards: Iterable[ShardDescriptor]) -> bool:
 @contextmanager
 def opened(directory: DataDirectory, shard: ShardDescriptor, config: Config) -> Iterator[tuple[Engine, ShardLog]]:
     """A replica's engine and log, as a start finds them. Raises DamageError if the engine is lost."""
-    data, _ = directory.engine_folder(shard.id)
-    # Opening would make an empty engine. But the rows that a split or merge has brought were never in the log.
-    if shard.epoch > 1 and shard.voters and not any(data.glob("*")):
-        raise DamageError(f'"{data}" has no files')
     engine, log = DiskFiles(directory, shard.id, rocksdb_engines(config)).open()
     try:
         # Before its first flush a shard is only in its log. Without a log it must not pass for a new, empty one.
@@ -269,6 +265,10 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
             home.put_aside(shard.id, "no replica of the shard was whole")
         if not survey.is_split_again(shard.id):  # a split would take an empty child for its own, and drop the rows
             home.create_shard(metadata_of(replace(shard, voters=(node,))))
+            with opened(home, shard, config) as (engine, log):
+                found(engine, log, (node,))
+                log.sync()
+                engine.flush()  # else a start after a crash would take its data files for lost
     # A pin counts as a raise: the meta shard may lack its last entries, and other shards may hold new forms already.
     home.found_new_cluster(max(directory.version.pinned for directory in survey.given))
     for directory in survey.given:

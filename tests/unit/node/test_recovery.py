@@ -268,3 +268,30 @@ def test_a_child_without_its_data_files_is_not_taken_for_an_unflushed_shard(tmp_
     shutil.rmtree(folder_of(tmp_path, child) / "data")
     for _ in range(2):
         assert f"shard {child} has no replica" in command(tmp_path).output
+
+
+async def read_only_shards(path: Path) -> dict[ShardId, str]:
+    async with running_store(path, CONFIG, threads=8) as store:
+        return {shard: why.commits for shard, why in store.coordinator.frozen.items()}
+
+
+def test_a_start_notices_a_child_without_its_data_files(tmp_path: Path) -> None:
+    asyncio.run(write(tmp_path, b"row"))
+    child = asyncio.run(split(tmp_path))
+    shutil.rmtree(folder_of(tmp_path, child) / "data")
+    assert asyncio.run(read_only_shards(tmp_path)) == {child: "the commits before its last split or merge"}
+
+
+@pytest.mark.slow
+def test_a_child_that_was_given_up_takes_writes_and_outlives_a_crash(tmp_path: Path) -> None:
+    path, crashed = tmp_path / "data", tmp_path / "crashed"
+    asyncio.run(write(path, b"row"))
+    data = (folder_of(path, asyncio.run(split(path))) / "data").relative_to(path)
+    shutil.rmtree(path / data)
+    assert command(path, "--accept-data-loss").exit_code == 0
+    shutil.copytree(path / data, crashed)
+    asyncio.run(write(path, b"new"))
+    shutil.rmtree(path / data)
+    crashed.rename(path / data)
+    assert asyncio.run(read(path)) == [b"new", b"new"]
+    assert not asyncio.run(read_only_shards(path))

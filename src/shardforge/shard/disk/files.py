@@ -236,12 +236,24 @@ class DiskFiles(ShardFiles):
             engine = self._engine(path)
             if installing:
                 self._finish_install(log, engine)
+            self._check_flushed(engine, log)
             remove_others(self._files, self._folder.path)
         except BaseException:
             log.close()
             raise
         self._was_opened = True
         return engine, log
+
+    def _check_flushed(self, engine: Engine, log: ShardLog) -> None:
+        """Close an engine that is empty although the log alone cannot fill it, and raise DamageError."""
+        try:
+            if log.last_index and not applied_of(engine).index:
+                recorded = self._directory.read_metadata(self._shard)
+                if recorded.epoch > 1 and recorded.replicas:  # the rows of a split or merge were never in the log
+                    raise DamageError(f'the files of "{self._folder.path / DATA}" are gone')
+        except BaseException:
+            engine.close()
+            raise
 
     def renew(self, engine: Engine) -> Engine:
         """Open another engine in the same folder. The first one is only read from now on."""

@@ -112,6 +112,8 @@ def open_salvaged(
                 raise DamageError(damage)
             put_own_records(engine, shard, node, log, wall_us)
             commits = commits or "maybe the last commits, as data files do not tell what they have"
+    elif shard.epoch > 1 and not applied_of(engine).index:
+        damage, commits = "its data files are gone", "the commits before its last split or merge"
     applied = applied_of(engine)
     if log is not None and not log.base_index <= max(applied.index, FIRST) <= max(log.last_index, FIRST):
         log.close()  # some of it is missing
