@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import re
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -69,9 +69,15 @@ _index = msgspec.msgpack.Decoder(FileIndex)
 class Codec:
     """Compresses and, with a key, encrypts. Calls take milliseconds and do not hold the interpreter: use threads."""
 
-    def __init__(self, keys: Sequence[Key] = (), salt: bytes = b"", file: KeyFile | None = None) -> None:
+    def __init__(
+        self,
+        keys: Sequence[Key] = (),
+        salt: bytes = b"",
+        file: KeyFile | None = None,
+        nonce: Callable[[int], bytes] = os.urandom,
+    ) -> None:
         """The first of the `keys` encrypts, and any of them decrypts. They were read from `file`."""
-        self.keys, self.file = keys, file
+        self.keys, self.file, self._nonce = keys, file, nonce
         self.key = keys[0].id if keys else ORIGINAL
         """The id of the key that writes."""
         self._ciphers = {key.id: _cipher(key.secret, salt) for key in keys}
@@ -100,7 +106,7 @@ class Codec:
         """The bytes to store, for data that is compressed already."""
         if not self.keys:
             return packed
-        nonce = os.urandom(_NONCE_BYTES)
+        nonce = self._nonce(_NONCE_BYTES)
         return nonce + self._ciphers[self.key].encrypt(nonce, packed, where.encode())
 
     def decrypt(self, stored: bytes, where: str) -> bytes:

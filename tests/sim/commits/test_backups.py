@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.backup import local
+from shardforge.backup import decisions, local
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
@@ -25,6 +25,7 @@ from shardforge.storage.rows.versions import kept_between
 from shardforge.txn.feeds import history
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
+from tests.sim.seeds import assert_noticed
 
 pytestmark = pytest.mark.interpreted
 
@@ -160,3 +161,9 @@ def test_a_missed_change_is_noticed(name: str, monkeypatch: pytest.MonkeyPatch) 
     event, broken = BROKEN[name]
     with broken, pytest.raises(AssertionError):
         play(event, monkeypatch)
+
+
+@pytest.mark.mutant
+def test_a_chain_that_goes_on_with_another_key_is_noticed() -> None:
+    with mutated(decisions._has_ended, " or backup.key != facts.key", ""):
+        assert_noticed(minutes=0.05, workload="backup", faults=(), nodes=1, by="with the newest key")

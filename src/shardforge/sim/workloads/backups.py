@@ -5,6 +5,7 @@ older. So a restored database tells how far it is, whether its sums hold, and wh
 makes, merges and prunes backups, and another restores them; both are interrupted now and then.
 A restore to the moment of a dump must equal it, in the tables of all workloads.
 A restore to a time must have the transfers that were answered by that true time.
+The key changes now and then, and the last backups must restore with the newest key alone.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from itertools import count
 from typing import Any, TypeVar, cast
@@ -22,6 +23,7 @@ from shardforge.backup.blocks import Codec
 from shardforge.backup.cluster import PROTECTION_SECONDS, Cluster
 from shardforge.backup.creation import create
 from shardforge.backup.header import FORMAT, Header
+from shardforge.backup.keys import Key
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.merging import merge
 from shardforge.backup.plan import Selection
@@ -119,12 +121,22 @@ def memory_archive() -> Archive:
     )
 
 
+def _with_keys(archive: Archive, keys: Sequence[Key]) -> Archive:
+    """Its nonces are zeros, because random ones would change the sizes of files, and so the run."""
+    return Archive(archive.place, archive.header, Codec(keys, nonce=bytes), archive.run, archive.token, archive.process)
+
+
+def _with_new_key(archive: Archive) -> Archive:
+    name = f"{len(archive.codec.keys):08x}"
+    return _with_keys(archive, [Key(name, 1, name.encode()), *archive.codec.keys])
+
+
 class BackedUp:
     """Transfers, backups and restores."""
 
     def __init__(self) -> None:
         self.wrong: list[str] = []
-        self._archive = memory_archive()
+        self._archive = _with_new_key(memory_archive())
         self._restoring: tuple[str, Timestamp] | None = None
         self._restored: dict[str, Timestamp] = {}
         self._times: dict[str, tuple[TrueTime, int]] = {}
@@ -191,6 +203,8 @@ class BackedUp:
         self._steps.append(Step(number, began_us, time.now_us()))
 
     async def _back_up(self, client: Client) -> None:
+        if client.random.random() < 0.15:
+            self._archive = _with_new_key(self._archive)
         random, archive = client.random, self._archive
         keep = KEEP_SECONDS if random.random() < 0.2 else 0.0
         await create(_asked(client), archive, full=random.random() < 0.1, keep_seconds=keep)
@@ -230,7 +244,11 @@ class BackedUp:
     async def _restore_last(self, session: Session) -> None:
         """Restore the present as a database, and one of its tables beside the living one."""
         moment = await self._back_up_a_dump(session)
-        bring = partial(restore, LocalCluster(session.instance), self._archive, moment, 0)
+        archive = _with_keys(self._archive, self._archive.codec.keys[:1])
+        if not any(backup.has(moment) for backup in (await archive.survey()).usable):
+            self.wrong.append(f"the moment {moment} cannot be restored with the newest key")
+            return
+        bring = partial(restore, LocalCluster(session.instance), archive, moment, 0)
         name, (table, rows) = f"last{moment}", session.instance.random.choice(list(self._dumps[moment].items()))
         await bring(Selection("shardforge", "", name))
         self._restored[name] = moment
