@@ -27,7 +27,7 @@ from shardforge.backup import blocks, documents
 from shardforge.backup.blocks import Block, Codec, FileIndex, Pairs
 from shardforge.backup.header import Header, check_header, copy_header, read_header, unlock
 from shardforge.backup.keys import ORIGINAL, KeyFile, MissingKey, read_key_file
-from shardforge.backup.layout import last_claim_in
+from shardforge.backup.layout import HEADER, last_claim_in
 from shardforge.backup.lineage import Lineage
 from shardforge.backup.listing import Listing, Names, Scope, by_folder
 from shardforge.backup.place import Place
@@ -221,6 +221,15 @@ class Archive:
             if await copy_header(self.place, self.header, full, survey.folders[full].names.sizes):
                 await self.folder(full)
 
+    async def revive(self) -> bool:
+        """Put the header back after all its copies have expired, if a known manifest proves that this is the place."""
+        names, known = await self.place.names(), (await self.remembered()).folders.values()
+        if not any(f"{backup.folder}/manifest" in names for folder in known for backup in folder.backups):
+            return False
+        await self.survey()  # the full backups have gone with their copies
+        await self.place.put_new(HEADER, documents.encoded(self.header))
+        return await self.is_there()
+
     # ---- backups ---------------------------------------------------------------------------------
 
     async def backups(self) -> list[Backup]:
@@ -372,6 +381,8 @@ class Archive:
         folder = await self.folder(backup)
         if folder is None or not folder.names.is_unfinished:
             return False
+        if f"{backup}/header" in folder.names.sizes:
+            await check_header(self.place, self.header)  # this may be its last copy
         await self.discard(sorted(folder.names.sizes))
         await self.folder(backup)
         return True

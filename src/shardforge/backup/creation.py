@@ -144,8 +144,9 @@ class _Attempt:
         while True:
             facts = facts._replace(usable=(await archive.remembered()).usable)
             match step := decisions.next_step(self._asked, facts):
-                case Refuse(process):
-                    raise QueryError(f"process {process} is making a backup there", "55006")
+                case Refuse(_, started):
+                    if await holds.still_held(cluster, replace(started, hold=self._hold)):  # its own must expire
+                        raise QueryError(f"process {started.process} is making a backup there", "55006")
                 case Begin():
                     return await self._begin(step, facts, on_full)
                 case Resume(name, started):

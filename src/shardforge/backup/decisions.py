@@ -58,9 +58,13 @@ class Facts(NamedTuple):
 
 
 class Refuse(NamedTuple):
-    """Fail, because another command is surely at work on this machine. So slow commands of a timer do not pile up."""
+    """Fail, because another command runs on this machine. So slow commands of a timer do not pile up.
 
-    process: int
+    A program may outlive its failed attempt, so this holds only while the cluster has that backup's moment.
+    """
+
+    name: str
+    started: Started
 
 
 class Discard(NamedTuple):
@@ -105,7 +109,7 @@ def _step_for(name: str, one: Unfinished, asked: Asked, facts: Facts) -> Refuse 
     if one.maker not in _GONE:
         are_commands = started.by_command and not (asked.in_series or asked.take_over)
         is_same_work = are_commands and (asked.full or not started.beside)
-        return Refuse(started.process) if one.maker is Maker.RUNNING and is_same_work else None
+        return Refuse(name, started) if one.maker is Maker.RUNNING and is_same_work else None
     if started.beside and _is_own(started.cluster, facts.held):
         is_asked_again = started.by_command and asked.full
         if asked.in_series or not (is_asked_again or one.maker is Maker.LONG_GONE):

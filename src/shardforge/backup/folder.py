@@ -83,15 +83,24 @@ def names(root: Path, folder: str, start: str = "") -> Iterator[tuple[str, int]]
 
 def delete(root: Path, files: Sequence[str]) -> None:
     """Remove files, and then their folders if these hold nothing but the staged files of killed writers."""
+    links = {folder for name in files for folder in Path(name).parents[:-1] if (root / folder).is_symlink()}
+    for link in links:  # somebody keeps that backup elsewhere, so only the link goes, with its last manifest
+        if all(name in files for name, _ in names(root, str(link)) if _is_manifest(name)):
+            (root / link).unlink(missing_ok=True)
+    files = [name for name in files if links.isdisjoint(Path(name).parents)]
     for name in files:
         (root / name).unlink(missing_ok=True)
     for folder in sorted({folder for name in files for folder in Path(name).parents[:-1]}, reverse=True):
         with suppress(FileNotFoundError):  # another process has removed it
             left = list((root / folder).iterdir())
-            if all(_is_staged(f"{folder}/{file.name}") for file in left) and not (root / folder).is_symlink():
+            if all(_is_staged(f"{folder}/{file.name}") for file in left):
                 for file in left:
                     file.unlink()
                 (root / folder).rmdir()
+
+
+def _is_manifest(name: str) -> bool:
+    return name.endswith("/manifest") and is_of_a_backup(name)
 
 
 def _is_staged(name: str) -> bool:

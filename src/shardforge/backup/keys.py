@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from codecs import BOM_UTF8
 from collections.abc import Callable, Iterator, Sequence
 from itertools import product, takewhile
 from pathlib import Path
@@ -19,7 +20,7 @@ from shardforge.errors import QueryError
 KEY_BYTES_MIN: Final = 32
 ORIGINAL: Final = ""
 """The id of the original key. Earlier releases know no other key, and name none."""
-_KEY_LINE: Final = re.compile(rb"([0-9a-fA-F]{64}|[0-9a-zA-Z+/]{43}=)\r?\n?")
+_KEY_LINE: Final = re.compile(rb"([0-9a-fA-F]{64}|[0-9a-zA-Z+/]{43}=)\r?\n?\Z")
 _LINES_AROUND_MAX: Final = 50
 """An original key that is no such line is looked for behind this many other lines, and before as many."""
 _MAKE_ONE: Final = "Make one with: shardforge backup key FILE"
@@ -77,24 +78,36 @@ def first_secret(contents: bytes) -> bytes:
     """The original key of a new place."""
     first = next((line for line in contents.splitlines(keepends=True) if not _is_comment(line)), b"")
     _check_length(contents)
-    return first if _KEY_LINE.fullmatch(first) else contents
+    return first if _KEY_LINE.fullmatch(first.removeprefix(BOM_UTF8)) else contents
 
 
 def keys_in(contents: bytes, is_original: Callable[[bytes], bool]) -> list[Key]:
     """The keys of a file in their order. Raises QueryError 22023 if something else stands where the first should."""
-    lines = contents.splitlines(keepends=True)
-    keys = {at: _further_key(line, at + 1) for at, line in enumerate(lines) if _KEY_LINE.fullmatch(line)}
+    numbers, lines = _lines(contents)
+    keys = {at: _further_key(line, numbers[at]) for at, line in enumerate(lines) if _KEY_LINE.fullmatch(line)}
     for start, end in _spans(lines):
         secret = next(filter(is_original, _spellings(b"".join(lines[start:end]))), None)
         if secret is not None:
             keys = {at: key for at, key in keys.items() if not start <= at < end}
-            keys[start] = Key(ORIGINAL, start + 1, secret)
+            keys[start] = Key(ORIGINAL, numbers[start], secret)
             break
     if not keys:
         _check_length(contents)
     elif not all(map(_is_comment, lines[: min(keys)])):  # else an old key would go on writing unnoticed
         raise QueryError("the key file does not begin with a key for these backups", "22023", hint=_MAKE_ONE)
     return [keys[at] for at in sorted(keys)]
+
+
+def _lines(contents: bytes) -> tuple[list[int], list[bytes]]:
+    """The numbers of the lines, and the lines. A key that was appended to a file without a last line end is one too."""
+    numbers: list[int] = []
+    lines: list[bytes] = []
+    for number, line in enumerate(contents.splitlines(keepends=True), 1):
+        key = None if _is_comment(line) else _KEY_LINE.search(line)
+        parts = [line[: key.start()], key[0]] if key and key.start() else [line]
+        numbers += [number] * len(parts)
+        lines += parts
+    return numbers, lines
 
 
 def _further_key(line: bytes, number: int) -> Key:
@@ -116,12 +129,14 @@ def _others(lines: Sequence[bytes]) -> int:
 
 
 def _spellings(secret: bytes) -> list[bytes]:
-    """A copy of a key may have lost or gained its last line end."""
+    """A copy of a key may have lost or gained its last line end, or lost its byte order mark."""
     bare = secret.rstrip(b"\r\n")
-    return list(dict.fromkeys((secret, bare + b"\n", bare, bare + b"\r\n")))
+    ended = dict.fromkeys((secret, secret.removesuffix(b"\n"), bare + b"\n", bare, bare + b"\r\n"))
+    return [mark + one for mark in (b"", BOM_UTF8) for one in ended]
 
 
 def _is_comment(line: bytes) -> bool:
+    line = line.removeprefix(BOM_UTF8)
     return not line.strip() or line.startswith(b"#")
 
 

@@ -98,12 +98,16 @@ def key_lines(survey: Survey, keys: Sequence[Key]) -> list[str]:
     needs: dict[str, set[str]] = {}
     for backup in survey.usable:
         needs[backup.id] = needs.get(backup.base, set()) | {backup.key}
-    for backup in (one for folder in survey.folders.values() for one in folder.backups):
+    read = {one.folder: one for folder in survey.folders.values() for one in folder.backups}
+    for backup in read.values():
         needs.setdefault(backup.id, set()).add(backup.key)  # an unusable one may only lack another key
+    # A manifest in cold storage does not tell its key.
+    unread = max(survey.unusable.keys() - read.keys() - survey.locked.keys(), default="").partition("/")[0]
+    otherwise = f"may be needed up to backup {unread}, which cannot be read" if unread else "is not needed here"
     lines = []
     for key in keys:
         last = max((name for name, needed in needs.items() if key.id in needed), default="")
-        use = f"is needed up to backup {last}" if last else "is not needed here"
+        use = f"is needed up to backup {last}" if last else otherwise
         lines.append(f"{name_of(key.id)}, in line {key.line} of the key file, {'writes' if key is keys[0] else use}")
     missing = {why: name for name, why in survey.locked.items()}
     return lines + [f"{why}: up to backup {name.partition('/')[0]}" for why, name in missing.items()]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import hashlib
+from codecs import BOM_UTF8
 from functools import partial
 from pathlib import Path
 from unittest.mock import Mock, patch
@@ -21,7 +22,7 @@ from shardforge.backup.standby.record import read_record
 from shardforge.backup.standby.roles import Roles
 from shardforge.backup.standby.source import open_source
 from shardforge.backup.state import State
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, StorageError
 from shardforge.scheduler.waiting import cancel_all
 from tests.inprocess import run, running_node, session_of
 from tests.unit.backup.test_each_call import NEW, OLD, Site
@@ -39,6 +40,9 @@ EARLIER_FILES = {
     "two lines": OLD + b"2" * 64 + b"\n",
     "comment": b"# the key of the shop's backups, made in 2026\n" + OLD,
     "binary": bytes(range(10, 60)),
+    "binary with a last carriage return": bytes(range(60, 12, -1)),
+    "windows": BOM_UTF8 + OLD.strip() + b"\r\n",
+    "blank lines": b"\n" + OLD + b"\n\n",
     "wrapped": base64.encodebytes(bytes(range(200))),
 }
 
@@ -53,7 +57,8 @@ async def test_a_whole_file_stays_one_key_and_another_can_be_put_before_it(old: 
     site = Site(old)
     with patch.object(header, "first_secret", lambda contents: contents):  # as release 0.5.0 begins a place
         await site.rounds(1)
-    for site.keys in (old, old + b"\n" + NEW, NEW + old):
+    await site.check()
+    for site.keys in (old + NEW, old + b"\n" + NEW, NEW + old):
         await site.rounds(1)
     assert [(one.full, one.key) for one in await site.check()] == [
         (True, ""),
@@ -62,10 +67,21 @@ async def test_a_whole_file_stays_one_key_and_another_can_be_put_before_it(old: 
         (True, NEW_ID),
         (False, NEW_ID),
     ]
+    site.keys = old + NEW
+    await site.check()
 
 
-async def test_a_new_place_needs_only_the_first_key() -> None:
-    await (site := Site(NEW + EARLIER_FILES["binary"])).rounds(1)
+@pytest.mark.parametrize("old", ["usual", "windows"])
+async def test_an_editor_may_put_a_byte_order_mark_before_the_new_key(old: str) -> None:
+    await (site := Site(EARLIER_FILES[old])).rounds(1)
+    site.keys = BOM_UTF8 + (NEW + OLD).replace(b"\n", b"\r\n")
+    await site.rounds(1)
+    assert (await site.check())[-1].key == NEW_ID
+
+
+@pytest.mark.parametrize("mark", [b"", BOM_UTF8])
+async def test_a_new_place_needs_only_the_first_key(mark: bytes) -> None:
+    await (site := Site(mark + NEW + EARLIER_FILES["binary"])).rounds(1)
     site.keys = NEW
     await site.check()
 
@@ -94,6 +110,32 @@ async def test_the_listing_says_when_the_old_key_can_go() -> None:
     await site.rounds(1)
     site.keys = NEW + OLD
     assert await lines_of(site) == [writes, f"{old} not needed here"]
+    await site.check()
+
+
+async def test_no_key_is_called_needless_while_a_manifest_is_in_cold_storage() -> None:
+    await (site := Site()).rounds(1)
+    site.keys, cold, get = NEW + OLD, site.promised[0].id, site.place.get
+    await site.rounds(1)
+
+    async def get_unless_cold(name: str) -> bytes | None:
+        if name.startswith(cold):
+            raise StorageError("InvalidObjectState", "42501")
+        return await get(name)
+
+    site.place.get = get_unless_cold
+    assert (await lines_of(site))[1].endswith(f"may be needed up to backup {cold}, which cannot be read")
+
+
+async def test_a_key_that_goes_before_the_next_full_backup_has_ended_costs_only_its_moments() -> None:
+    await (site := Site()).rounds(3)
+    site.keys = NEW + OLD
+    await creation.create(site, await site.open(), keep_seconds=60, in_series=True)
+    site.keys, site.kept_from = NEW, site.now
+    await site.rounds(5)
+    await upkeep.prune(await site.open(), site.promised[0].until)
+    await site.check()
+    site.keys, site.kept_from = NEW + OLD, 0
     await site.check()
 
 

@@ -15,9 +15,11 @@ from shardforge.backup.archive import Archive, chain
 from shardforge.backup.cluster import Held
 from shardforge.backup.ownership import Claim, owner_of
 from shardforge.backup.place import StoredPlace
+from shardforge.backup.process import Process
 from shardforge.backup.schedule.rules import Terms
+from shardforge.backup.state import State
 from shardforge.errors import QueryError, StorageError
-from tests.unit.backup.test_merging import Counted, CrashError, merge_and_remove, opened, small, unmerged
+from tests.unit.backup.test_merging import Counted, CrashError, merge_and_remove, opened, rows_in, small, unmerged
 from tests.unit.backup.test_series import Ticking, crash_at, rounds, series_at
 
 __all__ = ["small"]
@@ -40,6 +42,21 @@ async def test_merges_and_pruning_leave_foreign_objects_alone(tmp_path: Path, is
     full = await history.back_up(archive, full=True)
     await upkeep.prune(archive, full.until)
     assert ({await place.get(name) for name in foreign}, await archive.backups()) == ({b"theirs"}, [full])
+
+
+async def test_of_a_backup_that_is_linked_into_the_place_only_the_link_is_removed(tmp_path: Path) -> None:
+    place, aside = tmp_path / "place", tmp_path / "aside"
+    history, archive, made = await unmerged(StoredPlace(str(place), create=True), 4)
+    kept = StoredPlace(str(aside), create=True)
+    for backup in made:
+        (place / backup.id).symlink_to((place / backup.id).rename(aside / backup.id))
+    before = await kept.names()
+    await merge_and_remove(history, archive)
+    assert await rows_in(await State.find(archive, made[2].until)) == history.rows_at(made[2].until)
+    full = await history.back_up(archive, full=True)
+    await upkeep.prune(archive, full.until)
+    assert before.items() <= (await kept.names()).items()
+    assert list((await archive.survey()).folders) == [full.id]
 
 
 async def test_the_files_of_a_lost_manifest_stay_while_other_backups_need_them() -> None:
@@ -146,6 +163,26 @@ async def test_a_host_name_and_a_process_id_prove_nothing(signature: dict, is_re
     await archive.write(f"{name}/started", replace(started, **signature))
     assert ((await history.back_up(archive)).id == name) == is_resumed
     assert await place.get(f"{name}/000001.sfb")
+
+
+async def test_a_process_that_outlives_its_attempt_stops_commands_only_while_that_could_be_finished() -> None:
+    history, program, command = Ticking(), opened(place := Counted()), opened(place)
+    program.process, command.process = (Process("here", pid, lambda: history.now, lambda _: "once") for pid in (1, 2))
+    crash_at(place, "manifest")
+    with pytest.raises(CrashError):
+        await history.back_up(program)
+    horizon, keep, kept = history.now, history.keep, dict(history.kept)
+    with pytest.raises(QueryError, match="process 1 is making a backup"):
+        await history.back_up(command)
+    assert history.kept == kept
+
+    async def keep_unless_collected(name: str, timestamp: int, seconds: float, **options: object) -> None:
+        if timestamp <= horizon:
+            raise QueryError("the versions are gone", "55000")
+        await keep(name, timestamp, seconds, **options)
+
+    history.keep = keep_unless_collected
+    assert [await history.back_up(command)] == await command.backups()
 
 
 async def test_a_full_backup_that_is_asked_for_is_no_interrupted_incremental_one() -> None:

@@ -226,6 +226,8 @@ class Series:
         try:
             archive = await self._open_archive()
         except NoPlaceError as error:
+            if known is not None and await known.revive():
+                return known
             raise self._not_the_place(error.message) from error
         if self._place not in ("", archive.header.place):
             raise self._not_the_place("the destination holds other backups than before")
