@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from functools import partial
 from itertools import count
 from unittest.mock import Mock, patch
@@ -46,7 +45,7 @@ async def test_a_series_goes_on_while_any_of_its_backups_is_left(monkeypatch: py
 async def test_the_last_copy_of_the_header_is_not_discarded_with_its_folder() -> None:
     await (site := Site()).rounds(1)
     await site.place.delete([name for name in await site.place.names() if not name.endswith("/header")])
-    with patch.object(site, "read", side_effect=CrashError), suppress(CrashError):
-        await creation.create(site, await site.open())
+    with patch.object(site, "read", side_effect=CrashError), pytest.raises(CrashError):
+        await creation.create(site, await site.open(create=False))
     site.promised = [await creation.create(site, await site.open())]
     await site.check()
