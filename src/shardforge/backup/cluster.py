@@ -144,11 +144,19 @@ class Cluster(Protocol):
         ...
 
     async def keep(
-        self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, since: Timestamp = NO_TIMESTAMP
+        self,
+        name: str,
+        timestamp: Timestamp,
+        seconds: float,
+        *,
+        versions: bool,
+        since: Timestamp = NO_TIMESTAMP,
+        must_exist: bool = False,
     ) -> None:
         """Keep the versions from a timestamp on for longer, or only what is deleted (`versions` False).
 
         Under a place's name, `since` says from when on the place has every change. See `renewed`.
+        `must_exist`: raise 55000 unless something is kept under that name. Nodes before release 0.6.0 ignore it.
         """
         ...
 

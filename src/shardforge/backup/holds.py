@@ -34,10 +34,12 @@ async def hold_present(cluster: Cluster, hold: str, *, wants_changes: bool) -> t
             return held, False
 
 
-async def _held_from(cluster: Cluster, hold: str, since: Timestamp, seconds: float = PROTECTION_SECONDS) -> bool:
+async def _held_from(
+    cluster: Cluster, hold: str, since: Timestamp, seconds: float = PROTECTION_SECONDS, *, must_exist: bool = False
+) -> bool:
     """Whether all versions from a timestamp on are there; then they are kept."""
     try:
-        await patient(lambda: cluster.keep(hold, since, seconds, versions=True))
+        await patient(lambda: cluster.keep(hold, since, seconds, versions=True, must_exist=must_exist))
     except DatabaseError as error:
         if error.sqlstate != "55000":
             raise
@@ -46,7 +48,11 @@ async def _held_from(cluster: Cluster, hold: str, since: Timestamp, seconds: flo
 
 
 async def still_held(cluster: Cluster, started: Started) -> bool:
-    return await _held_from(cluster, started.hold, started.wanted.since, _held_seconds(started))
+    """Whether a backup still has its own protection, which is then renewed.
+
+    A cluster that was put back to a snapshot may have the old versions, but lacks commits that the stored files have.
+    """
+    return await _held_from(cluster, started.hold, started.wanted.since, _held_seconds(started), must_exist=True)
 
 
 def _held_seconds(started: Started) -> float:
@@ -62,7 +68,7 @@ def renewed(cluster: Cluster, started: Started) -> Iterator[None]:
         while True:
             await unpatched.sleep(PROTECTION_SECONDS / 10)
             with suppress(DatabaseError):  # the next read fails for the same cause, or finds the versions gone
-                await still_held(cluster, started)
+                await _held_from(cluster, started.hold, started.wanted.since, _held_seconds(started))
 
     renewing = spawn(renew())
     try:

@@ -167,10 +167,18 @@ class LocalCluster:
         return max(1.0, (row.expires_us - oracle.timeline.time_of(since) - oracle.age_us(since)) / 1e6)
 
     async def keep(
-        self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, since: Timestamp = NO_TIMESTAMP
+        self,
+        name: str,
+        timestamp: Timestamp,
+        seconds: float,
+        *,
+        versions: bool,
+        since: Timestamp = NO_TIMESTAMP,
+        must_exist: bool = False,
     ) -> None:
         """Renew the protection from `timestamp` on. Without `versions`, only what is deleted is kept."""
-        await self._protected.keep(name, timestamp, seconds, versions=versions, merged=partial(renewed, name, since))
+        merged = partial(renewed, name, since)
+        await self._protected.keep(name, timestamp, seconds, versions=versions, merged=merged, must_exist=must_exist)
 
     async def release(self, name: str) -> None:
         """End the protection of that name."""

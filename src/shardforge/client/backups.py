@@ -49,10 +49,19 @@ class RemoteCluster:
         return Held(Timestamp(answer.timestamp), last, full, answer.size_bytes, timeline, *newer)
 
     async def keep(
-        self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, since: Timestamp = NO_TIMESTAMP
+        self,
+        name: str,
+        timestamp: Timestamp,
+        seconds: float,
+        *,
+        versions: bool,
+        since: Timestamp = NO_TIMESTAMP,
+        must_exist: bool = False,
     ) -> None:
         """Have the node renew the protection from `timestamp` on."""
-        request = pb.KeepHistoryRequest(name=name, timestamp=timestamp, seconds=seconds, versions=versions, since=since)
+        request = pb.KeepHistoryRequest(
+            name=name, timestamp=timestamp, seconds=seconds, versions=versions, since=since, must_exist=must_exist
+        )
         await self._call("KeepHistory", request, CALL_SECONDS)
 
     async def release(self, name: str) -> None:

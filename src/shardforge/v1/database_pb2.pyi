@@ -383,18 +383,20 @@ class TimelineSegment(_message.Message):
     def __init__(self, timestamp: _Optional[int] = ..., time_us: _Optional[int] = ...) -> None: ...
 
 class KeepHistoryRequest(_message.Message):
-    __slots__ = ("name", "timestamp", "seconds", "versions", "since")
+    __slots__ = ("name", "timestamp", "seconds", "versions", "since", "must_exist")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_FIELD_NUMBER: _ClassVar[int]
     SECONDS_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
     SINCE_FIELD_NUMBER: _ClassVar[int]
+    MUST_EXIST_FIELD_NUMBER: _ClassVar[int]
     name: str
     timestamp: int
     seconds: float
     versions: bool
     since: int
-    def __init__(self, name: _Optional[str] = ..., timestamp: _Optional[int] = ..., seconds: _Optional[float] = ..., versions: _Optional[bool] = ..., since: _Optional[int] = ...) -> None: ...
+    must_exist: bool
+    def __init__(self, name: _Optional[str] = ..., timestamp: _Optional[int] = ..., seconds: _Optional[float] = ..., versions: _Optional[bool] = ..., since: _Optional[int] = ..., must_exist: _Optional[bool] = ...) -> None: ...
 
 class KeepHistoryResponse(_message.Message):
     __slots__ = ()

@@ -41,7 +41,9 @@ class Site(Ticking, Paged):
         self.promised: list[Backup] = []
         self.kept_from = 0
 
-    async def keep(self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, since: int = 0) -> None:
+    async def keep(
+        self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, since: int = 0, **_: object
+    ) -> None:
         old, new = (ProtectedTimestamp(at, 0, versions=versions) for at in (self.kept.get(name, timestamp), timestamp))
         self.kept[name] = renewed(name, since, old, new).timestamp
 

@@ -130,7 +130,14 @@ async def _hold(cluster: LocalCluster, data: bytes) -> bytes:
 async def _keep(cluster: LocalCluster, data: bytes) -> bytes:
     request = read(pb.KeepHistoryRequest, data)
     timestamp, since = Timestamp(request.timestamp), Timestamp(request.since)
-    await cluster.keep(_name(request.name), timestamp, request.seconds, versions=request.versions, since=since)
+    await cluster.keep(
+        _name(request.name),
+        timestamp,
+        request.seconds,
+        versions=request.versions,
+        since=since,
+        must_exist=request.must_exist,
+    )
     return b""
 
 

@@ -81,15 +81,22 @@ class ProtectedTimestamps:
         return await self._coordinator.oracle.next()  # whoever removes something later than this has seen the row
 
     async def keep(
-        self, name: str, timestamp: Timestamp, seconds: float, *, versions: bool, merged: Merge = lambda _old, new: new
+        self,
+        name: str,
+        timestamp: Timestamp,
+        seconds: float,
+        *,
+        versions: bool,
+        merged: Merge = lambda _old, new: new,
+        must_exist: bool = False,
     ) -> None:
         """Let one last so long from now on, and keep less. Raises QueryError 55000 when that is gone already.
 
-        If there is a row of that name, `merged` makes one of it and of the new one.
+        If there is a row of that name, `merged` makes one of it and of the new one. `must_exist`: there has to be.
         """
 
         def renewed(rows: Rows, now: Timestamp) -> ProtectedTimestamp:
-            if not keeps(rows, timestamp, versions=versions):
+            if not keeps(rows, timestamp, versions=versions) or (must_exist and name not in rows):
                 hint = "It was not heard of for too long. Begin another one."
                 raise QueryError("what was kept for the backup is not kept any more", "55000", hint=hint)
             row = self._row(timestamp, now, seconds, versions=versions)
