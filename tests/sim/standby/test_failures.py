@@ -9,6 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.backup import state
+from shardforge.backup.archive import Archive
 from shardforge.backup.merging import merge, remove_superseded
 from shardforge.backup.standby import applying, offer, status, troubles
 from shardforge.backup.standby.record import ask_promotion, read_record
@@ -270,3 +271,32 @@ async def test_sequences_go_past_those_of_a_backup_whose_rows_are_damaged(pair: 
         await pair.promote()
     await pair.promote(now=True)
     assert await rows_of(pair.standby, "SELECT count(*), nextval('t_id_seq') > 300 FROM t") == [(0, True)]
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_a_key_file_that_hangs_does_not_hold_up_a_promotion_with_now(pair: Pair) -> None:
+    await pair.follow()
+    await pair.pass_on("CREATE TABLE t ()")
+    with patch.object(Archive, "has_old_keys", lambda _: asyncio.Event().wait()):
+        assert "does not answer" in (await pair.promote(now=True)).error
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_a_long_comparison_is_not_failing_while_it_reads_the_rows_of_the_standby(pair: Pair) -> None:
+    differences, errors = applying.differences, []
+
+    async def at_length(*arguments: Any) -> Any:
+        async for part in differences(*arguments):
+            yield part
+        for _ in range(3):
+            await asyncio.sleep(status.STALL_SECONDS / 2)
+            errors.append(pair.status["error"])
+            yield {}
+
+    await pair.follow()
+    await pair.pass_on("CREATE TABLE t AS SELECT 1 AS n", keep_seconds=0.0)
+    with patch.object(applying, "differences", at_length):
+        await pair.pass_on("DELETE FROM t", full=True, keep_seconds=0.0)
+    assert errors == [None] * 3

@@ -11,6 +11,8 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
+from shardforge.backup import creation
+from shardforge.backup.local import LocalCluster
 from shardforge.backup.merging import merge, remove_superseded
 from shardforge.backup.standby import applying, comparison, history
 from shardforge.backup.standby.history import Doubt
@@ -88,6 +90,18 @@ async def the_place_is_put_back_too(pair: Pair, *, merged: bool = False) -> None
 
 async def a_merge_hides_the_fork(pair: Pair) -> None:
     await the_place_is_put_back_too(pair, merged=True)
+
+
+async def the_lost_backups_lack_their_base(pair: Pair) -> None:
+    """Nothing refuses the primary then, although the standby's last backup is still at the place."""
+    await followed(pair)
+    snapshot = pair.snapshot(PRIMARY)
+    base = await pair.back_up()
+    await pair.pass_on(LOST)
+    await pair.archive.remove(base.id)
+    await pair.restart(PRIMARY, snapshot)
+    await pair.pass_on(INSTEAD)
+    await assert_mended(pair, Doubt.FORKED)
 
 
 async def a_take_over_is_interrupted(pair: Pair) -> None:
@@ -207,6 +221,7 @@ QUICK = [a_snapshot_is_put_back, the_standby_is_recovered]
 SLOW = [
     the_place_is_put_back_too,
     a_merge_hides_the_fork,
+    the_lost_backups_lack_their_base,
     a_take_over_is_interrupted,
     the_primary_is_recovered,
     release_050_has_written_the_record,
@@ -294,6 +309,45 @@ async def test_a_session_does_not_become_the_role_that_has_its_oid_in_another_hi
     assert await rows_of(pair.standby, "SELECT 'chief'::regrole::int") == oid
     with pytest.raises(DatabaseError):
         await clerk.execute("TABLE t")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("full", [False, True])
+def test_no_backup_of_a_lost_history_is_resumed(full: bool) -> None:
+    async def scene(pair: Pair) -> None:
+        await followed(pair)
+        snapshot = pair.snapshot(PRIMARY)
+        await pair.run(LOST)
+        with patch.object(creation, "_complete", side_effect=StorageError("cut")), pytest.raises(StorageError):
+            await pair.back_up(full=full)
+        [lost] = await pair.archive.unfinished()
+        await pair.restart(PRIMARY, snapshot)
+        with patch.object(creation, "FULL_SECONDS", 0):
+            newest = await pair.back_up(in_series=True)
+        await creation.finish_full(LocalCluster(pair.first.instance), pair.archive, newest)
+        assert lost not in [backup.id for backup in await pair.archive.backups()]
+        await pair.pass_on(INSTEAD)
+        await pair.assert_equal()
+
+    on_a_pair(scene)()
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_a_promotion_to_a_moment_before_the_break_keeps_the_commits_that_the_primary_has_lost(pair: Pair) -> None:
+    await followed(pair)
+    await pair.follow(delay_seconds=3600)
+    snapshot = pair.snapshot(PRIMARY)
+    await pair.run(LOST)
+    last = await pair.back_up()
+    await asyncio.sleep(1)
+    moment_us = await pair.moment()
+    await pair.restart(PRIMARY, snapshot)
+    await pair.back_up(take_over=True)
+    with pytest.raises(DatabaseError, match="no backup of that moment"):
+        await pair.roles.promote(moment_us)
+    assert await pair.roles.promote(last.time_us) == (last.time_us, "")
+    assert await rows_of(pair.standby, "SELECT id FROM t ORDER BY id") == [(2,), (3,)]
 
 
 CHANGES = (

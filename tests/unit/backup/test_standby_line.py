@@ -60,3 +60,15 @@ def test_a_damaged_backup_takes_away_its_changes_and_the_states_that_need_it() -
     assert step(0, landing=30) == Step(line[2], 30)
     assert step(0, 20, landing=30) == Step(line[4], 50, Doubt.GAP)
     assert step(0, 20, 40, landing=30) == Step(line[0], 10, Doubt.GAP)
+
+
+def test_pruning_the_last_applied_backup_breaks_no_history() -> None:
+    line, record = [backup(0, 10), replace(backup(10, 40), since=30)], Record("/backups", applied=20, witness=20)
+    assert next_step(Offer(line, {}), record, 0) == Step(line[1], 40, Doubt.GAP)
+
+
+def test_a_record_of_release_050_takes_no_changes_from_a_take_over_by_that_release() -> None:
+    line = [backup(0, 10), backup(10, 20), replace(backup(0, 30), since=10)]
+    record = Record("/backups", applied=20, applied_us=20, promoting=True)
+    assert next_step(Offer(line, {}), record, 0) == Step(line[2], 30, Doubt.FORKED)
+    assert next_step(Offer(line[::2], {}), record, 0) == Step(line[2], 30), "a delay has ended a step inside it"

@@ -83,11 +83,12 @@ Parts = AsyncGenerator[Versions, None]
 class Applier:
     """Writes the steps of a standby. Its methods raise DatabaseError, and may then be called again."""
 
-    def __init__(self, instance: Instance) -> None:
+    def __init__(self, instance: Instance, on_progress: Callable[[], None]) -> None:
         assert instance.workers is not None, "a member has workers"
         assert instance.announce_rows is not None, "a member knows the controller"
         assert isinstance(instance.store, Store), "a member has the history"
         self._instance = instance
+        self._on_progress = on_progress
         self._history = instance.store.history
         self._catalog = instance.catalog
         self._coordinator = instance.store.coordinator
@@ -223,6 +224,7 @@ class Applier:
                 async for part in parts:
                     transaction.put_all(list(part.items()), ())  # nobody else writes at a standby
                     await transaction.stream()
+                    self._on_progress()  # a comparison may read only the standby's rows for a long time
             named = definitions | {LANDED: None} if before.landing > before.applied else definitions
             is_whole = step.doubt is not None or not before.applied
             changes = await write_definitions(self._catalog, transaction, named, passed, is_whole=is_whole)

@@ -15,11 +15,11 @@ from msgspec.structs import replace
 
 from shardforge.backup.archive import Archive, Survey, id_of
 from shardforge.backup.standby.applying import Applier
-from shardforge.backup.standby.history import Doubt, own_doubt
+from shardforge.backup.standby.history import Doubt, own_doubt, remembers
 from shardforge.backup.standby.offer import RESYNC_HINT, Offer, hindrance, offer_of, readable, without_manifest
 from shardforge.backup.standby.record import RECORD_KEY, Record, locked_record, read_record, record_in, write_record
 from shardforge.backup.standby.sequences import further_positions
-from shardforge.backup.standby.source import OpenFollowed, watched
+from shardforge.backup.standby.source import OpenFollowed, answer_of, watched
 from shardforge.backup.standby.status import Activity
 from shardforge.backup.standby.steps import Step, is_at_its_goal, is_still_wanted, next_step
 from shardforge.backup.standby.troubles import (
@@ -58,7 +58,7 @@ class Follower:
         self._instance = instance
         self._coordinator = instance.store.coordinator
         self._open = open_archive
-        self._applier = Applier(instance)
+        self._applier = Applier(instance, self._note_progress)
         self._opened: tuple[tuple[str, str], Archive] | None = None
         self._is_doubted = False
         """Whether the place has failed since it was opened. It or the key file may have been replaced."""
@@ -168,16 +168,27 @@ class Follower:
         """List only the newest backups, as long as each begins just where the standby is.
 
         Otherwise earlier folders matter too: a full backup ends long after later ones, and the witness may be gone.
+        A proof that rests on the witness's backup needs the whole place, because any backup of its chain may be gone.
         """
+
+        def step_in(survey: Survey) -> Step | None:
+            return next_step(self._offer(survey, record), record, self._instance.clock.wall_us())
+
         if not (record.promoting or record.error or self._damaged or self._own_doubt(record)):
             survey = await archive.recent()
-            step = next_step(offer_of(survey, record, {}), record, self._instance.clock.wall_us())
+            step = step_in(survey)
             if step is None or (step.doubt is None and step.backup.after == record.witness):
                 return survey
-        return await archive.survey("" if record.resync else id_of(record.applied))
+        survey = await archive.survey("" if record.resync else id_of(record.applied))
+        step = step_in(survey) if record.witness else None
+        is_enough = step is None or step.doubt is not None or remembers(step.backup, record.witness)
+        return survey if is_enough else await archive.survey()
+
+    def _offer(self, survey: Survey, record: Record) -> Offer:
+        return offer_of(survey, record, {folder: damage.reason for folder, damage in self._damaged.items()})
 
     async def _go_on(self, archive: Archive, survey: Survey, record: Record) -> bool:
-        offer = offer_of(survey, record, {folder: damage.reason for folder, damage in self._damaged.items()})
+        offer = self._offer(survey, record)
         if offer.backups and (last := offer.backups[-1]).until > record.newest:
             await self._note(record, partial(replace, newest=last.until, newest_us=last.time_us))
             record = replace(record, newest=last.until, newest_us=last.time_us)
@@ -257,7 +268,7 @@ class Follower:
     async def _archive(self, record: Record) -> Archive:
         """The backups that are followed. They stay the same object where they can, because it knows the manifests."""
         name = record.place, record.key_file
-        if self._opened is not None and await self._opened[1].has_old_keys():
+        if self._opened is not None and await answer_of(self._opened[1].has_old_keys(), self._forfeits):
             self._opened = None
         if self._opened is None or self._opened[0] != name or self._is_doubted:
             archive = await watched(self._open(*name), self._forfeits, self._note_progress)

@@ -12,7 +12,7 @@ from enum import Enum
 from shardforge.backup.archive import Backup
 from shardforge.backup.lineage import includes
 from shardforge.backup.standby.record import Record
-from shardforge.backup.state import tells_changes
+from shardforge.ids import Timestamp
 from shardforge.versions import ClusterVersion
 
 
@@ -65,25 +65,43 @@ def descends(backup: Backup, cluster: str) -> bool:
 
 
 def continues(backup: Backup, record: Record, listed: Sequence[Backup]) -> bool:
-    """Whether a backup's history has every commit that the standby has. `listed` are at the place now."""
+    """Whether a backup's history has every commit that the standby has.
+
+    `listed` are the backups that lead back to a full one. A cluster notices no others when it is admitted to a place.
+    """
     witness = record.witness
     if _is_taken_over(backup, record):
         return False
-    if not witness:  # `own_doubt` has such a record compared
+    may_be_take_over = backup.full and not backup.beside  # release 0.5.0 names no lineage
+    if not witness:  # `own_doubt` has such a record compared, but not before a promotion
+        return not (may_be_take_over and any(backup.since < one.until <= record.applied for one in listed))
+    if remembers(backup, witness):
         return True
-    if witness in (backup.after, backup.since) or includes(backup, witness):
-        return True
-    if backup.full and not backup.beside:  # it may be a take-over by release 0.5.0, which names no lineage
+    if may_be_take_over:
         return False
     # Two backups overlap if they were made at once. A cluster that had not known the other would have a new lineage.
     return any(one.lineage == backup.lineage and includes(one, witness) for one in listed)
 
 
+def remembers(backup: Backup, witness: Timestamp) -> bool:
+    """Whether a backup's own manifest names the witness, so that its proof needs no other backup."""
+    return witness in (backup.after, backup.since) or includes(backup, witness)
+
+
 def doubt_about(backup: Backup, record: Record, listed: Sequence[Backup]) -> Doubt:
     """Why the standby has to compare, if it needs the whole state of a backup."""
-    overlapping = (one for one in listed if one.until > record.applied and tells_changes(one, record.applied))
+    # A later backup lacks its proof also if the witness's backup was merely pruned.
+    overlapping = (one for one in listed if one.since <= record.applied < one.until)
     is_contradicted = any(not continues(one, record, listed) for one in overlapping)
     return Doubt.FORKED if is_contradicted or _is_taken_over(backup, record) else Doubt.GAP
+
+
+def is_disputed(backup: Backup, at: Timestamp, record: Record, listed: Sequence[Backup]) -> bool:
+    """Whether the primary may still have had commits at a backup's moment that it has lost before its take-over."""
+    began = backup.lineage.began
+    return 0 < at < began and any(
+        backup.since < end < began for end in (record.witness, *(one.until for one in listed))
+    )
 
 
 def _is_taken_over(backup: Backup, record: Record) -> bool:

@@ -33,6 +33,11 @@ class Offer(NamedTuple):
                 folders.add(backup.folder)
         return folders
 
+    def linked(self) -> list[Backup]:
+        """The backups that lead back to a full one, whether or not this standby can apply them."""
+        folders = Offer(self.backups, {}).with_state()
+        return [backup for backup in self.backups if backup.folder in folders]
+
 
 def readable(survey: Survey) -> list[Backup]:
     """The backups that have all their own files. A standby needs none of those that it has applied already."""

@@ -37,7 +37,7 @@ async def watched(
 
     `on_rows` is called whenever a part of a backup's file has arrived.
     """
-    archive = await _answer(opening, is_hurried)
+    archive = await answer_of(opening, is_hurried)
     return Archive(
         _Watched(archive.place, is_hurried, on_rows), archive.header, archive.codec, archive.run, archive.token
     )
@@ -52,15 +52,15 @@ class _Watched:
         self._is_hurried = is_hurried
 
     async def get(self, name: str) -> bytes | None:
-        return await _answer(self._place.get(name), self._is_hurried)
+        return await answer_of(self._place.get(name), self._is_hurried)
 
     async def part(self, name: str, start: int, length: int) -> bytes:
-        data = await _answer(self._place.part(name, start, length), self._is_hurried)
+        data = await answer_of(self._place.part(name, start, length), self._is_hurried)
         self._on_rows()
         return data
 
     async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
-        return await _answer(self._place.names(prefix, start), self._is_hurried)
+        return await answer_of(self._place.names(prefix, start), self._is_hurried)
 
     async def put(self, name: str, data: bytes) -> None:
         raise _only_read()
@@ -76,7 +76,8 @@ def _only_read() -> DatabaseError:
     return unsupported("changing the place that a standby follows")
 
 
-async def _answer(call: Awaitable[T], is_hurried: Callable[[], bool]) -> T:
+async def answer_of(call: Awaitable[T], is_hurried: Callable[[], bool]) -> T:
+    """The result of a call that may hang. Raises SourceError, also after a silence while `is_hurried`."""
     task = spawn(call)
     try:
         while not (await asyncio.wait({task}, timeout=SILENCE_SECONDS))[0]:

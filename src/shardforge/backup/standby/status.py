@@ -16,7 +16,7 @@ class Activity(NamedTuple):
     doubt: Doubt | None = None
     """Why it compares all rows, or has yet to."""
     quiet_seconds: float = 0.0
-    """For how long it has neither read rows of a backup, nor found that none is due."""
+    """For how long it has neither read or compared rows, nor found that no backup is due."""
 
 
 def described(record: Record, activity: Activity, now_us: int) -> dict[str, Any]:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from shardforge.backup.archive import Backup
-from shardforge.backup.standby.history import Doubt, continues, doubt_about
+from shardforge.backup.standby.history import Doubt, continues, doubt_about, is_disputed
 from shardforge.backup.standby.offer import Offer
 from shardforge.backup.standby.record import Record, Stage
 from shardforge.backup.state import tells_changes
@@ -45,15 +45,16 @@ def next_step(offer: Offer, record: Record, now_us: int, doubt: Doubt | None = N
         return None
     limit_us, with_state = limit_of(record, now_us), offer.with_state()
     allowed = [Step(one, _last_moment(one, limit_us)) for one in offer.backups if one.folder not in offer.refused]
+    allowed = [step for step in allowed if not is_disputed(step.backup, step.at, record, offer.backups)]
     states = [step for step in allowed if step.backup.folder in with_state]
     if doubt is not None and ((step := _verification(states, record, doubt)) is not None or doubt.is_break):
         return step
-    states = [step for step in states if step.at > record.applied]
+    states, linked = [step for step in states if step.at > record.applied], offer.linked()
     if not record.applied:
-        return _first(states, record, offer.backups)
-    step = _by_changes(allowed, record, offer.backups)
+        return _first(states, record, linked)
+    step = _by_changes(allowed, record, linked)
     if step is None and (step := _latest(states)) is not None:
-        step = step._replace(doubt=doubt_about(step.backup, record, offer.backups))
+        step = step._replace(doubt=doubt_about(step.backup, record, linked))
     if step is None or _is_put_off(step, record):
         return None
     is_landing = step.doubt is None and record.landing > record.applied and _has_landing(step, record)
