@@ -21,6 +21,12 @@ from tests.unit.shard.test_group import KEY, Group, run, until
 from tests.unit.shard.test_remains import flip
 
 
+def replicated_pairs(group: Group, node: int) -> dict[bytes, bytes]:
+    """All but the change notes, which depend on how many entries a replica has applied at once."""
+    pairs = group.replica(node).machine.engine.pairs
+    return {key: value for key, value in pairs.items() if not key.startswith(mvcc.NOTES[0])}
+
+
 @given_by(run, 1, 2, 3)
 async def test_a_leader_gets_its_data_from_another_node_and_goes_on_leading(group: Group):
     await group.write(1)
@@ -36,9 +42,7 @@ async def test_a_leader_gets_its_data_from_another_node_and_goes_on_leading(grou
     assert leader.led_term == term
     await group.write(40)
     await group.settled(b"40")
-    assert [dict(group.replica(node).machine.engine.pairs) for node in (2, 3)] == [
-        dict(group.replica(1).machine.engine.pairs)
-    ] * 2
+    assert replicated_pairs(group, 1) == replicated_pairs(group, 2) == replicated_pairs(group, 3)
 
 
 @given_by(run, 1, 2, 3)
