@@ -8,6 +8,7 @@ A replica has one `Engine` and one log, and calls both synchronously. `mvcc` lay
     memory      an engine in a sorted map, which can lose what was not flushed
     rocksdb/    an engine in RocksDB, one instance for each shard
     mvcc        versions, intents, records and the applied index inside one engine
+    changes     reads what has changed since a timestamp
     neighbours  reads many versions or intents that lie side by side
     rows/       a row's columns as bytes, by schema version
     sst/        RocksDB's sorted files, read and written in bulk

@@ -1,11 +1,11 @@
-"""Notes that say which keys of an engine have got versions, and up to which timestamp. Backups read only those keys.
+"""Notes that say which keys of an engine have got versions, and up to which timestamp. `changes` reads by them.
 
     n               the head: the floor, and the newest timestamp of each page
     n 0 <slot:2>    the note of one batch: its newest timestamp, its keys, and the spans of its files
     n 1 <slot:2>    a page: the notes of some hundred batches
 
 A note is written in the batch that it describes, so a crash, a compaction, a split and a copy of the engine keep both
-or neither. Slots are used in a circle, so nothing is ever removed and the notes take about 2 MB at most. A page that
+or neither. Slots are used in a circle, so nothing is ever removed and the notes take a few megabytes. A page that
 is overwritten raises the *floor*. Each replica writes its own notes, and they may differ.
 
 Invariant: every version that is later than the floor is named by a note that is at least as late. That holds for
@@ -16,8 +16,7 @@ PURE.
 from __future__ import annotations
 
 import struct
-from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 from itertools import islice
 from typing import Final, TypeAlias
@@ -30,14 +29,14 @@ from shardforge.ids import INFINITY, Bounds, Timestamp
 from shardforge.scheduler.yielding import yield_point
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Engine, Pair, Reader, Write
+from shardforge.storage.engine import Engine, Reader, Write
 
 NOTES_MAX: Final = 512
 PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 32 << 10, small=400)
 """Notes become a page when they reach this size, or `NOTES_MAX`."""
 PAGES_MAX: Final = 64
-KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 2048, small=4)
-"""The keys of a larger batch are noted by their common prefixes."""
+KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 4096, small=4)
+"""The keys of a larger batch are noted by their common prefixes. A large commit comes in smaller batches."""
 KEY_BYTES: Final = 96
 """A longer key is noted by this prefix."""
 _PLACE_BYTES: Final = 9
@@ -86,7 +85,6 @@ class ChangeNotes:
         self._coming_head: _Head | None = None
         self._coming_page = False
         """These four say what the batch under way does to the notes."""
-        self._found: tuple[tuple[int, ...], list[Bounds]] = ((), [])
 
     # ---- writing ---------------------------------------------------------------------------------
 
@@ -168,24 +166,19 @@ class ChangeNotes:
         """Learn that no version is later than `timestamp`, of those that were written before `lacks_floor`."""
         self._bound = timestamp
 
-    def changed_spans(self, after: int, moment: tuple[int, ...]) -> list[Bounds]:
-        """Return spans of user keys, in order and apart, outside of which no version is later than `after`. It yields.
-
-        The answer is remembered for the next call with the same `moment`, which does not ask about later writes.
-        """
-        question = (after, *moment)
-        if self._found[0] == question:
-            return self._found[1]
+    def changed_spans(self, after: int) -> list[Bounds]:
+        """Return sorted, disjoint spans of user keys, outside of which no version is later than `after`. It yields."""
         if not self._loaded:
             self._load()
         floor, _, pages = self._head or (INFINITY, 0, [])
         bound = self._bound or INFINITY
         if max(min(floor, bound), self._notes_newest, *pages) <= after:
             return []
-        with closing(self._engine.snapshot()) as state:  # a thread may be writing a batch
-            found = _changed_spans(state, after, bound)
-        self._found = (question, found)
-        return found
+        try:
+            with closing(self._engine.snapshot()) as state:  # a thread may be writing a batch
+                return _changed_spans(state, after, bound)
+        except DamageError:  # the rows may be whole all the same
+            return _EVERYTHING
 
 
 def give_up() -> Write:
@@ -259,25 +252,3 @@ def _named(notes: Sequence[_Note], after: int) -> list[Bounds]:
     later = [note for note in notes if note[0] > after]
     keys = {key for _, some, _ in later for key in some}
     return sorted([(key, _behind(key)) for key in keys] + [span for _, _, some in later for span in some])
-
-
-def pairs_within(engine: Engine, spans: Sequence[Bounds], start: bytes, end: bytes) -> Iterator[Pair]:
-    """Scan the engine's keys [start, end), which are of one kind, but only those of user keys in the spans."""
-    kind = start[:1]
-    while start < end:
-        at = bisect_right(spans, start[1:], key=_end_of)
-        if at == len(spans) or kind + spans[at][0] >= end:
-            return
-        low, high = max(start, kind + spans[at][0]), min(end, kind + spans[at][1])
-        start, is_empty = high, True
-        for pair in engine.scan(low, high):
-            is_empty = False
-            yield pair
-        if is_empty and start < end:  # few keys have remembered deletions, so one seek passes many spans
-            following = engine.first_stub(start, end)
-            start = end if following is None else following[0]
-        yield_point()
-
-
-def _end_of(span: Bounds) -> bytes:
-    return span[1]

@@ -13,7 +13,7 @@
     e <generation:8> <prefix>     user keys under the prefix may have garbage; "e" alone names the recent generation
     l                             the ledger: missed reclaims, what was collected, the roster of processes
     m                             the membership of the shard's group
-    n ...                         this replica's notes of changed keys (`change_notes`)
+    n ...                         this replica's notes of changed keys (`change_notes`), and of its terms
 
 The suffix is the complement of `timestamp << 1 | is_tombstone`, so that a row's bytes need no flag of
 their own. Values of intents, records and the applied state are the caller's bytes. Readers are functions

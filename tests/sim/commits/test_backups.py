@@ -14,12 +14,12 @@ from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
-from shardforge.shard.leader import stored
 from shardforge.shard.state.application import Application
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk import choice
 from shardforge.storage import mvcc
-from shardforge.storage.change_notes import ChangeNotes, pairs_within
+from shardforge.storage.change_notes import ChangeNotes
+from shardforge.storage.changes import ChangeReader
 from shardforge.storage.engine import Pair
 from shardforge.storage.rows.versions import kept_between
 from shardforge.txn.feeds import history
@@ -67,9 +67,10 @@ async def an_index_in_files(cluster: Cluster) -> None:
 def play(event: Event, monkeypatch: pytest.MonkeyPatch) -> int:
     """Restore a backup of few changes and an event. Return how many pairs of tables that backup has read."""
     looked_at: list[Pair] = []
+    pairs = ChangeReader.pairs
 
     def counted(*arguments: Any) -> Iterator[Pair]:
-        for pair in pairs_within(*arguments):
+        for pair in pairs(*arguments):
             looked_at.append(pair)
             yield pair
 
@@ -89,7 +90,7 @@ def play(event: Event, monkeypatch: pytest.MonkeyPatch) -> int:
         for query in ("SELECT * FROM {} ORDER BY id", "SELECT n FROM {} WHERE n = -1"):
             assert await client.rows(query.format("back")) == await client.rows(query.format("t"))
 
-    monkeypatch.setattr(stored, "pairs_within", counted)
+    monkeypatch.setattr(ChangeReader, "pairs", counted)
     monkeypatch.setattr(choice, "DDL_ROWS", 10)
     run_scene(scene)
     return sum(key[1:2] != b"s" for key, _ in looked_at)

@@ -18,7 +18,7 @@ from shardforge.scheduler import sliced
 from shardforge.sql.bulk import paging
 from shardforge.sql.bulk.messages import Packed, PagesRequest
 from shardforge.sql.bulk.workers import Process, call_worker
-from shardforge.storage import mvcc
+from shardforge.storage import changes, mvcc
 from shardforge.storage.change_notes import ChangeNotes
 from shardforge.storage.engine import Pair
 from shardforge.storage.rocksdb.engine import RocksEngine
@@ -70,7 +70,7 @@ def test_pages_have_what_is_wanted_after_any_history(
 ) -> None:
     pick = random.Random(seed)
     monkeypatch.setattr(reader, "_BLOCKS_AT_ONCE", pick.choice((1, 256)))
-    monkeypatch.setattr(paging, "SPANS_MAX", 3)
+    monkeypatch.setattr(changes, "SPANS_MAX", 3)
     with closing(RocksEngine(tmp_path / "data", MEMORY)) as engine:
         notes = ChangeNotes(engine)
         for now in range(10, 60, 10):

@@ -7,8 +7,9 @@ import random
 import pytest
 
 from shardforge.ids import Timestamp
-from shardforge.storage import change_notes, mvcc
-from shardforge.storage.change_notes import ChangeNotes, pairs_within
+from shardforge.storage import change_notes, changes, mvcc
+from shardforge.storage.change_notes import ChangeNotes
+from shardforge.storage.changes import ChangeReader
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Pair
 from shardforge.storage.memory import MemoryEngine
@@ -26,8 +27,8 @@ def commit(engine: MemoryEngine, notes: ChangeNotes, keys: list[bytes], at: int,
         notes.written()
 
 
-def read(engine: MemoryEngine, notes: ChangeNotes, after: int, moment: int) -> list[Pair]:
-    return list(pairs_within(engine, notes.changed_spans(after, (moment,)), b"v", b"w"))
+def read(engine: MemoryEngine, notes: ChangeNotes, after: int) -> list[Pair]:
+    return list(ChangeReader(engine, notes, after).pairs(b"v", b"w"))
 
 
 @pytest.mark.interpreted
@@ -35,6 +36,7 @@ def read(engine: MemoryEngine, notes: ChangeNotes, after: int, moment: int) -> l
 def test_no_change_is_missed(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     for name, value in {"NOTES_MAX": 4, "PAGE_BYTES": 200, "PAGES_MAX": 5, "KEYS_MAX": 6, "KEY_BYTES": 16}.items():
         monkeypatch.setattr(change_notes, name, value)
+    monkeypatch.setattr(changes, "LOOKED_MAX", 7)
     pick, engine, skipped = random.Random(seed), MemoryEngine(), 0
     notes = ChangeNotes(engine)
     for step in range(10, 200):
@@ -48,10 +50,17 @@ def test_no_change_is_missed(monkeypatch: pytest.MonkeyPatch, seed: int) -> None
         if pick.random() < 0.1:
             engine = engine.crash(pick.randint(0, engine.unflushed_count))
             notes = ChangeNotes(engine)
-        after = step - pick.randrange(1, 40)
-        every, found = list(engine.scan(b"v", b"w")), read(engine, notes, after, step)
+        after = max(0, step - pick.randrange(1, 40))
+        every, found = list(engine.scan(b"v", b"w")), read(engine, notes, after)
         assert found == sorted(set(found))
         assert {pair for pair in every if mvcc.time_of(*pair) > after} <= set(found)
+        start, end = sorted(key_of(pick.randrange(3000)) for _ in range(2))
+        wanted = [version[:2] for version in mvcc.versions_in(engine, start, end, after, step - 2)]
+        reader, listed = ChangeReader(engine, notes, after), []
+        while start:
+            some, start = reader.versions(start, end, step - 2, 3)
+            listed += some
+        assert listed == wanted
         skipped += len(found) < len(every)
     assert skipped > 20
 
@@ -61,9 +70,9 @@ def test_one_change_reads_one_row(rows: int) -> None:
     engine = MemoryEngine()
     notes = ChangeNotes(engine)
     commit(engine, notes, [key_of(number) for number in range(rows)], 5)
-    assert read(engine, notes, 5, 5) == []
+    assert read(engine, notes, 5) == []
     commit(engine, notes, [key_of(7)], 6)
-    assert len(read(engine, ChangeNotes(engine), 5, 6)) == 2
+    assert len(read(engine, ChangeNotes(engine), 5)) == 2
 
 
 @pytest.mark.interpreted
@@ -84,12 +93,12 @@ def test_data_of_an_earlier_release_is_read_until_a_backup_is_later_than_all_of_
     assert not list(engine.scan(*mvcc.NOTES))
     assert notes.lacks_floor()
     notes.bound(20)
-    assert len(read(engine, notes, 19, 20)) == 5000
-    assert read(engine, notes, 20, 21) == []
+    assert len(read(engine, notes, 19)) == 5000
+    assert read(engine, notes, 20) == []
     commit(engine, notes, [key_of(7)], 22)
     again = ChangeNotes(engine)
     assert not again.lacks_floor()
-    assert len(read(engine, again, 21, 22)) == 2
+    assert len(read(engine, again, 21)) == 2
 
 
 @pytest.mark.parametrize("had_notes", [False, True])
@@ -102,4 +111,4 @@ def test_notes_that_begin_anew_after_damage_miss_nothing(monkeypatch: pytest.Mon
     with monkeypatch.context() as patch:
         patch.setattr(MemoryEngine, "get", damaged)
         commit(engine, ChangeNotes(engine), [key_of(2)], 5)
-    assert [mvcc.key_of(key) for key, _ in read(engine, ChangeNotes(engine), 3, 6)] == [key_of(1), key_of(2)]
+    assert [mvcc.key_of(key) for key, _ in read(engine, ChangeNotes(engine), 3)] == [key_of(1), key_of(2)]

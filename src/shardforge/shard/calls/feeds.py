@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from shardforge.ids import Bounds, NodeId, Timestamp
-from shardforge.shard.calls.messages import Answer, Call
+from shardforge.shard.calls.messages import Answer, Call, Done
+from shardforge.shard.state.terms import Mark
+from shardforge.versions import ClusterVersion
 
 
 class Pull(Call["Pulled"], frozen=True, tag=40):
@@ -44,7 +46,7 @@ class Pulled(Answer, frozen=True, tag=140):
 
 
 class VersionsIn(Call["Versions"], frozen=True, tag=4):
-    """Asks for the applied versions of a span with timestamps in (after, until]."""
+    """Asks for the applied versions of a span with timestamps in (after, until]. The caller has closed `until`."""
 
     start: bytes
     end: bytes
@@ -58,6 +60,31 @@ class Versions(Answer, frozen=True, tag=106):
 
     found: Sequence[tuple[bytes, Timestamp]]
     resume: bytes
+
+
+class AskMark(Call["Marked"], frozen=True, tag=45):
+    """Asks for a mark of the shard's history, behind the commits of some spans up to an allocated timestamp."""
+
+    since = ClusterVersion.V0_6
+
+    spans: Sequence[Bounds]
+    timestamp: Timestamp
+
+
+class Marked(Answer, frozen=True, tag=145):
+    """The mark; None if the shard cannot give one."""
+
+    mark: Mark | None
+
+
+class CheckMark(Call[Done], frozen=True, tag=46):
+    """Is refused with 72000 unless the shard has passed through a mark, and has the spans' later changes."""
+
+    since = ClusterVersion.V0_6
+
+    mark: Mark
+    spans: Sequence[Bounds]
+    timestamp: Timestamp
 
 
 class ReadChanges(Call["Changed"], frozen=True, tag=41):

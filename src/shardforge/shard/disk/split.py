@@ -24,7 +24,8 @@ from shardforge.ids import META_SHARD, NodeId
 from shardforge.raft.messages import ConfState
 from shardforge.shard.log.consensus import FIRST, encode_membership
 from shardforge.shard.log.log import ShardLog
-from shardforge.shard.state.command import Applied, Split, encode_applied
+from shardforge.shard.state import terms
+from shardforge.shard.state.command import Applied, Split, applied_of, encode_applied
 from shardforge.shard.state.description import put_description
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage import mvcc
@@ -79,11 +80,13 @@ def begin(division: Division, engine: Engine, log: ShardLog) -> None:
         engine.delete_span(kind, kind + span.start)
         engine.delete_span(kind + span.end, bytes((kind[0] + 1,)))
     engine.delete_span(*mvcc.FRAGMENTS)
+    applied = Applied(FIRST, FIRST, division.merge_attempt)
     engine.write(
         [
             put_description(division.child),
             mvcc.put_membership(encode_membership(division.members)),
-            mvcc.put_applied(encode_applied(Applied(FIRST, FIRST, division.merge_attempt))),
+            mvcc.put_applied(encode_applied(applied)),
+            terms.inherit(engine, applied_of(engine), division.child.id, applied),
         ]
     )
     log.reset(FIRST, FIRST)

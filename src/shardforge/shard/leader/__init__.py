@@ -18,6 +18,7 @@ Reads:
 
     reads            reads keys and spans, and waits for pending commits (rule R2)
     stored           reads the engine as it is, for backups and estimates
+    changes          reads what has changed between two timestamps
     watches          notes the committed keys for change feeds
 
 Locks:

@@ -42,6 +42,7 @@ from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.application import nothing_prepared
 from shardforge.shard.state.command import Command, Commit, CommitRecord, KeyValue, Outcome, Prepare, intent_at
 from shardforge.shard.state.weights import largest_value
+from shardforge.storage.changes import ChangeReader
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
 from shardforge.storage.newest_cache import Entry
@@ -161,6 +162,9 @@ class Leader(Tenure):
         """Whether the shard may have records that no process will remove."""
         self.pausing_loads = 0
         self.listeners: list[CommitListener] = list(leaders.listeners)
+        self.change_readers: dict[tuple[int, ...], ChangeReader] = {}
+        """The readers of changes whose next pages may be asked for. One is made at a time, under `reading_notes`."""
+        self.reading_notes = asyncio.Lock()
         self.load = RequestRate()
         self.garbage: deque[Superseded] = deque()
         self.unqueued_until = Timestamp(0)

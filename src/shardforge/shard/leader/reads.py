@@ -28,7 +28,7 @@ from shardforge.scheduler.yielding import (
     yield_point,
 )
 from shardforge.shard.calls.copies import AskReadIndex, ReadIndex
-from shardforge.shard.calls.feeds import Changed, ReadChanges, Versions, VersionsIn
+from shardforge.shard.calls.feeds import Changed, ReadChanges
 from shardforge.shard.calls.lone_changes import DECLINED, ChangeDeclined, QueryRows, RunQuery
 from shardforge.shard.calls.reads import (
     Close,
@@ -51,7 +51,7 @@ from shardforge.shard.replica.reader import LargeRowError, ShardReader, overlaid
 from shardforge.shard.state.command import KeyValue, intent_at
 from shardforge.storage import mvcc, neighbours
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Engine, Outline, Pair, Walk
+from shardforge.storage.engine import Engine, Pair, Walk
 from shardforge.storage.files import off_loop
 from shardforge.storage.newest_cache import Entry
 from shardforge.storage.past_damage import Gap, read_past
@@ -410,20 +410,6 @@ def _own_intents(leader: Leader, call: IntentsOn) -> Intents:
 # ---- versions by their time ----------------------------------------------------------------------
 
 
-async def versions_in(leader: Leader, call: VersionsIn) -> Versions:
-    """List applied versions. The caller has closed their time. Those of one key come together."""
-    _admit(leader, call.after)
-    found: list[tuple[bytes, Timestamp]] = []
-    for portion in mvcc.version_portions(Outline(leader.engine), call.start, call.end, call.after, call.until):
-        for version in portion:
-            if len(found) >= call.count_max and version.key != found[-1][0]:
-                return Versions(found, version.key)
-            found.append((version.key, Timestamp(version.timestamp)))
-        await yield_now(queued=True)
-        _admit(leader, call.after)
-    return Versions(found, b"")
-
-
 async def read_changes(leader: Leader, call: ReadChanges) -> Changed:
     """Read each row before and after a commit. Raises 72000 if the older version may be gone."""
     values: list[tuple[bytes | None, bytes | None]] = []
@@ -491,7 +477,6 @@ HANDLERS: Final = [
     ScanPastDamage.answered_by(scan_past_damage),
     IntentsIn.answered_by(intents_in),
     IntentsOn.answered_by(intents_on),
-    VersionsIn.answered_by(versions_in),
     ReadChanges.answered_by(read_changes),
     LandmarksIn.answered_by(landmarks_in),
     PairsIn.answered_by(pairs_in),

@@ -14,7 +14,17 @@ from shardforge.shard.calls.lone_changes import DECLINED
 from shardforge.shard.calls.messages import Handler
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.host.rest import Lull
-from shardforge.shard.leader import bulk_loads, commits, endings, locking, lone_changes, reads, stored, validation
+from shardforge.shard.leader import (
+    bulk_loads,
+    changes,
+    commits,
+    endings,
+    locking,
+    lone_changes,
+    reads,
+    stored,
+    validation,
+)
 from shardforge.shard.leader.allocation import Allocation
 from shardforge.shard.leader.garbage import GarbageCollector
 from shardforge.shard.leader.inbox import Inbox
@@ -91,7 +101,7 @@ class Leaders:
         self._members: dict[int, NodeId] = {}
         self._stopped = False
         self.handlers: dict[type, Handler[Leader]] = {}
-        self.handle(*reads.HANDLERS, *stored.HANDLERS, *locking.HANDLERS, *lone_changes.HANDLERS)
+        self.handle(*reads.HANDLERS, *stored.HANDLERS, *changes.HANDLERS, *locking.HANDLERS, *lone_changes.HANDLERS)
         self.handle(*commits.HANDLERS, *validation.HANDLERS, *endings.HANDLERS, *bulk_loads.HANDLERS)
         self.host.listen(self._on_change)
         self.host.turns.is_alone = client.is_alone

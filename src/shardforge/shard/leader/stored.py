@@ -7,17 +7,13 @@ from typing import Final
 
 from shardforge.ids import INFINITY
 from shardforge.scheduler.yielding import on_thread, run_preemptible, yield_point
-from shardforge.shard.calls.stored import AskTally, Measure, Measured, Portion, ReadChangedPortion, ReadPortion, Tallied
+from shardforge.shard.calls.stored import AskTally, Measure, Measured, Portion, ReadPortion, Tallied
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage import mvcc
-from shardforge.storage.change_notes import pairs_within
 from shardforge.storage.engine import Engine
 from shardforge.storage.estimation import Amount, Owns, amount_of
 from shardforge.storage.tally import Tally
-
-_RESERVED_US: Final = 60_000_000
-"""No stored version is this far ahead of the oracle. A load reserves a timestamp some seconds ahead."""
 
 
 def stored_amount(engine: Engine, call: Measure, owns: Owns) -> Amount:
@@ -51,21 +47,6 @@ async def read_portion(leader: Leader, call: ReadPortion) -> Portion:
     return Portion(pairs, more)
 
 
-async def read_changed_portion(leader: Leader, call: ReadChangedPortion) -> Portion:
-    """Read those keys that the shard's notes name. Where the notes do not go back far enough, that is all keys."""
-    notes, engine = leader.machine.notes, leader.engine
-    if notes.lacks_floor():  # an earlier release has written the data
-        notes.bound(await leader.oracle.next() + _RESERVED_US)
-
-    def read() -> Portion:
-        spans = notes.changed_spans(call.after, (call.until, leader.machine.descriptor.epoch))
-        return Portion(*mvcc.portion(pairs_within(engine, spans, call.start, call.end), call.count_max))
-
-    found = await run_preemptible(read)
-    leader.check()
-    return found
-
-
 async def measure(leader: Leader, call: Measure) -> Measured:
     """Estimate the rows and bytes of some spans from samples. It waits for no commit."""
     passes = leader.sql.remote_filters(call.remote_filter) if call.remote_filter else None
@@ -78,7 +59,6 @@ async def measure(leader: Leader, call: Measure) -> Measured:
 
 HANDLERS: Final = [
     ReadPortion.answered_by(read_portion),
-    ReadChangedPortion.answered_by(read_changed_portion),
     Measure.answered_by(measure),
     AskTally.answered_by(tally),
 ]

@@ -14,6 +14,7 @@ from shardforge.raft.confchange import ChangeKind, decode_conf_change
 from shardforge.raft.messages import ConfState, EntryKind
 from shardforge.shard.log.consensus import encode_membership, membership_of
 from shardforge.shard.log.log import ShardLog
+from shardforge.shard.state import terms
 from shardforge.shard.state.command import (
     Applied,
     Assemble,
@@ -125,5 +126,6 @@ def go_on_alone(engine: Engine, log: ShardLog, node: NodeId, then: Sequence[Comm
     if then:
         log.append([(log.last_index + 1, new_term, NORMAL + encode(then))])
     log.sync()
-    engine.write([mvcc.put_membership(encode_membership(ConfState(voters=(node,)))), change_notes.give_up()])
+    alone = mvcc.put_membership(encode_membership(ConfState(voters=(node,))))
+    engine.write([alone, change_notes.give_up(), terms.give_up(hard.term + 1)])
     engine.flush()

@@ -27,6 +27,7 @@ from shardforge.shard.log.log import ShardLog
 from shardforge.shard.replica.context import ReplicaContext
 from shardforge.shard.replica.proposals import Proposals
 from shardforge.shard.snapshot.pins import Pins
+from shardforge.shard.state import terms
 from shardforge.shard.state.application import Application, Prepared, nothing_prepared
 from shardforge.shard.state.command import NOTHING_APPLIED, Command, Outcome, applied_of
 from shardforge.shard.state.description import described, is_sealed
@@ -109,6 +110,8 @@ class StateMachine:
         """The next entry is applied only when these are done."""
         self.engine, self.log = opened
         self.notes = ChangeNotes(self.engine)
+        self._stamped_term = 0
+        """The term whose first version is noted in the engine, so that its further batches need not look."""
         self.descriptor = described(self.engine, descriptor)
         self.sealed = is_sealed(self.engine)
         """Whether the shard refuses writes, because it is about to be merged into its neighbour."""
@@ -232,6 +235,8 @@ class StateMachine:
             own = proposals.at(entry.index) is not None
             if size > RUN_BYTES or entry.kind is not EntryKind.NORMAL or (own and run):
                 break
+            if entry.term != entries[start].term:  # all replicas have to note the same end of a term
+                break
             commands = proposals.commands_of(entry)
             if not are_ordinary(commands):
                 break
@@ -246,8 +251,7 @@ class StateMachine:
         """Apply an `ordinary_run` in one batch. If the batch would be too large, change nothing and return None."""
         assert entries[0].index == self.applied + 1, "entries are applied in order, each once"
         outcomes: list[Outcome] = []
-        for place, commands in enumerate(run):
-            application.begin_entry(entries[place].term)
+        for commands in run:
             outcomes += [application.apply(command) for command in commands]
         last = entries[-1].index
         writes = self._batch(application, last)
@@ -273,10 +277,14 @@ class StateMachine:
         return outcomes
 
     def _batch(self, application: Application, index: int) -> list[Write]:
-        """Return the finished batch, with the note of its changed keys."""
+        """Return the finished batch, with the notes of its changed keys and of its term."""
         writes = application.finish(index)
         for write in self.notes.writes(application.versions, application.stretches):
             writes.insert(1, write)  # before any large value, as `finish` explains
+        if application.term != self._stamped_term:
+            stamp = application.first_timestamp()
+            for write in terms.note(self.engine, self.descriptor.id, self.state, application.term, stamp):
+                writes.insert(1, write)
         return writes
 
     def _announce(self, application: Application, index: int, writes: Sequence[Write]) -> None:
@@ -298,6 +306,8 @@ class StateMachine:
         if self.watcher is not None:
             self.watcher.written(index)
         self.notes.written()
+        if application.versions:
+            self._stamped_term = application.term
         self.state = application.state(index)
         self.sealed = application.sealed
         self.dirt = application.dirt
@@ -394,6 +404,7 @@ class StateMachine:
         self.cache.clear()
         self.gaps.clear()
         self.notes = ChangeNotes(self.engine)
+        self._stamped_term = 0
         self.gc_threshold, self.ledger = mvcc.gc_threshold(self.engine), ledger_of(self.engine)
         self.collected = self.ledger.collected
         self.dirt = dirt_of(self.engine)

@@ -6,6 +6,7 @@
     description     the span and epoch as the engine stores them
     ledger          what one leader hands down to the next through the log
     dirt            the prefixes of the keys that may have garbage
+    terms           the last applied terms, which prove that no commit was lost since a mark
     weights         the sizes of commands, and how large writes are cut into several
     past_outcomes   the outcomes of commands that a replica has skipped
 

@@ -144,7 +144,7 @@ class Application:
         """The writes that this entry's split adds to the batch. While this is None, a split is refused."""
         self._reader = reader
         self._prepared = prepared
-        self._term = self._named = term
+        self.term = self._named = term
         self.merge_attempt, self.number, self.refused = before.merge_attempt, before.number, before.refused
         self._intents: dict[bytes, bytes | None] = {}
         self._records: dict[tuple[bytes, TxnId], bytes | None] = {}
@@ -172,10 +172,6 @@ class Application:
         self.ledger: Ledger | None = None
         """The new ledger, if this entry changes it."""
 
-    def begin_entry(self, term: int) -> None:
-        """Go on with the commands of the next entry, in the same batch."""
-        self._term = self._named = term
-
     def apply(self, command: Command) -> Outcome:
         """Add the command's effect to the batch."""
         if self.sealed and not isinstance(command, Seal | BeginMerge | Run):
@@ -190,7 +186,13 @@ class Application:
 
     def state(self, index: int) -> Applied:
         """The applied state as of the entry at `index`."""
-        return Applied(index, self._term, self.merge_attempt, self.number, self.refused)
+        return Applied(index, self.term, self.merge_attempt, self.number, self.refused)
+
+    def first_timestamp(self) -> int:
+        """The timestamp of the batch's first version, or 0 if it has none."""
+        if self.versions:
+            return self.versions[0][1]
+        return self.stretches[0][0] if self.stretches else 0
 
     def _holds(self, writes: Sequence[KeyValue]) -> bool:
         if self._within is None:
@@ -373,7 +375,7 @@ class Application:
             self.batch.append(mvcc.put_gc_threshold(horizon))
 
     def _split(self, command: Split) -> Outcome:
-        if self.divided is None or command.term != self._term:
+        if self.divided is None or command.term != self.term:
             return Outcome.REFUSED
         self.batch += self.divided
         return Outcome.APPLIED
@@ -489,7 +491,7 @@ class Application:
             if self.apply(one) is not Outcome.APPLIED:
                 kept = (n for n in self.refused if n > self.number - REFUSED_KEPT)
                 self.refused = (*kept, self.number)
-        self._named = self._term
+        self._named = self.term
         return Outcome.APPLIED
 
     def _put_versions(self, writes: Sequence[KeyValue], timestamp: Timestamp) -> None:

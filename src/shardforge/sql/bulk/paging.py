@@ -1,7 +1,7 @@
 """The job of a worker for a backup: it makes pages of the versions in the copy of an engine.
 
 A page is a list of pairs in MessagePack, compressed as a block of the backup is. The node passes it on as bytes.
-An incremental backup reads only the keys that the copy's notes name, and only the files that may have later versions.
+An incremental backup reads only what may have changed (`storage/changes.py`).
 """
 
 from __future__ import annotations
@@ -19,17 +19,16 @@ from shardforge import limits
 from shardforge.encoding.compression import compressed
 from shardforge.sql.bulk.messages import Packed, PagesRequest
 from shardforge.storage import mvcc
-from shardforge.storage.change_notes import ChangeNotes, pairs_within
+from shardforge.storage.change_notes import ChangeNotes
+from shardforge.storage.changes import ChangeReader
 from shardforge.storage.rocksdb.checkpoints import Copy, open_copy
 from shardforge.storage.rows.rowblocks import Rows, of_matrix
 from shardforge.storage.rows.versions import kept_between, tombstones_of
-from shardforge.storage.sst.long_scans import in_columns, in_order, pairs_between, side_by_side
+from shardforge.storage.sst.long_scans import in_order, pairs_between, side_by_side
 from shardforge.storage.sst.pairs import Pairs
 
 ASKED_AT_ONCE: Final = limits.declare(__name__, "ASKED_AT_ONCE", 1024, small=4)
 """Where RocksDB has to read, it is asked for this many pairs."""
-SPANS_MAX: Final = limits.declare(__name__, "SPANS_MAX", 64, small=2)
-"""Up to this many changed spans are read from the files. RocksDB seeks more of them in less time."""
 
 _LONG_LIST: Final = b"\xdd"
 _PAIR: Final = b"\x92"
@@ -88,16 +87,8 @@ def _candidates(copy: Copy, request: PagesRequest) -> Iterator[Pairs]:
 
 def _versions(copy: Copy, start: bytes, end: bytes, after: int) -> Iterator[Pairs]:
     if not after:
-        yield from pairs_between(copy, start, end, ASKED_AT_ONCE, after)
-        return
-    spans = ChangeNotes(copy.engine).changed_spans(after, ())
-    if len(spans) > SPANS_MAX:
-        yield from in_columns(pairs_within(copy.engine, spans, start, end), ASKED_AT_ONCE)
-        return
-    for span in spans:
-        low, high = mvcc.versions_of(*span)
-        if max(low, start) < min(high, end):
-            yield from pairs_between(copy, max(low, start), min(high, end), ASKED_AT_ONCE, after)
+        return pairs_between(copy, start, end, ASKED_AT_ONCE, after)
+    return ChangeReader(copy.engine, ChangeNotes(copy.engine), after).columns(copy, start, end, ASKED_AT_ONCE)
 
 
 def _deletions(copy: Copy, request: PagesRequest) -> Iterator[Pairs]:

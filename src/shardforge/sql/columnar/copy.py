@@ -6,7 +6,8 @@ rows go, the new ones come, in one transaction of DuckDB. A query that has begun
 Added and dropped columns are followed in place (`shapes`), whether the table is watched or not.
 
 A table that is not watched *rests*: it lies in DuckDB's file, costs nothing, and keeps no row versions. All tables
-rest after a restart. A table is filled again before it is watched (`filling`), which keeps the rows that are right.
+rest after a restart. A table *resumes* by folding in the changes since its bookmark. Where the shards refuse that, or
+much has changed, it is filled again (`filling`), which keeps the rows that are right.
 
 Invariant: whoever reads a table of the copy at timestamp T sees what a scan of its rows at T gives.
 """
@@ -31,7 +32,6 @@ from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.columnar.database import LACKS_MEMORY, Database, Reader
 from shardforge.sql.columnar.filling import Filled, Filling, ForeignRowsError, is_for_worker
@@ -40,6 +40,7 @@ from shardforge.sql.columnar.overlays import NotCopiedError, RecentChanges, View
 from shardforge.sql.columnar.table_copy import Stored, TableCopy, definition_of, drop
 from shardforge.sql.types import oids
 from shardforge.storage.spill import SpillSpace
+from shardforge.txn.feeds.bookmarks import Bookmark, check_bookmark, is_refusal, take_bookmark
 from shardforge.txn.feeds.feed import Feed, NetChanges, UnknownChangesError
 
 if TYPE_CHECKING:
@@ -276,7 +277,8 @@ class ColumnarCopy:
             if self.backlog(table) is None or not await self.catch_up(number):
                 await self.rest(number)
                 async with self._filling:
-                    await self._fill(table, snapshot)
+                    if not (self.may_have(table) and await self._resume(table, snapshot)):
+                        await self._fill(table, snapshot)
         except Exception as error:
             self._failed_at[number] = self.now()
             if not is_expected(error):
@@ -314,6 +316,40 @@ class ColumnarCopy:
                 self.watched[number] = copy
             return True
 
+    async def _resume(self, table: Table, snapshot: Timestamp | None) -> bool:
+        """Watch a resting table from its bookmark on. Return False if it has to be filled instead."""
+        number, database = number_of(table), await self.open()
+        if not await self._alter(table):
+            return False
+        copy = TableCopy(table, self.stored[number].absent, self.stored[number].unused)
+        if not copy.unused.isdisjoint(self._used.get(number, ())):
+            return False
+        with await database.begin() as cursor:
+            bookmark = await database.run(partial(copy.stored_bookmark, copy.definition, cursor))
+            await database.run(partial(copy.count, cursor))
+        if bookmark is None or (snapshot and snapshot < bookmark.timestamp):
+            return False
+        try:
+            await self._watch_from(database, copy, bookmark)
+        except (DatabaseError, NotCopiedError) as error:
+            if isinstance(error, DatabaseError) and not is_refusal(error):
+                raise
+            log.debug("the columns of table %s do not resume: %s", table.name, logged(error))
+            return False
+        return True
+
+    async def _watch_from(self, database: Database, copy: TableCopy, bookmark: Bookmark) -> None:
+        await check_bookmark(self._coordinator.client, copy.space, bookmark)
+        changes = NetChanges(await Feed.open(self._coordinator, copy.space, self._spill, bookmark.timestamp))
+        try:
+            copy.changes, copy.recent = changes, RecentChanges(bookmark.timestamp)
+            await self._fold(database, copy, await self._while_defined(copy), renew=True)
+        except BaseException:
+            changes.close()
+            raise
+        self.watched[number_of(copy.table)] = copy
+        log.info("the columns of table %s have caught up with its changes", copy.table.name)
+
     async def _fill(self, table: Table, snapshot: Timestamp | None) -> None:
         number, began = number_of(table), self.now()
         TableCopy(table, (), ())  # nothing is loaded for a table whose key cannot be in the copy
@@ -350,8 +386,7 @@ class ColumnarCopy:
     ) -> None:
         """Fill a table, and watch its changes from there on. `since`: see `Filling.by_worker`; None: by the node."""
         coordinator, number = self._coordinator, number_of(copy.table)
-        space = IndexSpace(copy.table, copy.table.indexes[0])
-        feed = await Feed.open(coordinator, space, self._spill, (snapshot or None) if since is None else None)
+        feed = await Feed.open(coordinator, copy.space, self._spill, (snapshot or None) if since is None else None)
         changes, at = NetChanges(feed), feed.position
         try:
             now = await self._while_defined(copy)
@@ -389,7 +424,7 @@ class ColumnarCopy:
             if copy is None or database is None:
                 return False
             try:
-                await self._fold(database, copy, await self._while_defined(copy))
+                await self._fold(database, copy, await self._while_defined(copy), renew=True)
             except Exception as error:
                 if not is_expected(error):
                     raise
@@ -397,8 +432,13 @@ class ColumnarCopy:
                 self._release(number)
             return number in self.watched
 
-    async def _fold(self, database: Database, copy: TableCopy, at: Timestamp, *, any_number: bool = False) -> Timestamp:
-        """Bring a table of the copy to a timestamp, unless it is there or further: where it is then."""
+    async def _fold(
+        self, database: Database, copy: TableCopy, at: Timestamp, *, any_number: bool = False, renew: bool = False
+    ) -> Timestamp:
+        """Bring a table of the copy to a timestamp, unless it is there or further: where it is then.
+
+        Changed rows are written with their bookmark. `renew` writes one in any case, as an old one would be refused.
+        """
         changes = copy.changes
         assert changes is not None, "it is watched"
         if changes.since >= at:
@@ -407,9 +447,11 @@ class ColumnarCopy:
             found = await changes.up_to(at, any_number=any_number)
         except UnknownChangesError:
             raise NotCopiedError("many changes that are not in the copy yet") from None
-        if found.old or found.new:
+        has_rows = bool(found.old or found.new)
+        bookmark = await take_bookmark(self._coordinator.client, copy.space, found.until) if has_rows or renew else None
+        if has_rows or (bookmark is not None and bookmark.supersedes(copy.bookmark)):
             try:
-                await database.write(partial(copy.replace, found.old, found.new))
+                await database.write(partial(copy.replace, found.old, found.new, bookmark))
             except BaseException as error:
                 self._release(number_of(copy.table))  # nobody knows in which state it is
                 if _unfit_columns(copy.table, error):

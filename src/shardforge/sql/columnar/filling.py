@@ -3,8 +3,8 @@
 A worker reads a large table from the engines' files. The node itself reads a small one, and one that has a shard
 which another node leads.
 
-A table that is in DuckDB's file already is never trusted. Its rows stay only if the worker finds their fingerprints
-among the stored rows, and the worker sends all rows that are newer.
+A table that is in DuckDB's file already comes here when its bookmark is refused, or when much has changed. Its rows
+stay only if the worker finds their fingerprints among the stored rows, and the worker sends all rows that are newer.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from shardforge.sql.bulk.messages import FINGERPRINT, ColumnsRequest, Gathered
 from shardforge.sql.bulk.sources import engine_copies, estimated_rows
 from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.columnar.database import Cursor, Database
 from shardforge.sql.columnar.overlays import NotCopiedError
 from shardforge.sql.columnar.table_copy import Stored, TableCopy
 from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.feeds.bookmarks import take_bookmark
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -70,7 +70,6 @@ class Filling:
         self._coordinator = coordinator
         self._copy = copy
         self._at = at
-        self._space = IndexSpace(copy.table, copy.table.indexes[0])
         self._newest = at
 
     async def by_node(self) -> Filled:
@@ -82,7 +81,7 @@ class Filling:
 
         Raises as `by_node`, and NotCopiedError, StorageError.
         """
-        table, spans = self._copy.table, tuple(self._space.whole())
+        table, spans = self._copy.table, tuple(self._copy.space.whole())
         copies = await engine_copies(self._coordinator, table, spans, self._at, work)
         columns = tuple(self._copy.columns)
         await work.begin(ColumnsRequest(copies, table, columns, spans, since, self._at, str(work.folder)))
@@ -90,11 +89,12 @@ class Filling:
 
     async def _fill(self, steps: AsyncGenerator[Step, None], read_at: Timestamp) -> Filled:
         database = self._database
+        bookmark = await take_bookmark(self._coordinator.client, self._copy.space, self._at)
         cursor = await database.begin()
         try:
             async with aclosing(steps):
                 await self._take(steps, cursor)
-            return Filled(await database.commit(cursor, partial(self._copy.note, read_at)), self._newest)
+            return Filled(await database.commit(cursor, partial(self._copy.note, read_at, bookmark)), self._newest)
         finally:
             await database.run(cursor.close)
 
@@ -117,7 +117,7 @@ class Filling:
         rows: list[bytes] = []
         size = 0
         try:
-            async with aclosing(transaction.scan_index(self._space)) as chunks:
+            async with aclosing(transaction.scan_index(self._copy.space)) as chunks:
                 async for chunk in chunks:
                     found = [value for _, value in chunk]
                     rows += found

@@ -28,7 +28,7 @@ from shardforge.telemetry.usage import Usage
 AHEAD_ROWS = 100_000
 """A table of this many rows is copied before a query asks for it. Rows answer a smaller one in a moment."""
 UNASKED_COMPARISON_ROWS = 5_000_000
-"""A resting copy of more rows waits for a query, because waking it reads the whole table."""
+"""A resting copy of more rows waits for a query, because waking it may read the whole table."""
 TICK_SECONDS = 0.25
 """The node is quiet when nothing was committed for so long, and no transaction is open."""
 FOLD_SECONDS = 10.0

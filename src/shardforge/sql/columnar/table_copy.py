@@ -15,11 +15,13 @@ import msgspec
 from shardforge.ids import Timestamp
 from shardforge.sql.bulk.messages import FINGERPRINT
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.columnar.layout import name_in_copy, number_of, type_in_copy
 from shardforge.sql.columnar.overlays import NotCopiedError, RecentChanges
 from shardforge.sql.columnar.shapes import Shape, shape_of
 from shardforge.sql.types import oids
+from shardforge.txn.feeds.bookmarks import Bookmark
 from shardforge.txn.feeds.feed import NetChanges
 
 if TYPE_CHECKING:
@@ -30,9 +32,11 @@ if TYPE_CHECKING:
 
 CATALOG: Final = (
     "CREATE TABLE copied"
-    " (number BIGINT, definition VARCHAR, shape BLOB, read_at BIGINT, absent INTEGER[], unused INTEGER[]);"
+    " (number BIGINT, definition VARCHAR, shape BLOB, read_at BIGINT, absent INTEGER[], unused INTEGER[],"
+    " bookmark BLOB);"
 )
-"""A row for each table. It is written in the transaction that fills or alters the table."""
+"""A row for each table. It is written in the transaction that fills, alters or folds the table."""
+_BOOKMARKS: Final[msgspec.msgpack.Decoder[Bookmark | None]] = msgspec.msgpack.Decoder(Bookmark | None)
 
 
 class Stored(NamedTuple):
@@ -99,6 +103,9 @@ class TableCopy:
         """None unless its table is watched."""
         self.recent = RecentChanges(Timestamp(0))
         self.rows = 0
+        self.space = IndexSpace(table, table.indexes[0])
+        self.bookmark: Bookmark | None = None
+        """The last one that it has written. Only `stored_bookmark` knows whether that was committed."""
 
     def holds(self, table: Table) -> bool:
         """Whether it reads the table's stored rows as that definition has them."""
@@ -123,7 +130,9 @@ class TableCopy:
             if column > before.shape.last_column:
                 value = self._of_old_rows(column, cursor)
                 cursor.execute(f"ALTER TABLE {self.name} ADD COLUMN c{column} {kind} DEFAULT {value}")
-        return self.note(before.read_at, cursor)._replace(rows=before.rows)
+        return self.note(before.read_at, self.stored_bookmark(before.definition, cursor), cursor)._replace(
+            rows=before.rows
+        )
 
     def _of_old_rows(self, column: int, cursor: duckdb.DuckDBPyConnection) -> str:
         """The value that rows have in a column which is newer than they are, as a constant of DuckDB."""
@@ -141,15 +150,29 @@ class TableCopy:
         quoted = text.replace("'", "''")
         return f"'{quoted}'::{self.columns[column]}"
 
-    def note(self, read_at: Timestamp, cursor: duckdb.DuckDBPyConnection) -> Stored:
+    def note(self, read_at: Timestamp, bookmark: Bookmark | None, cursor: duckdb.DuckDBPyConnection) -> Stored:
         """Write down that it is filled, and count its rows."""
         number, shape = number_of(self.table), shape_of(self.table)
         cursor.execute(f"DELETE FROM copied WHERE number = {number}")
-        encoded = f"unhex('{msgspec.msgpack.encode(shape).hex()}')"
-        left_out = f"{sorted(self.absent)}, {sorted(self.unused)}"
-        cursor.execute(f"INSERT INTO copied VALUES ({number}, '{self.definition}', {encoded}, {read_at}, {left_out})")
-        ((self.rows,),) = cursor.execute(f"SELECT count(*) FROM {self.name}").fetchall()
+        values = (
+            f"{number}, '{self.definition}', {_blob(shape)}, {read_at}, {sorted(self.absent)}, {sorted(self.unused)}"
+        )
+        cursor.execute(f"INSERT INTO copied VALUES ({values}, {_blob(bookmark)})")
+        self.bookmark = bookmark
+        self.count(cursor)
         return Stored(self.definition, shape, read_at, self.absent, self.unused, self.rows)
+
+    def count(self, cursor: duckdb.DuckDBPyConnection) -> None:
+        """Count its rows."""
+        ((self.rows,),) = cursor.execute(f"SELECT count(*) FROM {self.name}").fetchall()
+
+    def stored_bookmark(self, definition: str, cursor: duckdb.DuckDBPyConnection) -> Bookmark | None:
+        """The bookmark of the table in the database, if that has this definition and leaves out the same columns."""
+        found = cursor.execute(
+            f"SELECT bookmark FROM copied WHERE number = {number_of(self.table)} AND definition = '{definition}'"
+            f" AND absent = {sorted(self.absent)} AND unused = {sorted(self.unused)}"
+        ).fetchall()
+        return _BOOKMARKS.decode(found[0][0]) if found else None
 
     def values(self, columns: Sequence[int]) -> str:
         """Columns of a block of rows as the copy has them."""
@@ -191,8 +214,10 @@ class TableCopy:
         )
         cursor.unregister("block")
 
-    def replace(self, old: Sequence[bytes], new: Sequence[bytes], cursor: duckdb.DuckDBPyConnection) -> None:
-        """Take stored rows out, and add others."""
+    def replace(
+        self, old: Sequence[bytes], new: Sequence[bytes], bookmark: Bookmark | None, cursor: duckdb.DuckDBPyConnection
+    ) -> None:
+        """Take stored rows out, add others, and note the bookmark of the state that results."""
         if old:
             cursor.register("gone", self.key_block(old))
             same = " AND ".join(f"{self.name}.c{column} = gone.c{column}" for column in self.key)
@@ -201,6 +226,12 @@ class TableCopy:
             cursor.unregister("gone")
         if new:
             self.insert(new, cursor)
+        cursor.execute(f"UPDATE copied SET bookmark = {_blob(bookmark)} WHERE number = {number_of(self.table)}")
+        self.bookmark = bookmark
+
+
+def _blob(value: object) -> str:
+    return f"unhex('{msgspec.msgpack.encode(value).hex()}')"
 
 
 def _block(reader: RowColumns, columns: Collection[int], rows: Sequence[bytes]) -> pa.Table:

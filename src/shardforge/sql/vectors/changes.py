@@ -17,6 +17,7 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.shard.leader.watches import Hint
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn.coordinator import Coordinator, Transaction
+from shardforge.txn.feeds.bookmarks import is_refusal
 from shardforge.txn.feeds.change_watcher import ChangeWatcher
 
 UNREAD_MAX: Final = limits.declare(__name__, "UNREAD_MAX", 40_000, small=8)
@@ -92,7 +93,7 @@ class ChangedKeys:
                         self._note(hints)
                     continue
             except QueryError as error:
-                if error.sqlstate != "72000":
+                if not is_refusal(error):
                     raise
             self.doubt(gap.until)
 
@@ -112,6 +113,14 @@ class ChangedKeys:
     def unread(self, count: int) -> list[bytes]:
         """Some of the keys that the index has yet to read."""
         return list(islice(self._unread, count))
+
+    async def unread_up_to(self, at: Timestamp) -> list[bytes] | None:
+        """Pull, and return all keys whose commits up to a timestamp the index may lack; None if they are not known."""
+        await self.pull()
+        if self.lost or self._watcher.gap is not None or self._watcher.closed < at:
+            self.noted.set()
+            return None
+        return list(self._unread)
 
     def read(self, keys: Sequence[bytes], at: Timestamp) -> None:
         """The index has these rows as of a timestamp."""

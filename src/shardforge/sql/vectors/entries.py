@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from array import array
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -44,6 +44,12 @@ class Entries:
         self.slots: KeyTable[int] = KeyTable()
         self.odd: KeyTable[None] = KeyTable()
         """Rows whose vectors have other dimensions, or are too long. Every search proposes them."""
+        self.saved = 0
+        """The number of slots at the last attempt to write the index's file."""
+        self.outdated: list[bytes] = Pile()
+        """The keys of those slots that have died since."""
+        self.checksum = b""
+        """That of the file; empty if there is none."""
 
     @property
     def memory(self) -> int:
@@ -56,6 +62,22 @@ class Entries:
         live = len(self.slots)
         return len(self.keys) - live > max(live // 2, DEAD_MIN) or (bool(self.keys) and not live and bool(self.odd))
 
+    @property
+    def needs_saving(self) -> bool:
+        """Whether the linked vectors differ from the saved ones by a tenth."""
+        return self.graph is not None and 10 * max(self.graph.linked - self.saved, len(self.outdated)) > self.saved
+
+    def unsaved(self) -> Iterator[bytes]:
+        """The keys whose entries are not as the file has them. Some come twice."""
+        yield from self.outdated
+        yield from (key for slot in range(self.saved, len(self.keys)) if (key := self.keys[slot]) is not None)
+        yield from self.odd
+
+    def begin_saving(self) -> None:
+        """Count the linked vectors as saved, so that a failed attempt is not repeated at once."""
+        assert self.graph is not None, "something is linked"
+        self.saved, self.outdated, self.checksum = self.graph.linked, Pile(), b""
+
     def put(self, keys: Sequence[bytes], vectors: Sequence[bytes | str | None]) -> None:
         """Give each of some different rows this vector, or none."""
         new: list[tuple[bytes, bytes | str, int]] = []
@@ -67,6 +89,8 @@ class Entries:
                     continue
                 del self.slots[key]
                 self.keys[slot] = None
+                if slot < self.saved:
+                    self.outdated.append(key)
             elif self.odd:
                 self.odd.pop(key)
             if vector is None:

@@ -2,11 +2,13 @@
 
 The task does the first of these that is due, again and again:
 
-    scan    compare all rows with the entries: at the start, and when changes were missed. Queries do without the index.
+    scan    compare rows with the entries, at the start and when changes were missed. Queries do without the index.
+            Entries from a file need only the rows that have changed since its bookmark, unless that is refused.
     read    read the rows that commits have changed. Queries read those themselves until then.
     renew   scan into new entries, when many slots are dead. Queries go on with the old ones.
     link    move vectors from the tail into the graph, on a thread.
-    save    write the graph to its file, when it has grown by a tenth.
+    save    write the graph to its file, when it has changed by a tenth.
+    mark    write a new bookmark for that file, now and then.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from importlib import import_module
@@ -38,6 +40,8 @@ from shardforge.sql.vectors import files
 from shardforge.sql.vectors.changes import UNREAD_MAX, ChangedKeys
 from shardforge.sql.vectors.definition import Definition, VectorReader, definition_of, vector_indexes
 from shardforge.txn.coordinator import Isolation, Transaction
+from shardforge.txn.feeds.bookmarks import Bookmark, check_bookmark, is_refusal, take_bookmark
+from shardforge.txn.feeds.change_watcher import hints_between
 
 if TYPE_CHECKING:
     from shardforge.sql.vectors.entries import Entries
@@ -50,6 +54,8 @@ READS_A_LINK: Final = 8
 """Turns of reading that go before one of linking: unread rows cost each query far more than unlinked ones."""
 GATHER_SECONDS: Final = 0.02
 """Commits of so short a time are read together."""
+BOOKMARK_SECONDS = 30.0
+"""The bookmark is renewed this often, also if only other tables change. Shards refuse an old one."""
 BACKOFF: Final = Backoff(1.0, 300.0)
 """The first and the longest pause after a failure."""
 DIFFERING_MIN: Final = 1000
@@ -96,8 +102,11 @@ class VectorIndex:
         self._reader: VectorReader | None = None
         self._entries: Entries | None = None
         self._renewed: Entries | None = None
-        self._saved = 0
-        """The linked vectors that the file has."""
+        self._loaded: files.SavedState | None = None
+        """The state of the entries that came from the file, until they have caught up."""
+        self._bookmark: Bookmark | None = None
+        """The last one that was taken for the present file."""
+        self._bookmark_due_ns = 0
         self._lock = asyncio.Lock()
         """Held while the entries are searched or changed."""
         job = Job(
@@ -183,7 +192,10 @@ class VectorIndex:
     async def _wait(self) -> None:
         self.building = False
         self._idle.set()
-        await self._changes.noted.wait()
+        has_file = self._entries is not None and self._entries.checksum
+        with suppress(TimeoutError):
+            async with asyncio.timeout(BOOKMARK_SECONDS if has_file else None):
+                await self._changes.noted.wait()
         self._idle.clear()
         await self._around.clock.sleep(GATHER_SECONDS)
 
@@ -213,7 +225,7 @@ class VectorIndex:
             except (OSError, RuntimeError, ValueError) as error:
                 log.warning("vector index %s is built again, as its file cannot be read: %s", self.name, error)
             else:
-                self._saved = len(entries.keys)
+                self._loaded = files.load_state(entries, directory)
                 return entries
         return Entries(self.definition)
 
@@ -240,8 +252,10 @@ class VectorIndex:
             self.building = self.building or graph.size - graph.linked > DIFFERING_MIN
             async with self._lock:
                 await self._on_thread(graph.link)
-        elif graph is not None and graph.linked > self._saved * 1.1:
-            await self._save(entries, graph.linked)
+        elif entries.needs_saving:
+            await self._save(entries)
+        elif entries.checksum and self._around.clock.monotonic_ns() >= self._bookmark_due_ns:
+            await self._save_bookmark(entries)
         else:
             if changes.unread(1):
                 changes.noted.set()
@@ -273,13 +287,16 @@ class VectorIndex:
             changes.begin_scan()
         try:
             async with self._reading() as (transaction, reader):
-                await self._enter_all(entries, transaction, reader)
+                if not await self._enter_changed(entries, transaction, reader):
+                    await self._enter_all(entries, transaction, reader)
                 changes.scanned(transaction.snapshot)
         except BaseException:
             changes.doubt(self._coordinator.oracle.last)
             raise
         if changes.lost:
             await self._around.clock.sleep(GATHER_SECONDS)
+        else:
+            self._loaded = None
 
     async def _renew(self, worn: Entries) -> None:
         self.building = True
@@ -294,8 +311,35 @@ class VectorIndex:
                 self._entries = renewed  # rows that have changed meanwhile are still among the unread ones
             finally:
                 self._renewed = None
-        self._saved = 0
         await self._free(worn)
+
+    async def _enter_changed(self, entries: Entries, transaction: Transaction, reader: VectorReader) -> bool:
+        """Do what `_enter_all` does, by the changes since the file's bookmark. Return False if they are not known."""
+        if self._loaded is None:
+            return False
+        bookmark, stale = self._loaded
+        client, changes = self._coordinator.client, self._changes
+
+        async def enter(keys: list[bytes]) -> None:
+            for start in range(0, len(keys), ROWS_A_TURN):
+                some = keys[start : start + ROWS_A_TURN]
+                self._put(entries, some, await _vectors_of(some, transaction, reader))
+                await yield_now(queued=True)
+
+        try:
+            await check_bookmark(client, changes.space, bookmark)
+            pages = hints_between(client, changes.spans, changes.owns, bookmark.timestamp, transaction.snapshot)
+            async with aclosing(pages):
+                async for hints in pages:
+                    await enter(list({key: None for _, key in hints}))
+        except QueryError as error:
+            if not is_refusal(error):
+                raise
+            log.info("vector index %s is compared with all rows, as the changes since its file are unknown", self.name)
+            self._loaded = None
+            return False
+        await enter(stale)
+        return True
 
     async def _enter_all(self, entries: Entries, transaction: Transaction, reader: VectorReader) -> None:
         """Make the entries those of a snapshot's rows. No search uses them meanwhile."""
@@ -321,11 +365,9 @@ class VectorIndex:
 
     async def _read(self, entries: Entries, keys: list[bytes]) -> None:
         async with self._reading() as (transaction, reader):
-            stored = await transaction.get_many(keys)
-            pairs = [(key, value) for key, value in zip(keys, stored, strict=True) if value is not None]
-            found = dict(zip([key for key, _ in pairs], await run_preemptible(reader.vectors, pairs), strict=True))
+            vectors = await _vectors_of(keys, transaction, reader)
             async with self._lock:
-                self._put(entries, keys, [found.get(key) for key in keys])
+                self._put(entries, keys, vectors)
                 self._changes.read(keys, transaction.snapshot)
         await yield_now(queued=True)
 
@@ -335,11 +377,38 @@ class VectorIndex:
         if entries.memory > before and self._around.memory_left() < 0:
             raise NoMemoryError
 
-    async def _save(self, entries: Entries, linked: int) -> None:
+    async def _save(self, entries: Entries) -> None:
         """Write the file. Only this task changes the entries, so searches go on meanwhile."""
-        directory, self._saved = self._around.directory, linked
+        directory, self._bookmark, self._bookmark_due_ns = self._around.directory, None, 0
+        entries.begin_saving()
         if directory is not None and not self._around.lacks_space():
             try:
                 await self._on_thread(partial(files.save, entries, directory))
             except (OSError, RuntimeError) as error:
                 log.warning("vector index %s is not saved, and a restart will build it again: %s", self.name, error)
+
+    async def _save_bookmark(self, entries: Entries) -> None:
+        """Write down by which rows the file differs from the table. It allocates no timestamp, so idle nodes rest."""
+        around, at = self._around, self._coordinator.oracle.last
+        assert around.directory is not None, "the entries have a file"
+        self._bookmark_due_ns = around.clock.monotonic_ns() + int(BOOKMARK_SECONDS * 1e9)
+        if around.lacks_space() or (self._bookmark is not None and self._bookmark.timestamp == at):
+            return
+        bookmark = await take_bookmark(self._coordinator.client, self._changes.space, at)
+        unread = await self._changes.unread_up_to(at)
+        if bookmark is None or unread is None:
+            return
+        try:
+            if bookmark.supersedes(self._bookmark):
+                await self._on_thread(partial(files.save_state, entries, bookmark, unread, around.directory))
+            self._bookmark = bookmark
+        except OSError as error:
+            log.warning("the bookmark of vector index %s is not saved: %s", self.name, error)
+
+
+async def _vectors_of(keys: list[bytes], transaction: Transaction, reader: VectorReader) -> list[bytes | str | None]:
+    """The vector of each key's row, or None."""
+    stored = await transaction.get_many(keys)
+    pairs = [(key, value) for key, value in zip(keys, stored, strict=True) if value is not None]
+    found = dict(zip([key for key, _ in pairs], await run_preemptible(reader.vectors, pairs), strict=True))
+    return [found.get(key) for key in keys]

@@ -1,7 +1,7 @@
 """Learns which keys of a table are committed, by a watch at each of their leaders (`shard.leader.watches`).
 
 A new watch may have missed commits: after a change of leaders, a split or a merge, or when the last one had too many
-hints. Its spans are a *gap* then, and a *catch-up scan* of their versions finds what is missing.
+hints. Its spans are a *gap* then, and a *catch-up scan* asks the shards for what is missing.
 
 Invariant: every commit after `since` and up to `closed` was delivered at least once, or lies in the gap. A pull may
 fail or be cancelled at any point. One runs at a time.
@@ -10,16 +10,17 @@ fail or be cancelled at any point. One runs at a time.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 from shardforge import limits
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import yield_now
-from shardforge.shard.calls.feeds import Pull, Pulled, Versions, VersionsIn
+from shardforge.shard.calls.feeds import Pull, Pulled, VersionsIn
 from shardforge.shard.calls.reads import Close
-from shardforge.shard.client.client import Shard, ask_all
+from shardforge.shard.client.client import Shard, ShardClient, ask_all
 from shardforge.shard.leader.watches import Hint, Watch, watch_of
 from shardforge.txn.coordinator import Coordinator
 
@@ -184,12 +185,11 @@ class ChangeWatcher:
 
         Raises 72000 when their versions may be gone.
         """
-        gap, owns = self.gap, self.owns
+        gap = self.gap
         assert gap is not None, "there is one"
-        await self._client.ask_over(gap.spans, Close(gap.until, wait=True))
-        async for page in self._versions(gap):
-            yield [(timestamp, key) for key, timestamp in page.found if owns is None or owns(key)]
-            await yield_now(queued=True)
+        async with aclosing(hints_between(self._client, gap.spans, self.owns, gap.since, gap.until)) as pages:
+            async for hints in pages:
+                yield hints
         if self.gap is gap:
             self.gap = None
 
@@ -199,19 +199,29 @@ class ChangeWatcher:
             await other.pull(self.gap.until)
             self.gap = Gap(_joined(added), self.gap.since, self.gap.until, overflowed=False) if added else None
 
-    async def _versions(self, gap: Gap) -> AsyncIterator[Versions]:
-        """The pages of all spans, in no order. A hashed table has hundreds of spans, so many are asked for together."""
-        waiting = deque(gap.spans)
-        while waiting:
-            spans = [waiting.popleft() for _ in range(min(len(waiting), SPANS_AT_ONCE))]
-            parts = [self._client.router.part(start, end) for start, end in spans]
-            calls = [(shard, VersionsIn(low, high, gap.since, gap.until)) for shard, low, high in parts]
-            for (start, end), (_, _, high), page in zip(spans, parts, await ask_all(calls), strict=True):
-                rest = start if page is None else page.resume or high
-                if rest < end:
-                    waiting.append((rest, end))
-                if page is not None:
-                    yield page
+
+async def hints_between(
+    client: ShardClient,
+    spans: Sequence[Bounds],
+    owns: Callable[[bytes], bool] | None,
+    after: Timestamp,
+    until: Timestamp,
+) -> AsyncGenerator[list[Hint], None]:
+    """The commits of some keys in (after, until], in no order. Raises 72000 when their versions may be gone."""
+    await client.ask_over(spans, Close(until, wait=True))
+    waiting = deque(spans)
+    while waiting:
+        some = [waiting.popleft() for _ in range(min(len(waiting), SPANS_AT_ONCE))]  # a hashed table has hundreds
+        parts = [client.router.part(start, end) for start, end in some]
+        calls = [(shard, VersionsIn(low, high, after, until)) for shard, low, high in parts]
+        for (start, end), (_, _, high), page in zip(some, parts, await ask_all(calls), strict=True):
+            rest = start if page is None else page.resume or high
+            if rest < end:
+                waiting.append((rest, end))
+            if page is not None and page.found:
+                yield [(timestamp, key) for key, timestamp in page.found if owns is None or owns(key)]
+                await yield_now(queued=True)
+        await yield_now(queued=True)
 
 
 def _is_quiet(shard: Shard, part: _Part, timestamp: Timestamp) -> bool:

@@ -114,16 +114,18 @@ class Feed:
         await self._watcher.pull(until)
         if not any_number and self.position < until and self.backlog is None:
             raise UnknownChangesError
-        await self._scan(self._watcher)
+        await self._scan(self._watcher, any_number=any_number)
         await run_preemptible(self._backlog.settle)
 
-    async def _scan(self, watcher: ChangeWatcher) -> None:
+    async def _scan(self, watcher: ChangeWatcher, *, any_number: bool = True) -> None:
         if watcher.gap is not None:
             async with aclosing(watcher.catch_up_scan()) as pages:
                 async for hints in pages:
                     self._backlog.add(hints)
                     if self._backlog.is_full:
                         await run_preemptible(self._backlog.settle)
+                        if not any_number:
+                            raise UnknownChangesError
 
     async def due(self, until: Timestamp) -> list[Hint]:
         """After `fill`: the next BATCH hints up to its timestamp, or all. The last commit among them may have more."""
@@ -199,6 +201,7 @@ class Net(NamedTuple):
     old: list[bytes]
     """Values that are gone."""
     new: list[bytes]
+    until: Timestamp
 
 
 class UnknownChangesError(Exception):
@@ -240,7 +243,7 @@ class NetChanges:
         async for hints in feed.hints(behind(feed.position), behind(until)):
             await run_preemptible(self._note, hints)
         feed.advance(until)
-        found = Net(await run_preemptible(Pile, each(self._keys)), Pile(), Pile())
+        found = Net(await run_preemptible(Pile, each(self._keys)), Pile(), Pile(), feed.position)
         for at in range(0, len(found.keys), BATCH):
             await yield_now(queued=True)
             keys = found.keys[at : at + BATCH]

@@ -5,7 +5,7 @@
 After the second step nothing hides what T sees: no pending commit, no intent. So a page is a plain walk over stored
 versions, wherever the shard is led, and whichever node is asked. Reading is refused when no protected timestamp covers
 it (`txn/feeds/protected_timestamps.py`). A page of changes walks only over the keys that each shard has noted as
-changed (`storage/change_notes.py`).
+changed (`storage/changes.py`).
 """
 
 from __future__ import annotations

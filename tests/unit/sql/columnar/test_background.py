@@ -1,4 +1,4 @@
-"""The columnar copy is made in the background, outlives the node, and is never trusted when it comes back."""
+"""The columnar copy is made in the background, outlives the node, and is checked when it comes back."""
 
 import asyncio
 import shutil
@@ -8,6 +8,7 @@ import pyarrow as pa
 import pytest
 from numpy import array, uint64
 
+from shardforge.shard.state import terms
 from shardforge.sql.bulk import choice
 from shardforge.sql.bulk.columns import fingerprints
 from shardforge.sql.bulk.workers import InPlace, Launcher
@@ -19,6 +20,7 @@ from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, on_disk, run, running_node, session_of
 from tests.peers import run as run_on
 from tests.peers import until
+from tests.sim.mutation import mutated
 
 ROWS = 3000
 REPORT = "SELECT count(*), sum(id), sum(amount), min(note) FROM sale"
@@ -108,7 +110,7 @@ def test_a_large_table_is_copied_unasked_and_rests_when_much_changes(monkeypatch
         await until(lambda: copy.watched)
         async with between_folds:  # a fold that has not heard of the changes yet would take them in
             tables = [one.table for one in copy.watched.values()]
-            await run(session, "UPDATE sale SET amount = 0 WHERE id <= 1500")
+            await run(session, "UPDATE sale SET amount = -1 WHERE id <= 1500")
             await until(lambda: all(copy.backlog(table) not in range(keeper.UNASKED_CHANGES + 1) for table in tables))
         await until(lambda: not copy.watched)
         assert inserted == [ROWS]
@@ -222,6 +224,28 @@ def test_a_copy_that_is_ahead_of_restored_shards_or_of_another_definition_is_mad
     on_node(columns_agree, saved)
     on_node(doing("ALTER TABLE sale DROP amount, ADD amount bigint DEFAULT 3"), saved, enabled=False)
     on_node(columns_agree, saved)
+
+
+@pytest.mark.slow
+@pytest.mark.mutant
+def test_a_shard_that_accepts_the_bookmark_of_another_history_is_noticed(tmp_path):
+    with mutated(terms.has_passed, "return any(", "return True or any("), pytest.raises(AssertionError):
+        test_a_copy_that_is_ahead_of_restored_shards_or_of_another_definition_is_made_anew(tmp_path)
+
+
+@pytest.mark.interpreted
+def test_the_bookmark_of_an_unchanged_table_keeps_up_with_the_garbage_of_others(tmp_path, monkeypatch):
+    async def busy(node, session):
+        await doing(*LOAD, REPORT, "CREATE TABLE other AS SELECT 1 id", "DELETE FROM other")(node, session)
+        leaders, now = node.services.leaders, node.instance.store.oracle.last
+        await until(lambda: all(one.bookmark.timestamp >= now for one in node.instance.columnar.copy.watched.values()))
+        leaders.garbage.horizon = lambda **_: now
+        await until(lambda: leaders.led[1].machine.collected == now)
+
+    monkeypatch.setattr(keeper, "FOLD_SECONDS", 0.01)
+    on_node(busy, tmp_path)
+    monkeypatch.delattr(filling.Filling, "_fill")
+    on_node(columns_agree, tmp_path)
 
 
 @pytest.mark.parametrize("start", [0.0, 0.5])

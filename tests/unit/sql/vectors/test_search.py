@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -24,7 +25,7 @@ from shardforge.sql.types.contrib.vector_metrics import METRICS
 from shardforge.sql.vectors import changes, entries, graph
 from shardforge.sql.vectors.indexes import VectorIndexes
 from shardforge.testing.cluster import cluster
-from tests.inprocess import MEMORY, failure, hashed, run, running_node, session_of
+from tests.inprocess import MEMORY, failure, hashed, on_disk, run, running_node, session_of
 from tests.peers import until
 
 ROWS = 1200
@@ -371,7 +372,7 @@ async def test_a_restart_reads_the_graph_from_its_file(tmp_path: Path, monkeypat
     async with filled("create index i on t using hnsw (v vector_l2_ops)", config=config) as (session, _):
         first = await checked(session, NEAREST)
         await define(session, f"insert into t values (0, 0, {AROUND})", f"delete from t where id = {first[0][0]}")
-    (file,) = (tmp_path / "vectors").iterdir()
+    file, bookmark = sorted((tmp_path / "vectors").iterdir())
     links = []
     link = graph.Graph.link
     monkeypatch.setattr(graph.Graph, "link", lambda self: links.append(link(self)))
@@ -386,6 +387,31 @@ async def test_a_restart_reads_the_graph_from_its_file(tmp_path: Path, monkeypat
             if damaged:
                 await define(session, "drop index i")
     assert not file.exists()
+    assert not bookmark.exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["shards put back", "graph put back", "bookmark cut short"])
+async def test_a_bookmark_that_does_not_fit_is_not_used(tmp_path: Path, fault: str) -> None:
+    data, earlier = tmp_path / "data", tmp_path / "earlier"
+    async with filled("create index i on t using hnsw (v vector_l2_ops)", config=on_disk(data)) as (session, _):
+        await checked(session, NEAREST)
+    shutil.copytree(data, earlier)
+    async with running_node(on_disk(data)) as node:
+        await define(session_of(node), "delete from t where id % 4 = 0")
+    file, bookmark = sorted((data / "vectors").iterdir())
+    if fault == "shards put back":
+        shutil.copytree(data / "vectors", earlier / "vectors", dirs_exist_ok=True)
+        data = earlier
+    elif fault == "graph put back":
+        shutil.copy(earlier / "vectors" / file.name, file)
+    else:
+        bookmark.write_bytes(bookmark.read_bytes()[:20])
+    async with running_node(on_disk(data)) as node:
+        session = session_of(node)
+        await define(session)
+        [index] = indexes_of(session)._indexes.values()
+        assert await run(session, "select count(*) from t") == [(len(index._entries.slots),)]
 
 
 def searches_by_the_index(connection: psycopg.Connection, number: int) -> int:

@@ -1,0 +1,126 @@
+"""The calls that ask a shard what has changed between two timestamps. All read by `storage/changes.py`.
+
+A list of versions is refused where deletions may be forgotten. A backup also reads the deletions that are remembered
+for it, so its protected timestamp decides instead (`txn/feeds/history.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import islice
+from typing import Final, TypeVar
+
+from shardforge import limits
+from shardforge.errors import StorageError
+from shardforge.ids import Timestamp
+from shardforge.scheduler.yielding import run_preemptible, yield_point
+from shardforge.shard.calls.feeds import AskMark, CheckMark, Marked, Versions, VersionsIn
+from shardforge.shard.calls.messages import DONE, Done
+from shardforge.shard.calls.reads import Close
+from shardforge.shard.calls.stored import Portion, ReadChangedPortion
+from shardforge.shard.leader.leader import Leader
+from shardforge.shard.leader.reads import close
+from shardforge.shard.replica.reader import too_old
+from shardforge.shard.state import terms
+from shardforge.storage import mvcc
+from shardforge.storage.changes import ChangeReader
+
+T = TypeVar("T")
+
+READERS_MAX: Final = limits.declare(__name__, "READERS_MAX", 8, small=1)
+READER_SECONDS: Final = limits.declare(__name__, "READER_SECONDS", 10.0, small=0.01)
+"""A reader is kept for this long. It holds the keys of the notes, which a hashed table needs in hundreds of calls."""
+_SAMPLED_VERSIONS: Final = 4096
+_RESERVED_US: Final = 60_000_000
+"""No stored version is this far ahead of the oracle. A load reserves a timestamp some seconds ahead."""
+
+
+async def versions_in(leader: Leader, call: VersionsIn) -> Versions:
+    """List applied versions. Raises 72000 if some may have been collected."""
+    _check_kept(leader, call.after)
+    found, resume = await _read(
+        leader, call, lambda one: one.versions(call.start, call.end, call.until, call.count_max)
+    )
+    _check_kept(leader, call.after)
+    return Versions(found, resume)
+
+
+def _check_kept(leader: Leader, after: Timestamp) -> None:
+    leader.check()
+    if after < leader.machine.collected:
+        raise too_old()
+
+
+async def read_changed_portion(leader: Leader, call: ReadChangedPortion) -> Portion:
+    """Read the pairs of the keys that may have changed."""
+    pairs, more = await _read(leader, call, lambda one: mvcc.portion(one.pairs(call.start, call.end), call.count_max))
+    return Portion(pairs, more)
+
+
+async def _read(leader: Leader, call: VersionsIn | ReadChangedPortion, read: Callable[[ChangeReader], T]) -> T:
+    try:
+        found = await run_preemptible(read, await _reader(leader, call.after, call.until))
+    except StorageError:
+        leader.check()  # if the replica has left, the caller asks the next leader
+        raise
+    leader.check()  # a split may have taken keys away
+    return found
+
+
+async def _reader(leader: Leader, after: Timestamp, until: Timestamp) -> ChangeReader:
+    """Return a reader that knows of all applied commits up to `until`."""
+    async with leader.reading_notes:
+        leader.check()
+        readers, notes = leader.change_readers, leader.machine.notes
+        question = after, until, leader.closed_below(until)  # after a merge, the caller may have closed only one half
+        if question not in readers:
+            if notes.lacks_floor():  # an earlier release has written the data
+                notes.bound(await leader.oracle.next() + _RESERVED_US)
+            if len(readers) >= READERS_MAX:
+                del readers[next(iter(readers))]
+            readers[question] = await run_preemptible(ChangeReader, leader.engine, notes, after)
+            leader.check()
+            _ = leader.tasks.spawn(_forget(leader, question))
+        return readers[question]
+
+
+async def _forget(leader: Leader, question: tuple[int, ...]) -> None:
+    await leader.clock.sleep(READER_SECONDS)
+    leader.change_readers.pop(question, None)
+
+
+async def ask_mark(leader: Leader, call: AskMark) -> Marked:
+    """Give a mark that lies behind all commits of some spans up to a timestamp."""
+    await close(leader, Close(call.timestamp, wait=True, spans=call.spans))
+    leader.check()
+    return Marked(terms.mark_of(leader.engine, leader.machine.state))
+
+
+async def check_mark(leader: Leader, call: CheckMark) -> Done:
+    """Raise 72000 unless the shard has passed through a mark, and has all later changes of some spans."""
+    _check_kept(leader, call.timestamp)
+    if not terms.has_passed(leader.engine, leader.machine.state, call.mark):
+        raise too_old()
+    # A purge leaves no deletions behind, and a standby or a restore may use the same keys again.
+    if call.timestamp < leader.machine.gc_threshold and not await run_preemptible(_has_outlived_purges, leader, call):
+        raise too_old()
+    return DONE
+
+
+def _has_outlived_purges(leader: Leader, call: CheckMark) -> bool:
+    """Whether a version from before the timestamp is found. A purge of these spans would have left none. It yields."""
+    for start, end in call.spans:
+        leader.check()
+        first = islice(leader.engine.keys(*mvcc.versions_of(start, end)), _SAMPLED_VERSIONS)
+        if any(mvcc.seen_by(key, call.timestamp) for key in first):
+            return True
+        yield_point()
+    return False
+
+
+HANDLERS: Final = [
+    VersionsIn.answered_by(versions_in),
+    ReadChangedPortion.answered_by(read_changed_portion),
+    AskMark.answered_by(ask_mark),
+    CheckMark.answered_by(check_mark),
+]

@@ -1,0 +1,96 @@
+"""The one reader of what has changed in an engine since a timestamp. It takes the cheapest way that is open:
+
+    notes   It seeks the keys that the notes name (`change_notes`), if they go back far enough.
+    files   In a checkpoint, it passes over the files that have no later version (`sst.newest`).
+    scan    It reads whatever neither of these rules out.
+
+Invariant: it finds every later version that the engine had when the reader was made, and still has.
+Only a shard's leader knows whether any were collected (`shard/leader/changes.py`).
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterator
+from operator import itemgetter
+from typing import TYPE_CHECKING, Final
+
+from shardforge import limits
+from shardforge.ids import Timestamp
+from shardforge.scheduler.yielding import yield_point
+from shardforge.storage import mvcc
+from shardforge.storage.change_notes import ChangeNotes
+from shardforge.storage.engine import Engine, Pair
+
+if TYPE_CHECKING:
+    from shardforge.storage.rocksdb.checkpoints import Copy
+    from shardforge.storage.sst.pairs import Pairs
+
+SPANS_MAX: Final = limits.declare(__name__, "SPANS_MAX", 64, small=2)
+"""Up to this many changed spans are read from the files. RocksDB seeks more of them in less time."""
+LOOKED_MAX: Final = limits.declare(__name__, "LOOKED_MAX", 50_000, small=40)
+"""A list of versions ends after this many pairs were read, however few of them are new."""
+
+_end_of: Final = itemgetter(1)
+
+
+class ChangeReader:
+    """Reads the changes after one timestamp. It yields, also while it is made."""
+
+    def __init__(self, engine: Engine, notes: ChangeNotes, after: int) -> None:
+        self._engine = engine
+        self._after = after
+        self._spans = notes.changed_spans(after)
+
+    def pairs(self, start: bytes, end: bytes, *, stubs: bool = False) -> Iterator[Pair]:
+        """Scan the engine's versions, or its remembered deletions, in [start, end). Unchanged keys may be left out."""
+        engine, spans, kind = self._engine, self._spans, start[:1]
+        scan = engine.scan_stubs if stubs else engine.scan
+        while start < end:
+            at = bisect_right(spans, start[1:], key=_end_of)
+            if at == len(spans) or kind + spans[at][0] >= end:
+                return
+            low, high = max(start, kind + spans[at][0]), min(end, kind + spans[at][1])
+            start, is_empty = high, True
+            for pair in scan(low, high):
+                is_empty = False
+                yield pair
+            if is_empty and start < end:  # few keys have remembered deletions, so one seek passes many spans
+                following = engine.first_stub(start, end)
+                start = end if following is None else following[0]
+            yield_point()
+
+    def versions(
+        self, start: bytes, end: bytes, until: int, count_max: int
+    ) -> tuple[list[tuple[bytes, Timestamp]], bytes]:
+        """Return the keys and timestamps of the first changes in a span of user keys, and the key to go on from.
+
+        That key is empty at the end. The versions of one key come together, even beyond `count_max`.
+        """
+        found: list[tuple[bytes, Timestamp]] = []
+        newest, oldest = mvcc.newest_suffix(until), mvcc.newest_suffix(self._after)
+        last = b""
+        for looked, (engine_key, _) in enumerate(self.pairs(*mvcc.history_span(start, end), stubs=True)):
+            if not looked % mvcc.LOOKED_AT_ONCE:
+                yield_point()
+            key = mvcc.key_of(engine_key)
+            if not start <= key < end:
+                continue
+            if last and key != last and (len(found) >= count_max or looked >= LOOKED_MAX):
+                return found, key
+            last = key
+            if newest <= engine_key[-8:] < oldest:
+                found.append((key, Timestamp(mvcc.time_of(engine_key, b""))))
+        return found, b""
+
+    def columns(self, checkpoint: Copy, start: bytes, end: bytes, size: int) -> Iterator[Pairs]:
+        """Like `pairs`, for the versions of a checkpoint's engine. Of these only the changes are sure to be right."""
+        from shardforge.storage.sst.long_scans import in_columns, pairs_between  # it loads pyarrow, as only workers do
+
+        if len(self._spans) > SPANS_MAX:
+            yield from in_columns(self.pairs(start, end), size)
+            return
+        for span in self._spans:
+            low, high = mvcc.versions_of(*span)
+            if max(low, start) < min(high, end):
+                yield from pairs_between(checkpoint, max(low, start), min(high, end), size, self._after)
