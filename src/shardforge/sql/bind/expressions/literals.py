@@ -71,9 +71,10 @@ def _bind_parameter(scope: Scope, node: Node) -> Expression:
     shared = scope.shared
     number = node.get("number", 0)
     location = node.get("location", 0)
-    if shared.silent or shared.env.keep_conversions or not 1 <= number <= 65535:
-        raise shared.error(f"there is no parameter ${number}", "42P02", location)
     types = shared.env.parameter_types
+    highest = len(types) if shared.env.defines else 65535  # a definition has only the parameters of its routine
+    if shared.silent or shared.env.keep_conversions or not 1 <= number <= highest:
+        raise shared.error(f"there is no parameter ${number}", "42P02", location)
     while len(types) < number:
         types.append(None)
     shared.parameter_sites.setdefault(number - 1, location)
