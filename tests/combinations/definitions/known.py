@@ -40,6 +40,9 @@ KNOWN = {
     "an attribute in an expression is not changed": Known(
         "DDL", ours=r"ERROR 0A000 (dropping attribute|altering \w+ \S+ while (trigger|domain))"
     ),
+    "a partition key over the whole row keeps all columns": Known(
+        "DDL", "partition-key", "ALTER", "ERROR 42P16", r"PARTITION BY [^;]*_table(?![.\w])"
+    ),
     "an invalid definition gets another error": Known("refusal", ours="ERROR (0A|42)"),
     "regrole is accepted": Known("refusal", theirs="ERROR 0A000 constant of the type regrole"),
     "a row filter is judged otherwise": Known("refusal|creation", "publication", ours="CREATE|ERROR 0A000"),
