@@ -44,6 +44,8 @@ class Meanings:
     """The columns that each JoinExpr merges."""
     functions: dict[int, FunctionCandidate] = field(default_factory=dict)
     """The function of each FuncCall, unless it is a cast or selects a field."""
+    listed: dict[int, list[bool]] = field(default_factory=dict)
+    """For each member of an IN list, whether it has gone into the array."""
     replacements: dict[int, Node] = field(default_factory=dict)
     """The expression node that was bound instead of a node."""
     items: dict[int, RangeItem] = field(default_factory=dict)

@@ -314,7 +314,8 @@ def _any_or_all(use_or: bool) -> Callable[[Scope, Node], Expression]:
 
 
 def _has_own_column(scope: Scope, expression: Expression) -> bool:
-    return any(isinstance(node, ColumnRef) and node.column not in scope.outer for node in nodes(expression))
+    outer = scope.outer if scope.depth else ()  # a rule's `old` and `new` count as the statement's own
+    return any(isinstance(node, ColumnRef) and node.column not in outer for node in nodes(expression))
 
 
 def _in_list(scope: Scope, node: Node) -> Expression:
@@ -364,6 +365,8 @@ def _in_list(scope: Scope, node: Node) -> Expression:
             others = [e for e, _ in bound]
         else:
             tests.append(made)
+            if (meanings := scope.shared.env.meanings) is not None:
+                meanings.listed[id(node)] = [not _has_own_column(scope, e) for e, _ in bound]
     else:
         others = [e for e, _ in bound]
     tests += [make_operator(scope, names, left, e, location) for e in others]

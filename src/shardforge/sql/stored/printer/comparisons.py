@@ -153,14 +153,16 @@ def _any_or_all(word: str, p: Printer, node: Node) -> Term:
 
 
 def _in_list(p: Printer, node: Node) -> Term:
-    """The members that use no column become an array, if there are several of one type; the others are compared."""
+    """Several members of one type become an array, unless they use a column of their query."""
     names, left, items = strings(node["name"]), node["lexpr"], node["rexpr"]["List"]["items"]
     bound = p.value({"A_Expr": node})
     first = bound.args[0] if isinstance(bound, tree.BoolOp) else bound
     terms: list[Term] = []
     if isinstance(first, tree.ScalarArrayOp):
-        listed = [item for item in items if not walk.has(p.value(item), tree.ColumnRef)]
-        items = [item for item in items if walk.has(p.value(item), tree.ColumnRef)]
+        marks = p.meanings.listed.get(id(node), [True] * len(items))  # the binder skips some constants
+        marked = list(zip(items, marks, strict=True))
+        listed = [item for item, is_listed in marked if is_listed]
+        items = [item for item, is_listed in marked if not is_listed]
         array = next(part for part in walk.nodes(first.array) if isinstance(part, tree.ArrayExpr))
         texts = [p.converted(item, made).text for item, made in zip(listed, array.elements, strict=True)]
         written = Term(f"ARRAY[{', '.join(texts)}]", Kind.CLOSED)
