@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import replace
@@ -56,6 +57,8 @@ LEAST_BYTES = 64 << 20
 """Where the budget leaves DuckDB less than this, there is no copy."""
 FILLINGS_MAX = 2
 """Tables that are filled at once; others wait."""
+RESUMED_BYTES_MAX = 64 << 20
+"""A resting table whose changed rows are larger is filled instead, because a fold holds them all in memory."""
 RETRY_SECONDS = 10.0
 """A table that could not be filled is left alone for so long."""
 SMALL_FILE_BYTES = 16 << 20
@@ -330,20 +333,26 @@ class ColumnarCopy:
         if bookmark is None or (snapshot and snapshot < bookmark.timestamp):
             return False
         try:
-            await self._watch_from(database, copy, bookmark)
-        except (DatabaseError, NotCopiedError) as error:
-            if isinstance(error, DatabaseError) and not is_refusal(error):
+            await self._watch_from(database, copy, bookmark, snapshot)
+        except Exception as error:
+            filling_helps = is_refusal(error) if isinstance(error, DatabaseError) else is_expected(error)
+            if not filling_helps or database.damaged:
                 raise
             log.debug("the columns of table %s do not resume: %s", table.name, logged(error))
             return False
         return True
 
-    async def _watch_from(self, database: Database, copy: TableCopy, bookmark: Bookmark) -> None:
+    async def _watch_from(
+        self, database: Database, copy: TableCopy, bookmark: Bookmark, snapshot: Timestamp | None
+    ) -> None:
         await check_bookmark(self._coordinator.client, copy.space, bookmark)
         changes = NetChanges(await Feed.open(self._coordinator, copy.space, self._spill, bookmark.timestamp))
         try:
             copy.changes, copy.recent = changes, RecentChanges(bookmark.timestamp)
-            await self._fold(database, copy, await self._while_defined(copy), renew=True)
+            now = await self._while_defined(copy)
+            # One fold past the snapshot would put all changes since the bookmark into its overlay.
+            for at in (snapshot, now) if snapshot else (now,):
+                await self._fold(database, copy, at, renew=True, bytes_max=RESUMED_BYTES_MAX)
         except BaseException:
             changes.close()
             raise
@@ -433,7 +442,14 @@ class ColumnarCopy:
             return number in self.watched
 
     async def _fold(
-        self, database: Database, copy: TableCopy, at: Timestamp, *, any_number: bool = False, renew: bool = False
+        self,
+        database: Database,
+        copy: TableCopy,
+        at: Timestamp,
+        *,
+        any_number: bool = False,
+        renew: bool = False,
+        bytes_max: float = math.inf,
     ) -> Timestamp:
         """Bring a table of the copy to a timestamp, unless it is there or further: where it is then.
 
@@ -444,7 +460,7 @@ class ColumnarCopy:
         if changes.since >= at:
             return changes.since
         try:
-            found = await changes.up_to(at, any_number=any_number)
+            found = await changes.up_to(at, any_number=any_number, bytes_max=bytes_max)
         except UnknownChangesError:
             raise NotCopiedError("many changes that are not in the copy yet") from None
         has_rows = bool(found.old or found.new)

@@ -10,6 +10,7 @@ that was told before.
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, MutableMapping, Sequence
 from contextlib import aclosing
@@ -205,7 +206,7 @@ class Net(NamedTuple):
 
 
 class UnknownChangesError(Exception):
-    """More has changed than watches keep."""
+    """More has changed than watches keep, or than the caller takes."""
 
 
 class NetChanges:
@@ -233,10 +234,10 @@ class NetChanges:
         waiting = self._feed.backlog
         return None if waiting is None else waiting + len(self._keys)
 
-    async def up_to(self, until: Timestamp, *, any_number: bool = True) -> Net:
+    async def up_to(self, until: Timestamp, *, any_number: bool = True, bytes_max: float = math.inf) -> Net:
         """The changes up to a timestamp that was given before, or up to a later one that a failed question named.
 
-        Without `any_number` it may raise UnknownChangesError.
+        It may raise UnknownChangesError without `any_number`, and does when it has read more than `bytes_max`.
         """
         feed, coordinator = self._feed, self._feed.coordinator
         await feed.fill(until, any_number=any_number)
@@ -244,11 +245,15 @@ class NetChanges:
             await run_preemptible(self._note, hints)
         feed.advance(until)
         found = Net(await run_preemptible(Pile, each(self._keys)), Pile(), Pile(), feed.position)
+        size = 0
         for at in range(0, len(found.keys), BATCH):
             await yield_now(queued=True)
             keys = found.keys[at : at + BATCH]
             old = await values_at(coordinator, keys, self.since)
             new = await values_at(coordinator, keys, feed.position)
+            size += sum(map(len, filter(None, (*old, *new))))
+            if size > bytes_max:
+                raise UnknownChangesError
             for before, after in zip(old, new, strict=True):
                 if before != after:
                     found.old.extend(() if before is None else (before,))

@@ -4,6 +4,7 @@ import asyncio
 import shutil
 from dataclasses import replace
 
+import duckdb
 import pyarrow as pa
 import pytest
 from numpy import array, uint64
@@ -13,9 +14,9 @@ from shardforge.sql.bulk import choice
 from shardforge.sql.bulk.columns import fingerprints
 from shardforge.sql.bulk.workers import InPlace, Launcher
 from shardforge.sql.columnar import copy as copying
-from shardforge.sql.columnar import database, filling, keeper
+from shardforge.sql.columnar import database, filling, keeper, overlays
 from shardforge.sql.columnar.table_copy import TableCopy
-from shardforge.txn.feeds import change_watcher
+from shardforge.txn.feeds import change_watcher, feed
 from tests.asynchronous import given_by
 from tests.inprocess import MEMORY, on_disk, run, running_node, session_of
 from tests.peers import run as run_on
@@ -163,6 +164,49 @@ def test_more_changes_than_the_feed_keeps_are_found_by_a_worker(monkeypatch, ins
 
     on_node(test)
     assert inserted == [ROWS, 180]
+
+
+async def changed_at_rest(node, session, rows):
+    await doing(*LOAD, REPORT)(node, session)
+    copy = node.instance.columnar.copy
+    await copy.rest(*copy.watched)
+    await run(session, f"UPDATE sale SET amount = -1, more = to_jsonb(repeat('x', 1000)) WHERE id <= {rows}")
+
+
+def test_the_snapshot_that_wakes_a_table_needs_no_overlay_for_earlier_changes(monkeypatch):
+    async def test(node, session):
+        await changed_at_rest(node, session, 100)
+        await doing("BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT FROM sale WHERE id = 1")(node, session)
+        await run(session_of(node), "DELETE FROM sale WHERE id = 7")
+        await columns_agree(node, session)
+
+    monkeypatch.setattr(overlays, "ROWS_MAX", 50)
+    on_node(test)
+
+
+def test_a_table_is_filled_if_duckdb_cannot_fold_its_changes(monkeypatch):
+    def short_of_memory(*_):
+        raise duckdb.OutOfMemoryException
+
+    async def test(node, session):
+        await changed_at_rest(node, session, 100)
+        monkeypatch.setattr(TableCopy, "replace", short_of_memory)
+        await columns_agree(node, session)
+
+    on_node(test)
+
+
+def test_a_table_that_wakes_does_not_hold_all_its_wide_changes_in_memory(monkeypatch):
+    read, values_at = set(), feed.values_at
+
+    async def test(node, session):
+        await changed_at_rest(node, session, 2 * feed.BATCH)
+        await columns_agree(node, session)
+
+    monkeypatch.setattr(feed, "values_at", lambda *given: read.update(given[1]) or values_at(*given))
+    monkeypatch.setattr(copying, "RESUMED_BYTES_MAX", 1000)
+    on_node(test)
+    assert len(read) == feed.BATCH
 
 
 @pytest.mark.interpreted
