@@ -24,12 +24,7 @@ async def lock_table(ddl: Ddl, node: Node) -> str:
         raise TransactionError("LOCK TABLE can only be used in transaction blocks", "25P01")
     locking = _Locking(ddl, TableLockMode(int(node["mode"])), nowait=bool(node.get("nowait")))
     for item in node["relations"]:
-        found = find(ddl, item["RangeVar"])
-        if found is None:
-            raise missing(ddl, item["RangeVar"])
-        if not isinstance(found, Table | View):
-            raise QueryError(f'cannot lock relation "{found.name}"', "42809")
-        await locking.lock(found, ddl.ctx.access, below=bool(item["RangeVar"].get("inh")))
+        await locking.lock_named(item["RangeVar"])
     return "LOCK TABLE"
 
 
@@ -43,19 +38,40 @@ class _Locking:
         self._views: set[int] = set()
         """The views whose queries have been followed."""
 
-    async def lock(self, found: Table | View, access: Access | None, *, below: bool) -> None:
-        """Lock a relation with the rights of `access`, and with `below` its descendants, which take no rights."""
+    async def lock_named(self, name: Node) -> None:
+        """Lock the relation that has a name once the wait is over. A migration may have swapped tables by then."""
+        ddl, owner = self._ddl, self._ddl.ctx.lock_owner
+        while (found := find(ddl, name)) is not None:
+            if not isinstance(found, Table | View):
+                raise QueryError(f'cannot lock relation "{found.name}"', "42809")
+            before = owner.held.get(found.id, 0)
+            await self._acquire(found, ddl.ctx.access)
+            if isinstance(now := find(ddl, name), Table | View) and now.id == found.id:
+                await self._lock_parts(found, below=bool(name.get("inh")))
+                return
+            ddl.store.locks.release_since(owner, owner.held | {found.id: before})
+        raise missing(ddl, name)
+
+    async def _lock(self, found: Table | View, access: Access | None, *, below: bool) -> None:
+        await self._acquire(found, access)
+        await self._lock_parts(found, below=below)
+
+    async def _acquire(self, found: Table | View, access: Access | None) -> None:
         ddl = self._ddl
         if access is not None and not access.maintains(found):
             access.require(found, _rights(self._mode))
         await ddl.acquire(ddl.change(found), self._mode, found.name, nowait=self._nowait)
+
+    async def _lock_parts(self, found: Table | View, *, below: bool) -> None:
+        """Lock a view's sources, or with `below` a table's descendants, which take no rights."""
+        ddl = self._ddl
         now = ddl.catalog.relation_by_id(found.id)
         if isinstance(now, View) and now.id not in self._views:
             self._views.add(now.id)
             await self._lock_sources(now)
         elif isinstance(now, Table) and below:
             for part in (*partitions_of(ddl.catalog, now), *children_of(ddl.catalog, now)):
-                await self.lock(part, None, below=True)
+                await self._lock(part, None, below=True)
 
     async def _lock_sources(self, view: View) -> None:
         ddl = self._ddl
@@ -67,7 +83,7 @@ class _Locking:
         for node in _range_vars(select_of(view)):
             found = relation_of(ddl.catalog, node, ddl.catalog.session_path((), ddl.ctx.session_id))
             if isinstance(found, View) or (isinstance(found, Table) and found.query is None):
-                await self.lock(found, access, below=bool(node.get("inh")))
+                await self._lock(found, access, below=bool(node.get("inh")))
 
 
 def _rights(mode: TableLockMode) -> str:

@@ -9,6 +9,7 @@ import pytest
 from rich.console import Console
 
 from shardforge.cli import cluster_tables
+from shardforge.errors import QueryError
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from shardforge.sql.types.values import Array
@@ -209,3 +210,27 @@ async def test_rows_behind_a_view_or_subquery_are_locked_alone(one: Session, two
     await run(one, "BEGIN")
     assert await run(one, f"SELECT id FROM {source} WHERE id = 1 FOR UPDATE") == [(1,)]
     assert await run(two, "SELECT id FROM hashed FOR UPDATE SKIP LOCKED") == [(2,)]
+
+
+@pytest.mark.parametrize("removal", ["DROP TABLE hashed", "ALTER TABLE hashed RENAME TO old"])
+async def test_lock_table_takes_the_table_that_has_the_name_after_its_wait(
+    one: Session, two: Session, removal: str
+) -> None:
+    for sql in ("BEGIN", removal, "ALTER TABLE ranged RENAME TO hashed"):
+        await run(one, sql)
+    await run(two, "BEGIN")
+    waiting = await begin_waiting(two, "LOCK hashed")
+    await run(one, "COMMIT")
+    await waiting
+    held = f"SELECT relation::regclass::text FROM pg_locks WHERE locktype = 'relation' AND pid = {two.process_id}"
+    assert await run(one, held) == [("hashed",)]
+
+
+async def test_lock_table_fails_for_a_table_that_was_dropped_during_its_wait(one: Session, two: Session) -> None:
+    await run(one, "BEGIN")
+    await run(one, "DROP TABLE hashed")
+    await run(two, "BEGIN")
+    waiting = await begin_waiting(two, "LOCK hashed")
+    await run(one, "COMMIT")
+    with pytest.raises(QueryError, match='relation "hashed" does not exist'):
+        await waiting
