@@ -17,8 +17,9 @@ from msgspec.structs import replace
 from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import tree, walk
-from shardforge.sql.catalog.descriptors import Column, CompositeType, Index, RowType, Table, View, fields_of
+from shardforge.sql.catalog.descriptors import Column, CompositeType, Index, Routine, RowType, Table, View, fields_of
 from shardforge.sql.catalog.rules import Rule
+from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.catalog.typenames import row_types_of, types_named, types_of, types_of_domain
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import Evaluate, Row, evaluator
@@ -124,8 +125,15 @@ async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -
         hint = "Drop it and create it again afterwards."
         raise unsupported(f'altering {_word(found)} "{found.name}" while {what} may name it', hint=hint)
     changed = [_with_expressions(ddl, table, attributes) for table in tables]
+    routines = [
+        await _with_defaults(ddl, routine, attributes)
+        for routine in mentions.signatures(*using)
+        if any("ROW(" in (parameter.default or "") for parameter in routine.parameters)
+    ]
     yield
-    with ddl.permitted():  # the tables may be others'
+    with ddl.permitted():  # the tables and routines may be others'
+        for routine in routines:
+            await ddl.revise(routine)
         for old, new in zip(tables, changed, strict=True):
             values = {column.id: _value(ddl, old, column, attributes) for column in _columns(old, using)}
             if values:
@@ -164,6 +172,14 @@ def _with_default(ddl: Ddl, column: Column, attributes: _Attributes) -> Column:
     if column.dropped or column.default is None or "ROW(" not in column.default:
         return column
     return replace(column, default=expressions.changed_default(ddl, column, attributes.node))
+
+
+async def _with_defaults(ddl: Ddl, routine: Routine, attributes: _Attributes) -> Routine:
+    routine, parameters = await ddl.hold(routine, TableLockMode.ACCESS_EXCLUSIVE), []
+    for one in routine.parameters:
+        column = Column(0, one.name, one.type_oid, default=one.default)
+        parameters.append(replace(one, default=_with_default(ddl, column, attributes).default))
+    return replace(routine, parameters=tuple(parameters))
 
 
 def _unchangeable(ddl: Ddl, found: RowType, using: set[int], tables: list[Table]) -> Iterator[str]:
