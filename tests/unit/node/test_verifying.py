@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller import digests
-from shardforge.node.controller.consistency_check import TAKE, VERIFY, WATCH, Verification, Watch
+from shardforge.node.controller.consistency_check import TAKE, VERIFY, WATCH, Verification, Watch, fill_log
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.rpc.calls import Method, pack, unpack
 from shardforge.scheduler.waiting import cancel_all
@@ -230,3 +230,12 @@ async def test_writes_do_not_wait_for_a_checkpoint_that_takes_long(three: Three,
     written.set()
     found = await verifying
     assert (found["equal"], found["complete"]) == (True, True), found
+
+
+async def test_a_comparison_backs_off_while_its_leader_refuses_entries() -> None:
+    """A leader that hands over refuses them at once."""
+    replica = Mock(led_term=2, machine=Mock(applied=1), drain=Mock(side_effect=lambda: asyncio.sleep(0)))
+    asyncio.get_running_loop().call_later(0.01, setattr, replica, "led_term", 0)
+    with pytest.raises(ConsensusError, match="another leader"):
+        await fill_log(replica, 5)
+    assert replica.drain.call_count == 1

@@ -18,6 +18,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import asdict
 
+from shardforge import unpatched
 from shardforge.cluster.goal import nodes_of
 from shardforge.errors import ConsensusError, DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
@@ -33,6 +34,7 @@ from shardforge.storage.engine import Snapshot
 
 VERIFY_SECONDS = 300.0
 TAKE_SECONDS = 240.0
+REFUSED_PAUSE_SECONDS = 0.05
 ARRIVE_SECONDS = 20.0
 """How long a member may take to apply the entry."""
 AHEAD = (4, 32, 256, 2048)
@@ -190,20 +192,23 @@ class Verification:
             failed = {node: one for node, one in zip(nodes, answers, strict=True) if isinstance(one, DatabaseError)}
             if not any(error.sqlstate == "55000" for error in failed.values()):
                 break
-        await self._drive(replica, wanted.index)
+        await fill_log(replica, wanted.index)
         living = sorted(nodes_of(replica.group.members).intersection(nodes) - failed.keys())
         digests = [self._calls.to(node, TAKE, wanted) for node in living]
         taken = dict(zip(living, await asyncio.gather(*map(_outcome, digests)), strict=True))
         members = nodes_of(replica.group.members)  # a replica that has moved away meanwhile may never get the entry
         return _compared(wanted, {node: one for node, one in {**failed, **taken}.items() if node in members})
 
-    async def _drive(self, replica: Replica, index: int) -> None:
-        """Fill the log with entries that do nothing, up to `index`. Raises ConsensusError: this node leads no more."""
-        term = replica.led_term
-        while replica.machine.applied < index:
-            if not term or replica.led_term != term:
-                raise ConsensusError(f"shard {replica.id} has another leader now", hint="Try again in a moment.")
-            await replica.drain()
+
+async def fill_log(replica: Replica, index: int) -> None:
+    """Fill the log with entries that do nothing, up to `index`. Raises ConsensusError: this node leads no more."""
+    term = replica.led_term
+    while (applied := replica.machine.applied) < index:
+        if not term or replica.led_term != term:
+            raise ConsensusError(f"shard {replica.id} has another leader now", hint="Try again in a moment.")
+        await replica.drain()
+        if replica.machine.applied == applied:  # a leader that hands over, or has no room, refuses at once
+            await unpatched.sleep(REFUSED_PAUSE_SECONDS)
 
 
 async def _outcome(answer: Awaitable[R]) -> R | DatabaseError:
