@@ -164,6 +164,8 @@ async def drop_column(ddl: Ddl, table: Table, command: Node) -> Table:
         plan.defaults = {(heir.id, own.id): (heir, own) for heir, own in along}
     what = "desired object(s)" if along else what
     await carry_out(ddl, plan, what, cascade=command.get("behavior") == "DROP_CASCADE")
+    for extension in plan.extensions.values():  # the error undoes the drop, which has taken the extension's tables too
+        raise QueryError(f"cannot drop {what} because extension {extension.name} requires it", "2BP01")
     return ddl.existing_table(table.id)
 
 
