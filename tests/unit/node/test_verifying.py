@@ -11,7 +11,7 @@ import pytest
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller import digests
-from shardforge.node.controller.consistency_check import TAKE, VERIFY, WATCH, Verification, Watch, fill_log
+from shardforge.node.controller.consistency_check import TAKE, VERIFY, WATCH, Watch, fill_log
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.rpc.calls import Method, pack, unpack
 from shardforge.scheduler.waiting import cancel_all
@@ -141,17 +141,16 @@ async def test_a_replica_that_goes_amid_the_comparison_does_not_count(three: Thr
     await until(lambda: controller.map.whole)
     await verified(three, 1)
     monkeypatch.setattr(controller, "_round", lambda: asyncio.sleep(0))  # or it would add the replica again
-    drive = Verification._drive
 
-    async def drive_after_a_removal(self: Verification, replica: Replica, index: int) -> None:
+    async def drive_after_a_removal(replica: Replica, index: int) -> None:
         if len(replica.group.members.voters) == 3:
             assert replica.group.change_members(
                 ConfChange((Change(ChangeKind.REMOVE, NodeId(replica.group.lead % 3 + 1)),))
             )
             await until(lambda: len(replica.group.members.voters) == 2)
-        await drive(self, replica, index)
+        await fill_log(replica, index)
 
-    monkeypatch.setattr(Verification, "_drive", drive_after_a_removal)
+    monkeypatch.setattr("shardforge.node.controller.consistency_check.fill_log", drive_after_a_removal)
     found = await verified(three, 1)
     assert (found["equal"], found["complete"], len(found["replicas"])) == (True, True, 2), found
 
