@@ -57,6 +57,7 @@ class Faults:
         self._nodes = nodes
         self._kinds = [(KINDS | OPERATIONS)[kind] for kind in kinds]
         self._is_replacing = False
+        self.has_replaced = False
         self._clocks = ClockJumps(world, nodes)
         self.injected = 0
         self.moves = 0
@@ -370,6 +371,7 @@ class Faults:
                 await asyncio.sleep(PAUSE_SECONDS[1])
             await _until(lambda: old.has_left, inf)
             nodes.remove(old)
+            self.has_replaced = True
             await end_all([old])
         self._is_replacing = False
 

@@ -380,21 +380,26 @@ class _Cluster:
         keys = {node.key for node in self._nodes}
         if len(keys) > 1 or not keys.pop().required:
             wrong.append("not all nodes require the same cluster key")
-        able = len(self._nodes) // self._options.processes - self._options.observers
         for shard, copies in sorted(replicas.items()):
-            factor = META_VOTERS if shard == META_SHARD and able >= META_VOTERS else FACTOR
-            wanted = min(factor, able) + self._options.observers
             applied = [replica.machine.applied for replica in copies]
             voters = {replica.group.members.voters for replica in copies}
             if len(set(applied)) > 1:
                 wrong.append(f"shard {shard}: replicas stay at {applied}")
-            elif len(copies) != wanted or len(voters) != 1:
+            elif len(copies) - self._options.observers not in self._voters_allowed(shard) or len(voters) != 1:
                 wrong.append(f"shard {shard}: {len(copies)} replicas, voters {sorted(voters)}")
             elif len({_checksum(replica) for replica in copies if replica.is_whole}) > 1:
                 wrong.append(f"shard {shard}: replicas differ at {applied[0]}")
             elif not all(replica.is_whole for replica in copies):  # also by damage that the checksum has just met
                 wrong.append(f"shard {shard}: a replica stays damaged")
         return wrong
+
+    def _voters_allowed(self, shard: ShardId) -> set[int]:
+        able = len(self._nodes) // self._options.processes - self._options.observers
+        if shard == META_SHARD and able >= META_VOTERS:
+            return {META_VOTERS}
+        # A replacement makes four machines five for a while. If the meta shard has grown then, it keeps four voters.
+        may_have_grown = shard == META_SHARD and able + 1 == META_VOTERS and self._faults.has_replaced
+        return {FACTOR, able} if may_have_grown else {min(FACTOR, able)}
 
 
 def _delays_raft(lagging: NodeId, parcel: Parcel) -> bool:

@@ -17,6 +17,7 @@ from shardforge.sim.faults import KINDS, OPERATIONS
 from shardforge.sim.options import chosen_limits, chosen_options
 from shardforge.sim.search import search
 from shardforge.sim.workloads.basic import ALL_WORKLOADS, Register
+from tests.sim.seeds import assert_sound
 
 
 def test_seeds_choose_every_workload_and_fault() -> None:
@@ -67,3 +68,16 @@ def test_reach_counts_no_statement_that_an_import_runs() -> None:
 @pytest.mark.parametrize("seed", [3, 6, 7])
 def test_nothing_is_wrong_in_a_mixed_run(seed: int) -> None:
     assert search([seed], inf, 1, print) == []
+
+
+@pytest.mark.slow
+def test_the_meta_shard_may_keep_four_voters_after_a_replacement(monkeypatch: pytest.MonkeyPatch) -> None:
+    voters: list[int] = []
+
+    async def compare_and_count(cluster: run._Cluster, compare=run._Cluster.compare) -> None:
+        await compare(cluster)
+        voters.append(len(cluster._nodes[0].host.meta.group.members.voters))
+
+    monkeypatch.setattr(run, "HEAL_SECONDS", 20)
+    monkeypatch.setattr(run._Cluster, "compare", compare_and_count)
+    assert_sound(minutes=0.1, faults=("replace",), nodes=4, until=lambda _: voters[-1] == 4)
