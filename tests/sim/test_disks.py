@@ -77,6 +77,27 @@ def test_a_node_with_rocksdb_is_sent_files_and_leaves_none(tmp_path: Path) -> No
     assert not any(tmp_path.iterdir())
 
 
+def test_a_replica_of_a_child_that_has_lost_all_its_files_is_made_anew() -> None:
+    async def scene(cluster: Cluster) -> None:
+        client = await cluster.session(1)
+        await client.run("CREATE TABLE t (id int PRIMARY KEY) WITH (sharding = 'hash')")
+        await client.run("INSERT INTO t SELECT generate_series(1, 60)")
+        child = await cluster.split(1)
+        await until(lambda: cluster[3].host.find(child))
+        await cluster.crash(3)
+        disk = cluster[3].disk
+        for name in ("data", "wal"):
+            disk.files.remove_folder(folder := disk.directory.shard(child).path / name)
+            disk.files.make_folder(folder)
+        await cluster.restart(3)
+        assert list(cluster[3].host.lost) == [child]
+        await until(lambda: (replica := cluster[3].host.find(child)) and 3 in replica.group.reader.members.voters)
+        await cluster.lead(child, 3)
+        assert await (await cluster.session(3)).value("SELECT count(*) FROM t") == 60
+
+    run_scene(scene, shards=1)
+
+
 _open = Host.open
 
 

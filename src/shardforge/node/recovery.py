@@ -264,11 +264,12 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
         if home.shard(shard.id).path.exists():
             home.put_aside(shard.id, "no replica of the shard was whole")
         if not survey.is_split_again(shard.id):  # a split would take an empty child for its own, and drop the rows
-            home.create_shard(metadata_of(replace(shard, voters=(node,))))
+            home.create_shard(metadata_of(replace(shard, voters=())))  # an empty member would count as damaged
             with opened(home, shard, config) as (engine, log):
                 found(engine, log, (node,))
                 log.sync()
-                engine.flush()  # else a start after a crash would take its data files for lost
+                engine.flush()
+            home.write_metadata(metadata_of(replace(shard, voters=(node,))))
     # A pin counts as a raise: the meta shard may lack its last entries, and other shards may hold new forms already.
     home.found_new_cluster(max(directory.version.pinned for directory in survey.given))
     for directory in survey.given:

@@ -39,6 +39,7 @@ from shardforge.storage.files import OS_FILES, Files, failure, make_durable_fold
 from shardforge.storage.flat_toml import Value, as_toml
 from shardforge.storage.rocksdb.engine_folders import DATA, interrupted, put_in_place
 from shardforge.storage.space import Disk
+from shardforge.storage.wal.log import RaftLog
 from shardforge.versions import NEWEST, OLDEST, ClusterVersion, VersionState
 
 FORMAT_VERSION: Final = int(NEWEST)
@@ -343,10 +344,15 @@ class DataDirectory:
         return sorted(int(name.removeprefix("shard_")) for name in names)
 
     def create_shard(self, metadata: ShardMetadata) -> ShardFolder:
-        """Make an empty shard; after a crash it is there whole or not at all."""
+        """Make an empty shard; after a crash it is there whole or not at all.
+
+        It has a log from the beginning, so a shard that has lost all its files does not pass for a new one.
+        """
         folder = self.shard(metadata.id)
         assert not self.files.exists(folder.path), "the shard is already here"
-        self.files.make_folder(self.draft_shard(metadata)[1])
+        draft, data = self.draft_shard(metadata)
+        self.files.make_folder(data)
+        RaftLog.open(draft.wal, self.files).close()
         self.place_shard(metadata.id)
         return folder
 

@@ -18,13 +18,16 @@ from shardforge.ids import META_SHARD, NodeId, ShardId, Timestamp, TxnId
 from shardforge.node import recovery
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange, encode_conf_change
 from shardforge.raft.messages import ConfState, EntryKind
+from shardforge.shard.disk.files import DiskFiles
 from shardforge.shard.log.consensus import encode_membership, found, membership_of
 from shardforge.shard.log.log import MemoryLog
 from shardforge.shard.repair.survivor import extent_of, go_on_alone
 from shardforge.shard.state.command import Commit, encode
 from shardforge.storage import mvcc
-from shardforge.storage.layout import DataDirectory
+from shardforge.storage.damage import DamageError
+from shardforge.storage.layout import DataDirectory, ShardMetadata
 from shardforge.storage.memory import MemoryEngine
+from shardforge.txn.hosts import rocksdb_engines
 from shardforge.versions import NEWEST, OLDEST, VersionState
 from tests.reshaping import map_of, settled
 from tests.stores import put_rows, running_store
@@ -295,3 +298,49 @@ def test_a_child_that_was_given_up_takes_writes_and_outlives_a_crash(tmp_path: P
     crashed.rename(path / data)
     assert asyncio.run(read(path)) == [b"new", b"new"]
     assert not asyncio.run(read_only_shards(path))
+
+
+def lose_files(path: Path, shard: int, *folders: str) -> None:
+    for folder in folders:
+        shutil.rmtree(folder_of(path, shard) / folder)
+
+
+@pytest.mark.parametrize("is_child", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_a_start_notices_a_shard_without_its_log_and_its_data_files(tmp_path: Path, is_child: bool) -> None:
+    asyncio.run(write(tmp_path, b"row"))
+    shard = asyncio.run(split(tmp_path)) if is_child else ShardId(2)
+    lose_files(tmp_path, shard, "data", "wal")
+    (folder_of(tmp_path, shard) / "wal").mkdir()
+    for _ in range(2):
+        lost = asyncio.run(read_only_shards(tmp_path))
+        assert lost == {shard: "all commits, as its files are gone"}
+
+
+@pytest.mark.slow
+def test_a_child_without_the_folder_of_its_log_is_read(tmp_path: Path) -> None:
+    asyncio.run(write(tmp_path, b"row"))
+    shard = asyncio.run(split(tmp_path))
+    lose_files(tmp_path, shard, "wal")
+    assert asyncio.run(read_only_shards(tmp_path)) == {shard: "the last commits, as its files are gone"}
+    assert asyncio.run(read(tmp_path)) == [b"row", b"row"]
+
+
+@pytest.mark.slow
+def test_no_node_starts_with_an_empty_catalog_in_place_of_a_lost_one(tmp_path: Path) -> None:
+    asyncio.run(write(tmp_path, b"row"))
+    lose_files(tmp_path, META_SHARD, "data", "wal")
+    for _ in range(2):
+        with pytest.raises(StorageError, match="are gone"):
+            asyncio.run(read(tmp_path))
+
+
+@pytest.mark.parametrize("epoch", [1, 2])
+def test_a_voter_that_has_lost_all_its_files_does_not_pass_for_a_new_one(tmp_path: Path, epoch: int) -> None:
+    directory = DataDirectory.open(tmp_path, node_id=1, cluster_name="main")
+    directory.create_shard(ShardMetadata(1, b"", b"s", epoch, (1, 2, 3)))
+    for file in directory.shard(1).wal.iterdir():
+        file.unlink()
+    for _ in range(2):
+        with pytest.raises(DamageError, match="are gone"):
+            DiskFiles(directory, 1, rocksdb_engines(CONFIG)).open()
+    directory.close()

@@ -193,12 +193,15 @@ def test_a_file_of_loaded_rows_is_not_linked_without_all_its_pieces() -> None:
         assert entries[-1][2] == (b"\0" + encode([]) if torn else whole[-1][2])
 
 
-async def test_a_log_that_lacks_what_the_data_files_have_costs_nothing(tmp_path: Path) -> None:
+async def test_a_log_that_is_gone_may_have_had_more_than_the_data_files(tmp_path: Path) -> None:
     shard = await fill(tmp_path)
     for file in shard.glob("wal/*"):
         file.unlink()
     async with running(tmp_path) as store:
         assert await values(store) == ROWS
+        assert store.host.frozen[SHARD].commits == "the last commits, as its files are gone"
+    (shard / "read-only").unlink()
+    async with running(tmp_path) as store:
         assert not store.host.frozen
         await put_rows(store, {KEYS[0]: b"later"})
 

@@ -20,7 +20,10 @@ from shardforge.shard.state.descriptor import (
     initial_shards,
 )
 from shardforge.storage.damage import DamageError
+from shardforge.storage.files import matching
 from shardforge.storage.layout import DataDirectory, ShardMetadata
+from shardforge.storage.rocksdb.engine_folders import DATA
+from shardforge.storage.wal.recovery import recover
 
 Lost: TypeAlias = dict[ShardId, DamageError]
 """Shards that are here and cannot be opened, and why."""
@@ -73,7 +76,7 @@ def open_shards(
 
 def _create(directory: DataDirectory, leftovers: Sequence[int], shards: Sequence[ShardDescriptor]) -> None:
     for shard in leftovers:
-        if directory.files.entries(directory.shard(shard).wal):
+        if _was_used(directory, shard):
             raise StorageError(
                 f'the meta shard is missing from "{directory.shards}", but shard {shard} was in use',
                 "XX001",
@@ -82,6 +85,16 @@ def _create(directory: DataDirectory, leftovers: Sequence[int], shards: Sequence
         directory.remove_shard(shard)
     for descriptor in sorted(shards, key=lambda shard: shard.id, reverse=True):
         directory.create_shard(metadata_of(descriptor))
+
+
+def _was_used(directory: DataDirectory, shard: int) -> bool:
+    folder = directory.shard(shard)
+    if matching(directory.files, folder.path / DATA, "*"):
+        return True
+    try:
+        return recover(directory.files, folder.wal).index.last_index > 0
+    except DamageError:
+        return True
 
 
 def _describe(metadata: ShardMetadata) -> ShardDescriptor:

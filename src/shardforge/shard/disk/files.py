@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TypeAlias
 
@@ -33,12 +33,13 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine, EngineError
 from shardforge.storage.engines import Engines
 from shardforge.storage.file_sets import MEMORY, Export, Import, MemoryExport, MemoryImport
-from shardforge.storage.files import write_whole
+from shardforge.storage.files import make_durable_folder, write_whole
 from shardforge.storage.layout import DataDirectory, ShardMetadata
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.engine_folders import DATA, remove_others
 from shardforge.storage.space import segment_size
 from shardforge.storage.wal.log import RaftLog
+from shardforge.storage.wal.recovery import has_segments
 
 KEPT = "read-only"
 """The name of the file that marks a damaged shard without another copy. Only a person removes it."""
@@ -227,6 +228,8 @@ class DiskFiles(ShardFiles):
     def open(self) -> tuple[Engine, ShardLog]:
         """Engine and log as they were left, after finishing the installation of a snapshot."""
         path, installing = self._directory.engine_folder(self._shard)
+        if not has_segments(self._files, self._folder.wal):
+            self._check_data_left(path)
         log = RaftLog.open(
             self._folder.wal, self._files, segment_size=segment_size(self._files.measure(self._folder.wal).total)
         )
@@ -236,7 +239,7 @@ class DiskFiles(ShardFiles):
             engine = self._engine(path)
             if installing:
                 self._finish_install(log, engine)
-            self._check_flushed(engine, log)
+            self._check_flushed(engine)
             remove_others(self._files, self._folder.path)
         except BaseException:
             log.close()
@@ -244,10 +247,17 @@ class DiskFiles(ShardFiles):
         self._was_opened = True
         return engine, log
 
-    def _check_flushed(self, engine: Engine, log: ShardLog) -> None:
+    def _check_data_left(self, path: Path) -> None:
+        """Raise DamageError if a member without a log has no data either. A new log would hide that for ever."""
+        make_durable_folder(self._files, self._folder.wal)
+        with closing(self._engine(path)) as engine:
+            if not applied_of(engine).index and self._directory.read_metadata(self._shard).replicas:
+                raise DamageError(f'the log and the data files in "{self._folder.path}" are gone')
+
+    def _check_flushed(self, engine: Engine) -> None:
         """Close an engine that is empty although the log alone cannot fill it, and raise DamageError."""
         try:
-            if log.last_index and not applied_of(engine).index:
+            if not applied_of(engine).index:
                 recorded = self._directory.read_metadata(self._shard)
                 if recorded.epoch > 1 and recorded.replicas:  # the rows of a split or merge were never in the log
                     raise DamageError(f'the files of "{self._folder.path / DATA}" are gone')

@@ -6,6 +6,7 @@
     its MANIFEST      otherwise another one is made from the data files that are whole          what nobody can tell
     a data file       otherwise the others are read, and what asks for that one fails           its rows
     the log           entries that cannot be read become entries without effect                 their commits
+    all files         an empty engine and an empty log are made, but never for the catalog      all commits
 
 Where anything is lost the shard is only read from then on, and its file `read-only` has the reason. The files as they
 were found are kept in `damaged/`.
@@ -52,6 +53,7 @@ from shardforge.storage.files import Files
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.wal.format import unpack_entry
 from shardforge.storage.wal.log import RaftLog
+from shardforge.storage.wal.recovery import has_segments
 from shardforge.storage.wal.remains import SalvagedLog, rewrite_log
 
 WRITES_KEPT: Final = 1000
@@ -87,12 +89,14 @@ def open_salvaged(
     Raises: DamageError when nothing can be had of it.
     """
     wal = directory.shard(shard.id).wal
-    log = _whole_log(directory.files, wal)
+    had_log = has_segments(directory.files, wal)
+    log = _whole_log(directory.files, wal) if had_log else None
+    is_log_gone = not had_log or (log is not None and not log.last_index)  # an earlier attempt has made an empty one
     writes: list[KeyValue] = []
     damage = commits = ""
     window: list[Command] = []
     engine, said = _whole_engine(path, shard, engines, kept)
-    if engine is None and log is not None and log.base_index <= FIRST and shard.epoch == 1:
+    if engine is None and log is not None and log.base_index <= FIRST <= log.last_index and shard.epoch == 1:
         directory.keep_damaged(shard.id, path, "Its engine could not be opened")
         path = engines.new_folder(path.parent)
         engine = engines.open(path)
@@ -112,15 +116,25 @@ def open_salvaged(
                 raise DamageError(damage)
             put_own_records(engine, shard, node, log, wall_us)
             commits = commits or "maybe the last commits, as data files do not tell what they have"
-    elif shard.epoch > 1 and not applied_of(engine).index:
-        damage, commits = "its data files are gone", "the commits before its last split or merge"
+    elif not applied_of(engine).index:  # it was never flushed, or its files are gone
+        if shard.id == META_SHARD and (is_log_gone or (log is not None and log.base_index > FIRST)):
+            engine.close()
+            said = f'the files of "{path}" are gone'
+            engine, lacks_some = rebuild_catalog(directory, shard, node, None, True, said, log, engines, wall_us)
+            damage = _catalog_damage(directory, said, is_lost=lacks_some)
+        elif is_log_gone:
+            damage = "its log and its data files are gone"
+        elif shard.epoch > 1:
+            damage, commits = "its data files are gone", "the commits before its last split or merge"
     applied = applied_of(engine)
-    if log is not None and not log.base_index <= max(applied.index, FIRST) <= max(log.last_index, FIRST):
+    if log is not None and not log.base_index <= max(applied.index, FIRST) <= log.last_index:
         log.close()  # some of it is missing
         log = None
     if log is None:
         directory.keep_damaged(shard.id, wal, "The log could not be read")
         lost, writes = _salvage_log(directory.files, wal, engine, applied if applied.index else Applied(FIRST, FIRST))
+        if is_log_gone:
+            lost = f"{'the last' if applied.index else 'all'} commits, as its files are gone"
         commits = ", and ".join(filter(None, (commits, lost)))
         log = RaftLog.open(wal, directory.files)
         what = f"It lost {lost}" if lost else "Nothing is lost, as the data files have its commits"
@@ -199,10 +213,15 @@ def _catalog(
     finally:
         if old is not None:
             old.close()
-    if lost:
-        return engine, said
-    directory.repaired.append(f"shard {shard.id}: data files were damaged, and are made anew of their copy: {said}")
-    return engine, ""
+    return engine, _catalog_damage(directory, said, is_lost=lost)
+
+
+def _catalog_damage(directory: DataDirectory, said: str, *, is_lost: bool) -> str:
+    """The damage of a rebuilt catalog. If it has cost nothing, it is reported as a repair instead."""
+    if is_lost:
+        return said
+    directory.repaired.append(f"shard {META_SHARD}: data files were damaged, and are made anew of their copy: {said}")
+    return ""
 
 
 def _damaged_engine(

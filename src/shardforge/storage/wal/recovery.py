@@ -57,6 +57,11 @@ def segments_in(files: Files, folder: Path) -> dict[int, Path]:
     return {int(path.stem): path for path in files.entries(folder) if _SEGMENT_NAME.fullmatch(path.name)}
 
 
+def has_segments(files: Files, folder: Path) -> bool:
+    """Whether a folder has a log. One that was ever opened has a segment, also without entries."""
+    return files.exists(folder) and bool(segments_in(files, folder))
+
+
 @dataclass(slots=True)
 class Segment:
     """A segment that counts, and where its content ends."""
