@@ -28,7 +28,7 @@ from shardforge.backup.blocks import Block, Codec, FileIndex, Pairs
 from shardforge.backup.header import Header, check_header, copy_header, read_header, unlock
 from shardforge.backup.keys import ORIGINAL, KeyFile, MissingKey, read_key_file
 from shardforge.backup.layout import HEADER, last_claim_in
-from shardforge.backup.lineage import Lineage
+from shardforge.backup.lineage import Lineage, remembers, with_lineage
 from shardforge.backup.listing import Listing, Names, Scope, by_folder
 from shardforge.backup.place import Place
 from shardforge.backup.process import Process, this_process
@@ -99,6 +99,9 @@ class Backup(msgspec.Struct, frozen=True):
     """The `until` of each backup that was merged into this one (`lineage.ends_of`)."""
     key: str = ORIGINAL
     """The id of the key that has encrypted it, if the place is encrypted."""
+    overlaps: tuple[Timestamp, ...] | None = None
+    """The `until` of other backups behind `after` that its cluster has proved to be its own. None: as in release 0.5.0,
+    nobody has asked."""
 
     @property
     def folder(self) -> str:
@@ -120,9 +123,14 @@ class Backup(msgspec.Struct, frozen=True):
         """Whether it needs no other."""
         return not self.base
 
+    @property
+    def first(self) -> Timestamp:
+        """Its first moment. Before its lineage began, the cluster may have had commits that it has lost since."""
+        return min(max(self.since, self.lineage.began), self.until)
+
     def has(self, at: Timestamp) -> bool:
         """Whether it brings a moment, with those that it continues."""
-        return at == self.until or self.since <= at < self.until
+        return self.first <= at <= self.until
 
     def stands_for(self, backup: str) -> bool:
         """Whether it is the backup of that id, or a merged one that has the moment of that one."""
@@ -278,6 +286,11 @@ class Archive:
     async def folder(self, backup: str) -> Folder | None:
         """List the folder of one id anew; None if it is empty."""
         await self._look(Scope(backup, backup))
+        return self._listing.folders.get(backup)
+
+    async def folder_among_new(self, backup: str) -> Folder | None:
+        """The same, by a listing that also shows all folders behind the newest known backup."""
+        await self._look(Scope(min(backup, id_of(Timestamp(_newest_in(await self.remembered()) + 1)))))
         return self._listing.folders.get(backup)
 
     def is_long_unlisted(self, now: Timestamp) -> bool:
@@ -447,7 +460,7 @@ def _survey(listed: Mapping[str, Folder]) -> Survey:
     """Decide which of the backups whose manifests were read are usable."""
     found = [backup for name in sorted(listed) for backup in listed[name].backups]
     faults = {name: why for folder in listed.values() for name, why in folder.faults.items()}
-    whole = [backup for backup in found if backup.folder not in faults]
+    whole = [with_lineage(backup, found) for backup in found if backup.folder not in faults]
     hidden = superseded(found, _linked(whole))
     folders = {backup.folder for backup in hidden}
     usable = _linked([backup for backup in whole if backup.folder not in folders])
@@ -482,8 +495,9 @@ def _linked(backups: Sequence[Backup]) -> list[Backup]:
 
 
 def _goes_on_from(backup: Backup, full: Backup) -> bool:
-    """Whether the two together have each moment of the incremental one."""
-    return backup.cluster == full.cluster and backup.after <= full.until < backup.until and full.since <= backup.since
+    """Whether the two together have each moment of the incremental one. A copy of its cluster has the same id."""
+    is_spanned = backup.after <= full.until < backup.until and full.since <= backup.since
+    return is_spanned and backup.cluster == full.cluster and (backup.overlaps is None or remembers(backup, full.until))
 
 
 def superseded(backups: Iterable[Backup], by: Iterable[Backup]) -> list[Backup]:
@@ -523,12 +537,17 @@ def timeline_of(backups: Sequence[Backup]) -> Timeline:
 
 def moments(backups: Sequence[Backup]) -> Iterator[tuple[Timestamp, Timestamp]]:
     """The spans of timestamps that can be restored, each one in them; one with two equal ends is a single moment."""
+    return joined((backup.first, backup.until) for backup in backups)
+
+
+def joined(spans: Iterable[tuple[Timestamp, Timestamp]]) -> Iterator[tuple[Timestamp, Timestamp]]:
+    """The spans in order, with those that touch each other as one."""
     first = last = Timestamp(0)
-    for backup in sorted(backups, key=lambda backup: backup.since):
-        if backup.since > last:
+    for start, end in sorted(spans):
+        if start > last:
             if last:
                 yield first, last
-            first = backup.since
-        last = max(last, backup.until)
+            first = start
+        last = max(last, end)
     if last:
         yield first, last

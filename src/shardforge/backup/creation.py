@@ -113,8 +113,9 @@ class _Attempt:
             await patient(lambda: cluster.release(self._hold))
             raise
         draft = await _store(cluster, archive, draft, self._progress)
+        overlaps = await holds.own_overlaps(cluster, archive, draft.started.wanted, facts.held)
         await check_claim(archive, facts.claim, held.cluster)
-        backup = _manifest(draft, held.cluster, began)
+        backup = _manifest(draft, held.cluster, began, overlaps if held.cluster else None)
         if held.cluster:
             newest = newest_protection(self._name)
             await patient(lambda: cluster.keep(newest, backup.until, DELETIONS_SECONDS, versions=False))
@@ -215,7 +216,7 @@ async def finish_full(
         await _sign(archive, name, signed)
         draft = await _store(cluster, archive, draft, progress, on_file)
         await check_claim(archive, started.claim, started.cluster)
-        backup = _manifest(draft, started.cluster, began)
+        backup = _manifest(draft, started.cluster, began, ())
         await archive.write(f"{name}/manifest", backup)
         await archive.folder(name)
         if decisions.last_full((await archive.remembered()).usable) == name:  # else a command has made a later one
@@ -242,7 +243,7 @@ async def _store(
     return draft
 
 
-def _manifest(draft: _Draft, cluster: str, began: float) -> Backup:
+def _manifest(draft: _Draft, cluster: str, began: float, overlaps: tuple[Timestamp, ...] | None) -> Backup:
     started = draft.started
     return Backup(
         FORMAT,
@@ -257,6 +258,7 @@ def _manifest(draft: _Draft, cluster: str, began: float) -> Backup:
         beside=started.beside,
         lineage=started.lineage,
         key=started.key,
+        overlaps=overlaps,
     )
 
 
@@ -344,7 +346,8 @@ def _stem(backup: str, number: int) -> str:
 async def _complete(archive: Archive, draft: _Draft) -> None:
     """Add the header. Raises StorageError 55006 if another process has removed or replaced what the backup needs."""
     await archive.keep_header()
-    sizes = await archive.place.names(draft.id)
+    folder = await archive.folder_among_new(draft.id)
+    sizes = {} if folder is None else folder.names.sizes
     for file in draft.files:
         if sizes.get(f"{draft.id}/{file.name}") != file.size:
             message = f"{draft.id}/{file.name} was changed by another process"

@@ -179,7 +179,7 @@ def _reached(backups: Sequence[Backup], held: Held) -> Timestamp:
     for backup in backups:
         if backup.cluster and backup.since <= reached < backup.until <= min(held.newest, held.timestamp):
             reached = backup.until
-    return reached
+    return reached if reached == held.newest else held.last  # a copy of its disks may have made any other
 
 
 def _chain_to_continue(backups: Sequence[Backup], held: Held, last: Timestamp, since: Timestamp) -> list[Backup]:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from shardforge import unpatched
-from shardforge.backup.archive import Archive, Backup, Survey, moments
+from shardforge.backup.archive import Archive, Backup, Survey, chain, id_of, joined
 from shardforge.backup.cluster import (
     DELETIONS_SECONDS,
     PROTECTION_SECONDS,
@@ -22,6 +22,7 @@ from shardforge.backup.started import Started
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.waiting import spawn
+from shardforge.txn.feeds.history import Wanted
 
 
 async def hold_present(cluster: Cluster, hold: str, *, wants_changes: bool) -> tuple[Held, bool]:
@@ -91,7 +92,8 @@ async def keep_for_next(cluster: Cluster, archive: Archive, backup: Backup, own:
         await tell_of_full(cluster, archive, backup)
     # `backup run` has had to wait for another's backup, so it gets all the time that was left when that began.
     # That backup releases nothing: a copy of a place has the same name, and `run` may be writing to the original.
-    since = next(first for first, last in moments(backups) if first <= until <= last) if own else until
+    changes = joined((one.since, one.until) for one in backups)
+    since = next(first for first, last in changes if first <= until <= last) if own else until
     seconds = own or left
     await patient(lambda: cluster.keep(name, until, seconds or DELETIONS_SECONDS, versions=bool(seconds), since=since))
 
@@ -120,5 +122,33 @@ async def adopt(cluster: Cluster, archive: Archive, survey: Survey, held: Held, 
 async def adopt_beside(cluster: Cluster, archive: Archive, survey: Survey, held: Held) -> None:
     """The same for a full backup beside the others. Otherwise the cluster would keep deleted keys for another week."""
     last = next((backup for backup in reversed(survey.usable) if backup.full), None)
-    if last is not None and last.beside and last.cluster == held.cluster and last.until > held.full > 0:
+    if last is None or not (last.beside and last.cluster == held.cluster and last.until > held.full > 0):
+        return
+    # A copy of the cluster's disks may have made it.
+    own = [backup for backup in survey.usable if backup.until == held.newest]
+    if any(chain(survey.usable, backup)[0].id == last.id for backup in own):
         await tell_of_full(cluster, archive, last)
+
+
+async def own_overlaps(cluster: Cluster, archive: Archive, wanted: Wanted, held: Held) -> tuple[Timestamp, ...]:
+    """`Backup.overlaps` of a backup, by the last listing. `held` is from the beginning of its attempt.
+
+    A copy of the cluster's disks has the same id. But it neither protects an unfinished backup of the other copy, nor
+    has it noted a finished one as its newest. The cluster is only asked if the listing has such a backup.
+    """
+    after, since, until = wanted
+    survey, own = await archive.remembered(), {held.last, held.newest}
+    low, known, high = id_of(after), id_of(max(own)), id_of(until)
+    has_others = False
+    for name in sorted(name for name in survey.folders if low < name < high):
+        is_unfinished = survey.folders[name].names.is_unfinished
+        started = await archive.document(f"{name}/started", Started) if is_unfinished else None
+        if isinstance(started, Started) and await still_held(cluster, started):
+            own.add(started.wanted.until)
+        elif name > known:
+            has_others = True
+    if has_others:  # one may have ended since the listing, so this is asked last
+        look = f"{archive.header.place}+{archive.token()}"
+        own.add((await patient(lambda: cluster.hold(look))).newest)
+        await patient(lambda: cluster.release(look))
+    return tuple(sorted(end for end in own if after < end < until and end != since))

@@ -1,4 +1,4 @@
-"""What a manifest says about the history that its backup belongs to. A standby checks it before each step. PURE.
+"""What a manifest says about the history that its backup belongs to. Restores and standbys go by it. PURE.
 
 A cluster id does not name a history: a cluster keeps its id when a snapshot of its disks is put back.
 """
@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from shardforge.ids import Timestamp
 
@@ -37,6 +38,28 @@ def ends_of(parts: Sequence[Backup]) -> bytes:
     if any(part.level and not part.ends for part in parts):
         return b""
     return b"".join(part.ends or _END.pack(part.until) for part in parts)
+
+
+def overlaps_of(parts: Sequence[Backup]) -> tuple[Timestamp, ...] | None:
+    """`Backup.overlaps` of the backup that some parts are merged into."""
+    if any(part.overlaps is None for part in parts):
+        return None
+    return tuple(sorted({end for part in parts for end in part.overlaps or ()}))
+
+
+def with_lineage(backup: Backup, listed: Sequence[Backup]) -> Backup:
+    """Give a lineage to a take-over of release 0.5.0. It shows by the backups of the history that it has replaced."""
+    if backup.overlaps is not None or not backup.full or backup.beside or backup.lineage.began:
+        return backup
+    spanned = (one for one in listed if backup.since <= one.until < backup.until)
+    if any(one.until > backup.since or one.cluster not in ("", backup.cluster) for one in spanned):
+        return replace(backup, lineage=Lineage(backup.until))
+    return backup
+
+
+def remembers(backup: Backup, until: Timestamp) -> bool:
+    """Whether a backup's own manifest proves that the backup which has ended at a timestamp is of its history."""
+    return until in (backup.after, backup.since, *(backup.overlaps or ())) or includes(backup, until)
 
 
 def includes(backup: Backup, until: Timestamp) -> bool:

@@ -28,7 +28,7 @@ from shardforge.backup.checking import problem_of
 from shardforge.backup.cluster import PAGE_BYTES
 from shardforge.backup.header import FORMAT
 from shardforge.backup.levels import Merge, next_merge
-from shardforge.backup.lineage import ends_of
+from shardforge.backup.lineage import ends_of, overlaps_of
 from shardforge.errors import StorageError
 from shardforge.ids import Timestamp
 
@@ -182,6 +182,7 @@ def _merged(due: Merge, subfolder: str, files: Sequence[File]) -> Backup:
         lineage=last.lineage,
         ends=ends_of(due.parts),
         key=last.key,
+        overlaps=overlaps_of(due.parts),
     )
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
 from typing import Any
@@ -11,20 +13,26 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from shardforge.backup import creation
+from shardforge.backup import creation, holds
+from shardforge.backup.archive import Archive, Backup, moments
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.merging import merge, remove_superseded
 from shardforge.backup.standby import applying, comparison, history
 from shardforge.backup.standby.history import Doubt
 from shardforge.backup.standby.record import locked_record, write_record
+from shardforge.backup.state import State
 from shardforge.errors import DatabaseError, NetworkError, StorageError
+from shardforge.shard.oracle.timestamps import WINDOW_US
 from shardforge.sim import truth
 from shardforge.sim.clients import rows_of
+from shardforge.sim.cluster import SimNode
 from shardforge.sim.workloads.backups import memory_archive
+from shardforge.sim.world import World
 from shardforge.sql.catalog import purge
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
 from tests.sim.mutation import mutated
+from tests.sim.scenes import until
 from tests.sim.standby.pair import PRIMARY, STANDBY, Pair, on_a_pair
 
 pytestmark = pytest.mark.interpreted
@@ -217,8 +225,64 @@ async def a_later_table_gets_the_number_of_a_lost_one(pair: Pair) -> None:
     await assert_mended(pair, Doubt.FORKED)
 
 
+async def start_a_copy(pair: Pair) -> Any:
+    """Start a second primary from a snapshot of the first one's disk, and return a session there."""
+    copy = SimNode(World(3), 1, 1)
+    copy.disk = pair.snapshot(PRIMARY)
+    pair.nodes.append(copy)
+    copy.start()
+    await until(lambda: copy.serves)
+    await asyncio.sleep(2 * WINDOW_US / 1e6)  # the clock passes the timestamps that its start has skipped
+    return copy.session()
+
+
+@asynccontextmanager
+async def under_way(pair: Pair, session: Any, **options: Any) -> AsyncIterator[asyncio.Task[Backup]]:
+    """Begin a backup that stands still before its first file, and finish it at the end of the block."""
+    shared, has_begun, goes_on = pair.archive, asyncio.Event(), asyncio.Event()
+    archive = Archive(shared.place, shared.header, shared.codec, shared.run, shared.token, shared.process)
+    cluster = LocalCluster(session.instance)
+    read = cluster.read
+
+    async def waiting(*arguments: Any) -> Any:
+        has_begun.set()
+        await goes_on.wait()
+        return await read(*arguments)
+
+    with patch.object(cluster, "read", waiting):
+        making = asyncio.create_task(creation.create(cluster, archive, keep_seconds=600.0, in_series=True, **options))
+        await has_begun.wait()
+        yield making
+        goes_on.set()
+        await making
+
+
+async def back_up_at_once(pair: Pair, later: Any) -> None:
+    """The primary and the cluster of the session `later` make backups that overlap. The standby meets each in turn."""
+    first, second = under_way(pair, pair.first), under_way(pair, later)
+    made = await first.__aenter__()
+    await asyncio.sleep(0.1)
+    async with second as overlapping:
+        await first.__aexit__(None, None, None)
+        await pair.until(lambda record: record.applied == made.result().until)
+    await pair.until(lambda record: record.applied == overlapping.result().until)
+
+
+async def two_copies_back_up_at_once(pair: Pair) -> None:
+    await followed(pair)
+    copy = await start_a_copy(pair)
+    await pair.run(LOST)
+    await copy.execute(INSTEAD)
+    await back_up_at_once(pair, copy)
+    with pytest.raises(DatabaseError, match="a copy of its disks"):
+        await pair.back_up()
+    pair.first = copy
+    await assert_mended(pair, Doubt.FORKED)
+
+
 QUICK = [a_snapshot_is_put_back, the_standby_is_recovered]
 SLOW = [
+    two_copies_back_up_at_once,
     the_place_is_put_back_too,
     a_merge_hides_the_fork,
     the_lost_backups_lack_their_base,
@@ -344,10 +408,86 @@ async def test_a_promotion_to_a_moment_before_the_break_keeps_the_commits_that_t
     moment_us = await pair.moment()
     await pair.restart(PRIMARY, snapshot)
     await pair.back_up(take_over=True)
-    with pytest.raises(DatabaseError, match="no backup of that moment"):
+    with pytest.raises(DatabaseError, match="do not have the moment"):
         await pair.roles.promote(moment_us)
     assert await pair.roles.promote(last.time_us) == (last.time_us, "")
     assert await rows_of(pair.standby, "SELECT id FROM t ORDER BY id") == [(2,), (3,)]
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_backups_of_one_cluster_that_overlap_lead_to_no_comparison(pair: Pair) -> None:
+    await followed(pair)
+    await pair.run(LOST)
+    await back_up_at_once(pair, pair.first)
+    await pair.pass_on("DELETE FROM t WHERE id = 2")
+    await pair.assert_equal()
+    assert not (await pair.until(bool)).compared
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_no_backup_continues_the_full_backup_of_a_copy(pair: Pair) -> None:
+    await pair.run(SCHEMA)
+    await pair.back_up()
+    copy = await start_a_copy(pair)
+    await pair.run(LOST)
+    await copy.execute(INSTEAD)
+    first = under_way(pair, pair.first)
+    with patch.object(creation, "FULL_SECONDS", 0):
+        made = await first.__aenter__()
+    await asyncio.sleep(0.1)
+    async with under_way(pair, copy):
+        await first.__aexit__(None, None, None)
+        await pair.archive.survey()
+        assert await creation.finish_full(LocalCluster(pair.first.instance), pair.archive, made.result())
+    pair.first = copy
+    await pair.back_up()
+    await followed(pair, "SELECT 1")
+    await pair.assert_equal()
+
+
+@pytest.mark.slow
+@on_a_pair
+async def test_no_backup_continues_that_of_a_copy_after_a_lost_manifest(pair: Pair) -> None:
+    await pair.run(SCHEMA)
+    await pair.back_up()
+    copy = await start_a_copy(pair)
+    await pair.run(LOST)
+    await copy.execute(INSTEAD)
+    first = under_way(pair, pair.first)
+    await first.__aenter__()
+    await asyncio.sleep(0.1)
+    with patch.object(holds, "keep_for_next", wraps=holds.keep_for_next) as keeping:
+        async with under_way(pair, copy) as lost:
+            await first.__aexit__(None, None, None)
+            keeping.side_effect = lambda *_: None
+    await pair.archive.remove(lost.result().id)
+    pair.first = copy
+    await followed(pair, "SELECT 1")
+    await pair.assert_equal()
+
+
+@pytest.mark.parametrize("recovered", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_a_take_over_brings_no_moment_before_it(recovered: bool) -> None:
+    async def scene(pair: Pair) -> None:
+        await pair.run(SCHEMA)
+        first = await pair.back_up()
+        snapshot = pair.snapshot(PRIMARY)
+        await pair.run(LOST)
+        last = await pair.back_up()
+        moment = await pair.first.coordinator.oracle.next()
+        await pair.restart(PRIMARY, snapshot, recovered=recovered)
+        take_over, later = await pair.back_up(take_over=True), await pair.back_up()
+        with pytest.raises(DatabaseError, match="do not have the moment"):
+            await State.find(pair.archive, moment)
+        assert list(moments(await pair.archive.backups())) == [(first.until, last.until), (take_over.until, later.until)]
+        assert later.base == take_over.id
+        await pair.archive.remove(last.id)
+        with pytest.raises(DatabaseError, match="do not have the moment"):
+            await State.find(pair.archive, last.until)
+
+    on_a_pair(scene)()
 
 
 CHANGES = (

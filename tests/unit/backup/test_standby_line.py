@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from shardforge.backup.archive import Backup, Survey, id_of
 from shardforge.backup.header import FORMAT
-from shardforge.backup.lineage import Lineage
+from shardforge.backup.lineage import Lineage, with_lineage
 from shardforge.backup.standby.history import Doubt, continues, followed_line
 from shardforge.backup.standby.offer import Offer, hindrance
 from shardforge.backup.standby.record import Record
@@ -45,6 +46,22 @@ def test_a_backup_that_overlaps_the_last_one_continues_it_only_in_the_same_linea
     assert not continues(replace(backup(0, 30), since=10), record, [last])
     assert continues(replace(backup(0, 30), since=20), record, [])
     assert not continues(replace(backup(0, 30), since=20, lineage=Lineage(30)), record, [last])
+
+
+def test_an_overlap_is_proved_by_the_manifests_that_remember_each_other() -> None:
+    record = Record("/backups", applied=20, witness=20)
+    last, between, stranger, newest = (
+        replace(backup(after, until), overlaps=()) for after, until in ((10, 20), (20, 30), (10, 35), (10, 40))
+    )
+    listed = [last, between, stranger]
+    proofs = [continues(replace(newest, overlaps=ends), record, listed) for ends in ((), (20,), (30,), (35,))]
+    assert proofs == [False, True, True, False]
+
+
+@pytest.mark.parametrize(("since", "cluster", "first"), [(10, "one", 30), (20, "recovered", 30), (20, "one", 20)])
+def test_a_take_over_of_release_050_shows_by_the_backups_that_it_replaces(since: int, cluster: str, first: int) -> None:
+    full = replace(backup(0, 30, cluster), since=since)
+    assert with_lineage(full, [backup(0, 10, "one"), backup(10, 20, "one"), full]).first == first
 
 
 def test_a_damaged_backup_takes_away_its_changes_and_the_states_that_need_it() -> None:

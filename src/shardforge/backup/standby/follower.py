@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from shardforge.backup.archive import Archive, Survey, id_of
+from shardforge.backup.lineage import remembers
 from shardforge.backup.standby.applying import Applier
-from shardforge.backup.standby.history import Doubt, own_doubt, remembers
+from shardforge.backup.standby.history import Doubt, own_doubt
 from shardforge.backup.standby.offer import RESYNC_HINT, Offer, hindrance, offer_of, readable, without_manifest
 from shardforge.backup.standby.record import RECORD_KEY, Record, locked_record, read_record, record_in, write_record
 from shardforge.backup.standby.sequences import further_positions

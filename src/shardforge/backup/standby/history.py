@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from enum import Enum
 
 from shardforge.backup.archive import Backup
-from shardforge.backup.lineage import includes
+from shardforge.backup.lineage import includes, remembers
 from shardforge.backup.standby.record import Record
 from shardforge.ids import Timestamp
 from shardforge.versions import ClusterVersion
@@ -79,13 +79,20 @@ def continues(backup: Backup, record: Record, listed: Sequence[Backup]) -> bool:
         return True
     if may_be_take_over:
         return False
-    # Two backups overlap if they were made at once. A cluster that had not known the other would have a new lineage.
-    return any(one.lineage == backup.lineage and includes(one, witness) for one in listed)
+    if backup.overlaps is None:  # release 0.5.0 refuses a cluster that meets its copy's backup, which has to do
+        return any(one.lineage == backup.lineage and includes(one, witness) for one in listed)
+    return _descends_from(backup, witness, listed)
 
 
-def remembers(backup: Backup, witness: Timestamp) -> bool:
-    """Whether a backup's own manifest names the witness, so that its proof needs no other backup."""
-    return witness in (backup.after, backup.since) or includes(backup, witness)
+def _descends_from(backup: Backup, witness: Timestamp, listed: Sequence[Backup]) -> bool:
+    """Whether a backup remembers another one that remembers the witness, in any number of such steps."""
+    ends = {backup.after, backup.since, *(backup.overlaps or ())}
+    for one in sorted(listed, key=lambda one: -one.until):
+        if witness < one.until < backup.until and one.until in ends:
+            if remembers(one, witness):
+                return True
+            ends.update((one.after, one.since, *(one.overlaps or ())))
+    return False
 
 
 def doubt_about(backup: Backup, record: Record, listed: Sequence[Backup]) -> Doubt:
@@ -94,14 +101,6 @@ def doubt_about(backup: Backup, record: Record, listed: Sequence[Backup]) -> Dou
     overlapping = (one for one in listed if one.since <= record.applied < one.until)
     is_contradicted = any(not continues(one, record, listed) for one in overlapping)
     return Doubt.FORKED if is_contradicted or _is_taken_over(backup, record) else Doubt.GAP
-
-
-def is_disputed(backup: Backup, at: Timestamp, record: Record, listed: Sequence[Backup]) -> bool:
-    """Whether the primary may still have had commits at a backup's moment that it has lost before its take-over."""
-    began = backup.lineage.began
-    return 0 < at < began and any(
-        backup.since < end < began for end in (record.witness, *(one.until for one in listed))
-    )
 
 
 def _is_taken_over(backup: Backup, record: Record) -> bool:

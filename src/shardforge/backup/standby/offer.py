@@ -85,7 +85,7 @@ def hindrance(survey: Survey, offer: Offer, record: Record, *, can_advance: bool
     if record.promoting and record.promote_to_us > (line[-1].time_us if line else record.applied_us):
         return f"the place shows no backup up to {shown(record.promote_to_us)}"  # another node may see more of it
     if line and not record.applied and not record.promoting:
-        first_us = min(timeline_of([backup]).time_of(backup.since) for backup in line)
+        first_us = min(timeline_of([backup]).time_of(backup.first) for backup in line)
         return f"no backup is as old as the delay yet: the first moment is {shown(first_us)}"
     return ""
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from shardforge.backup.archive import Backup
-from shardforge.backup.standby.history import Doubt, continues, doubt_about, is_disputed
+from shardforge.backup.standby.history import Doubt, continues, doubt_about
 from shardforge.backup.standby.offer import Offer
 from shardforge.backup.standby.record import Record, Stage
 from shardforge.backup.state import tells_changes
@@ -45,7 +45,6 @@ def next_step(offer: Offer, record: Record, now_us: int, doubt: Doubt | None = N
         return None
     limit_us, with_state = limit_of(record, now_us), offer.with_state()
     allowed = [Step(one, _last_moment(one, limit_us)) for one in offer.backups if one.folder not in offer.refused]
-    allowed = [step for step in allowed if not is_disputed(step.backup, step.at, record, offer.backups)]
     states = [step for step in allowed if step.backup.folder in with_state]
     if doubt is not None and ((step := _verification(states, record, doubt)) is not None or doubt.is_break):
         return step
@@ -128,6 +127,6 @@ def _last_moment(backup: Backup, limit_us: int | None) -> Timestamp:
     if limit_us is None or backup.time_us <= limit_us:
         return backup.until
     timeline = Timeline(backup.timeline)
-    if limit_us < timeline.time_of(backup.since):
+    if limit_us < timeline.time_of(backup.first):
         return Timestamp(0)
-    return max(backup.since, min(timeline.timestamp_at(limit_us), backup.until))
+    return max(backup.first, min(timeline.timestamp_at(limit_us), backup.until))

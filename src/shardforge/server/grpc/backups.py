@@ -98,7 +98,7 @@ def _told(backup: Backup) -> pb.Backup:
     return pb.Backup(
         id=backup.id,
         full=backup.full,
-        since=_moment(Timeline(backup.timeline).time_of(backup.since)),
+        since=_moment(Timeline(backup.timeline).time_of(backup.first)),
         until=_moment(backup.time_us),
         size_bytes=backup.size,
         seconds=backup.seconds,
