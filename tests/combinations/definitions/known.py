@@ -28,11 +28,11 @@ KNOWN = {
         "DDL", "(?!view|mat|pol|check-)", "ERROR 0A000 cannot alter type of a", "ALTER"
     ),
     "an expression outlives its operator": Known(
-        kind=f"({EXPRESSIONS})$", ours="(?!ERROR (XX|42))", script="DROP OPERATOR"
+        kind=f"({EXPRESSIONS})$", ours="(?!ERROR (XX|42(?!P16)))", script="DROP OPERATOR"
     ),
     "an expression outlives a type that it has folded": Known(
         kind=f"({EXPRESSIONS})$",
-        ours="(?!ERROR (XX|42))",
+        ours="(?!ERROR (XX|42(?!P16)))",
         script=r"(?s)::(pair|item|diary|visit)\)\.\w.*DROP (TYPE|TABLE|ATTRIBUTE)",
     ),
     "an array of regclass has dependencies": Known(script=r"(?s)regclass\[\].*(DROP (TABLE item|SEQUENCE)|restored)"),

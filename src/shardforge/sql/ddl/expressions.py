@@ -22,6 +22,7 @@ from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.sqljson.mutability import check_indexable, is_mutable
 from shardforge.sql.bind.tables import open_row
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Table
+from shardforge.sql.catalog.extensions import EVERY
 from shardforge.sql.catalog.typenames import has_whole_row, routines_named
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.routines.validation import inlined
@@ -282,11 +283,18 @@ def _planned(ddl: Ddl, expression: tree.Expression, inside: frozenset[int] = fro
 
 
 def _require_immutable(expression: tree.Expression, message: str) -> None:
-    for part in walk.nodes(expression):
-        if is_mutable(part) or (isinstance(part, tree.Call) and part.volatile != "i" and not _inlined(part)):
-            raise QueryError(message, "42P17")
-        if isinstance(part, tree.IoCast) and not _text_is_immutable(part.arg.type, part.type):
-            raise QueryError(message, "42P17")
+    if not is_immutable(expression):
+        raise QueryError(message, "42P17")
+
+
+def is_immutable(expression: tree.Expression) -> bool:
+    """Whether an expression depends on nothing but its columns and parameters."""
+    return not any(
+        is_mutable(part)
+        or (isinstance(part, tree.Call) and part.volatile != "i" and not _inlined(part))
+        or (isinstance(part, tree.IoCast) and not _text_is_immutable(part.arg.type, part.type))
+        for part in walk.nodes(expression)
+    )
 
 
 _ANY_TEXT_CONCATENATION: Final = {2003: 1, 2004: 0}
@@ -300,12 +308,12 @@ def _inlined(call: tree.Call) -> bool:
 
 def _text_is_immutable(source: int, target: int) -> bool:
     """Whether a value's way through text depends on nothing but itself."""
-    rows = {row.oid: row for row in pgdata.types()}
+    rows = {row.oid: row for row in (*pgdata.types(), *pgdata.extension_types())}
     names = (
         rows[source].typoutput if source in rows else "",
         rows[target].typinput if target in rows else "",
     )
-    return all((found := pgdata.procs_named(name)) and found[0].provolatile == "i" for name in names)
+    return all((found := pgdata.procs_named(name, EVERY)) and found[0].provolatile == "i" for name in names)
 
 
 def generated_from(ddl: Ddl, table: Table, column: Column) -> list[Column]:

@@ -42,6 +42,7 @@ from shardforge.sql.ddl.backfill.by_rows import (
     verify_foreign_key,
     verify_rows,
 )
+from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
 from shardforge.sql.ddl.indexes.create_index import index_part
@@ -52,6 +53,7 @@ from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_key, drop_key
 from shardforge.sql.ddl.tables.definition import CheckDefinition, ColumnDefinition, Definition
 from shardforge.sql.ddl.tables.like import key_like
+from shardforge.sql.ddl.tables.constant_keys import is_constant
 from shardforge.sql.ddl.tables.partition_keys import check_indexes, check_referable, columns_in
 from shardforge.sql.ddl.tables.text_orders import renewed
 from shardforge.sql.execute.dml.rowwriter import stored_positions
@@ -103,6 +105,8 @@ async def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
         elif strategy == RANGE:
             column = replace(column, order=part.order, digest=part.digest)
         columns.append(column if own is None else await hashed_by(ddl, column, own))
+        if part.expression is not None and is_constant(ddl, expressions.bind(ddl, table, part.expression)):
+            raise QueryError("cannot use constant expression as partition key", "42P17")
         _check_computed_from(table, columns_in(ddl, table, columns[-1]))
         if own is not None and part.expression is not None and collation != part.collation:
             raise unsupported("an operator class of your own on an expression over a column with a collation")
@@ -112,9 +116,7 @@ async def read_partitioning(ddl: Ddl, table: Table, node: Node) -> Partitioning:
 
 
 def _check_computed_from(table: Table, used: set[int]) -> None:
-    """Raises: 42P17 for a part of a key that needs no column, or one that is computed after the row is routed."""
-    if not used:
-        raise QueryError("cannot use constant expression as partition key", "42P17")
+    """Raises: 42P17 for a part of a key that needs a column which is computed after the row is routed."""
     for column in table.columns:
         if column.id in used and column.generated is not None:
             detail = f'Column "{column.name}" is a generated column.'
