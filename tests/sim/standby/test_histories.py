@@ -481,7 +481,10 @@ def test_a_take_over_brings_no_moment_before_it(recovered: bool) -> None:
         take_over, later = await pair.back_up(take_over=True), await pair.back_up()
         with pytest.raises(DatabaseError, match="do not have the moment"):
             await State.find(pair.archive, moment)
-        assert list(moments(await pair.archive.backups())) == [(first.until, last.until), (take_over.until, later.until)]
+        assert list(moments(await pair.archive.backups())) == [
+            (first.until, last.until),
+            (take_over.until, later.until),
+        ]
         assert later.base == take_over.id
         await pair.archive.remove(last.id)
         with pytest.raises(DatabaseError, match="do not have the moment"):

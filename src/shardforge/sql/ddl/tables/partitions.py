@@ -34,6 +34,7 @@ from shardforge.sql.catalog.partitioning import (
     bound_encoder,
     overlapping,
 )
+from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import (
     build_index,
     evaluator,
@@ -42,7 +43,6 @@ from shardforge.sql.ddl.backfill.by_rows import (
     verify_foreign_key,
     verify_rows,
 )
-from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
 from shardforge.sql.ddl.indexes.create_index import index_part
@@ -51,9 +51,9 @@ from shardforge.sql.ddl.names import schema_of, strings
 from shardforge.sql.ddl.operator_classes.hash_keys import hashed_by
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import add_key, drop_key
+from shardforge.sql.ddl.tables.constant_keys import is_constant
 from shardforge.sql.ddl.tables.definition import CheckDefinition, ColumnDefinition, Definition
 from shardforge.sql.ddl.tables.like import key_like
-from shardforge.sql.ddl.tables.constant_keys import is_constant
 from shardforge.sql.ddl.tables.partition_keys import check_indexes, check_referable, columns_in
 from shardforge.sql.ddl.tables.text_orders import renewed
 from shardforge.sql.execute.dml.rowwriter import stored_positions
