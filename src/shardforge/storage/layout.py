@@ -344,15 +344,12 @@ class DataDirectory:
         return sorted(int(name.removeprefix("shard_")) for name in names)
 
     def create_shard(self, metadata: ShardMetadata) -> ShardFolder:
-        """Make an empty shard; after a crash it is there whole or not at all.
-
-        It has a log from the beginning, so a shard that has lost all its files does not pass for a new one.
-        """
+        """Make an empty shard; after a crash it is there whole or not at all."""
         folder = self.shard(metadata.id)
         assert not self.files.exists(folder.path), "the shard is already here"
         draft, data = self.draft_shard(metadata)
         self.files.make_folder(data)
-        RaftLog.open(draft.wal, self.files).close()
+        RaftLog.open(draft.wal, self.files).close()  # so a shard that has lost its files does not pass for a new one
         self.place_shard(metadata.id)
         return folder
 
