@@ -30,8 +30,10 @@ from shardforge.sql.execute.operators import (
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.catalog_scans import VirtualScan
 from shardforge.sql.execute.operators.index_join import IndexJoin
+from shardforge.sql.execute.operators.kept_keys import KeptKeys
 from shardforge.sql.execute.operators.merge_append import MergeAppend
 from shardforge.sql.execute.operators.nearest import NearestRows
+from shardforge.sql.execute.operators.streamed_windows import StreamedWindow
 from shardforge.sql.execute.operators.ties import ByTies, Stretch
 from shardforge.sql.execute.rows import row_key_function
 from shardforge.sql.plan import nodes
@@ -109,6 +111,8 @@ class Compiler:
                 return basic.Project(self.compile(inner), columns, outputs)
             case nodes.Materialize(input=inner):
                 return basic.Materialize(self.compile(inner))
+            case nodes.KeptKeys(input=inner):
+                return KeptKeys(node, self.compile(inner))
             case nodes.ProjectSet(input=inner, columns=columns, outputs=outputs):
                 return functions.ProjectSet(self.compile(inner), columns, outputs)
             case nodes.Apply():
@@ -209,16 +213,14 @@ class Compiler:
                 return ByTies(self.compile(inner), first, stretch, sorting.Sort(stretch, keys[presorted:], None))
             case nodes.Aggregate(input=inner) if node.presorted:
                 stretch = Stretch(inner.columns)
-                grouping = aggregation.Aggregate(node.columns, stretch, node.keys, node.calls, None, ())
+                grouping = aggregation.Aggregate(node, stretch)
                 return ByTies(self.compile(inner), node.presorted, stretch, grouping)
             case nodes.Aggregate():
-                return aggregation.Aggregate(
-                    node.columns, self.compile(node.input), node.keys, node.calls, node.sets, node.grouping
-                )
-            case nodes.Window():
-                return windows.Window(
-                    node.columns, self.compile(node.input), node.partition_by, node.order_by, node.frame, node.calls
-                )
+                return aggregation.Aggregate(node, self.compile(node.input))
+            case nodes.Window(input=inner, streaming=None):
+                return windows.Window(node, self.compile(inner))
+            case nodes.Window(input=inner, streaming=nodes.Streaming() as streaming):
+                return StreamedWindow(node, streaming, self.compile(inner))
             case nodes.With(body=body, ctes=plans):
                 before = len(self._made)
                 compiled = [

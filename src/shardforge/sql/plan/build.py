@@ -18,6 +18,7 @@ from shardforge.sql.plan.costs import ALL, Want
 from shardforge.sql.plan.estimate import UNKNOWN_ROWS, Estimates, function_rows
 from shardforge.sql.plan.given import returning_plan, tests_plan, with_conflict
 from shardforge.sql.plan.groups import plan_aggregate, plan_distinct, through
+from shardforge.sql.plan.hashed_exists import hashed_exists
 from shardforge.sql.plan.joins.effects import effects_in
 from shardforge.sql.plan.joins.search import plan_join
 from shardforge.sql.plan.lazy import LazyColumn
@@ -36,6 +37,7 @@ from shardforge.sql.plan.sorts import plan_limit, plan_sort
 from shardforge.sql.plan.steps import with_columns
 from shardforge.sql.plan.traces import sees, traces_of
 from shardforge.sql.plan.unions import merged_parts
+from shardforge.sql.plan.windows import plan_window
 
 _RECURSIONS: Final = 10.0
 """The rows of a recursive query, or of a function in a select list, for each row that it begins with."""
@@ -58,10 +60,11 @@ class Builder:
         self.changes = changes
         self._catalog, self._off = catalog, off
         self._paths = KnownPaths()
-        self._scope = Scope(statement, self.ids, catalog)
+        self._scope = Scope(statement, self.ids, catalog, off)
         self._ctes: dict[int, tuple[str, tuple[ColumnId, ...], float]] = {}
         """The label, the columns and the rows of each WITH query."""
         self._acting: dict[int, list[Any]] = {}
+        self._sought: dict[tuple[int, ...], tuple[object, Relation]] = {}
         self._built: dict[tuple[int, float], tuple[Relation, Node]] = {}
         """Plans without an order, by their relation's identity: sorts and joins ask for the same part again."""
         self.relations: list[Relation] = []
@@ -86,7 +89,15 @@ class Builder:
     def _context(self) -> PlanContext:
         """It is made anew each time, because as an attribute it would make a cycle that keeps the whole tree."""
         return PlanContext(
-            self._catalog, self.ids, self.estimates, self._paths, self._off, self.build, self._effort <= 0, self._acting
+            self._catalog,
+            self.ids,
+            self.estimates,
+            self._paths,
+            self._off,
+            self.build,
+            self._effort <= 0,
+            self._acting,
+            self._sought,
         )
 
     def _build(self, relation: Relation, want: Want) -> Node:
@@ -100,7 +111,11 @@ class Builder:
             case tree.Filter(input=inner, condition=condition):
                 conditions = walk.conjuncts(condition)
                 more = Want(want.order, want.rows / max(self.estimates.share(conditions), 1e-9))
+                if isinstance(inner, tree.Window):
+                    return steps.filtered(self.estimates, plan_window(context, inner, more, conditions), conditions)
                 return steps.filtered(self.estimates, self.build(inner, more), conditions)
+            case tree.Window():
+                return plan_window(context, relation, want)
             case tree.AllowedRows(input=inner):
                 return self.build(inner, want)
             case tree.Project():
@@ -171,17 +186,6 @@ class Builder:
                 below = self.build(inner)
                 figures = steps.streaming(below, _RECURSIONS * costs.PASS, below.rows * _RECURSIONS)
                 return nodes.ProjectSet(columns=columns, input=below, outputs=tuple(e for _, e in outputs), **figures)
-            case tree.Window():
-                below = self.build(relation.input)  # whose columns may be in another order than the relation's
-                return nodes.Window(
-                    columns=(*below.columns, *(column for column, _ in relation.calls)),
-                    input=below,
-                    partition_by=relation.partition_by,
-                    order_by=relation.order_by,
-                    frame=relation.frame,
-                    calls=tuple(c for _, c in relation.calls),
-                    **steps.blocking(below, costs.sorting(below.rows) + below.rows * costs.KEEP),
-                )
         raise AssertionError(f"a relation of the bound tree: {type(relation).__name__}")
 
     # ---- one row at a time -----------------------------------------------------------------------
@@ -202,12 +206,16 @@ class Builder:
         if exists and isinstance(root, tree.Project):
             root = replace(root, outputs=())  # nobody asks for the values
         inner = with_columns(self.build(root, Want(rows=1.0) if exists else ALL), outputs)
-        once = costs.RERUN + (costs.cost_of_first(inner, 1.0) if exists else inner.cost)
         outer = free_columns(root)
-        figures = steps.streaming(below, once if outer else costs.PASS)
-        if outer:
-            inner = keep_independent_parts(inner, outer)
+        repeats = exists and bool(outer) and not steps.is_single(below)
+        hashed = hashed_exists(self._context(), root, inner, outer) if repeats else None
+        once = costs.RERUN + (costs.cost_of_first(inner, 1.0) if exists else inner.cost)
+        if hashed is not None:
+            inner, figures = hashed, steps.streaming(below, costs.RERUN + hashed.cost / max(below.rows, 1.0))
+        elif outer:
+            inner, figures = keep_independent_parts(inner, outer), steps.streaming(below, once)
         else:
+            figures = steps.streaming(below, costs.PASS)
             figures |= {"startup": figures["startup"] + once, "cost": figures["cost"] + once}
         return nodes.Apply(
             columns=(*below.columns, apply.column),
@@ -332,7 +340,7 @@ class Builder:
 
     def rewritten(self, relation: Relation) -> Relation:
         """A relation as the binder made it, after the rules."""
-        relation = apply_rules(relation, self._scope, self._off)
+        relation = apply_rules(relation, self._scope)
         self.estimates.note(relation)
         self.relations.append(relation)
         self._effort += _EFFORT_OF_SCAN * sum(isinstance(node, tree.Scan) for node in walk.nodes(relation))

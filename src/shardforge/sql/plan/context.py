@@ -27,6 +27,10 @@ PATHS: Final = {
     "rival_plans": "a join under LIMIT changes between reading in order and sorting",
     "join_order": "joins are ordered by their costs, and not as they are written",
     "join_lookups": "a join looks its outer rows up",
+    "nested_subqueries": "EXISTS and IN become joins though they have joins or subqueries over their correlation",
+    "hashed_exists": "an EXISTS that is no join, and has no index, keeps the keys that it has read",
+    "group_by_keys": "the columns of a table are not compared where its primary key is among those of GROUP BY",
+    "streamed_windows": "a window reads its rows in the order of an index, and only as far as they are needed",
 }
 """The ways to run a statement that can be switched off, beside the rules."""
 
@@ -47,3 +51,5 @@ class PlanContext:
     """Whether planning has taken so long that no part is planned a second time."""
     acting: Mapping[int, list[Any]]
     """The side effects of the WITH queries that have some, by their names."""
+    sought: dict[tuple[int, ...], tuple[object, Relation]]
+    """Inputs of joins with the joins' conditions inside, by the identities of both. These are kept beside them."""

@@ -125,6 +125,8 @@ class _Explainer:
                 return "HashAggregate" if keys else "Aggregate"
             case nodes.Window():
                 return "WindowAgg"
+            case nodes.KeptKeys():
+                return "Hash"
             case nodes.Sort(top=top):
                 return "Sort" if top is None else "Top-N Sort"
             case nodes.Distinct():
@@ -178,10 +180,10 @@ class _Explainer:
                     yield f"Filter: {text.of(condition)}"
             case nodes.Filter(condition=condition):
                 yield f"Filter: {text.of(condition)}"
+            case nodes.KeptKeys(sought=sought, keys=keys):
+                yield f"Hash Cond: {self._equalities(sought, keys)}"
             case nodes.HashJoin():
-                pairs = zip(node.left_keys, node.right_keys, strict=True)
-                shown = [f"({text.of(a)} = {text.of(b)})" for a, b in pairs]
-                yield "Hash Cond: " + (shown[0] if len(shown) == 1 else f"({' AND '.join(shown)})")
+                yield f"Hash Cond: {self._equalities(node.left_keys, node.right_keys)}"
                 if node.condition is not None:
                     yield f"Join Filter: {text.of(node.condition)}"
             case nodes.NestedLoop(condition=condition) | nodes.IndexJoin(condition=condition):
@@ -194,6 +196,15 @@ class _Explainer:
                 yield f"Presorted Key: {self._sort_keys(keys[:presorted])}"
             case nodes.Aggregate(keys=keys) if keys:
                 yield f"Group Key: {', '.join(map(text.of, keys))}"
+            case nodes.Window(streaming=nodes.Streaming(keys=keys, last=last)):
+                if keys:
+                    yield f"Presorted Key: {self._sort_keys(keys)}"
+                if last is not None:
+                    yield f"Run Condition: ({node.calls[last.call].name}() <= {text.of(last.bound)})"
+
+    def _equalities(self, lefts: Sequence[tree.Expression], rights: Sequence[tree.Expression]) -> str:
+        shown = [f"({self._text.of(a)} = {self._text.of(b)})" for a, b in zip(lefts, rights, strict=True)]
+        return shown[0] if len(shown) == 1 else f"({' AND '.join(shown)})"
 
     def _sort_keys(self, keys: Sequence[tree.SortKey]) -> str:
         parts = []

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import replace
 from functools import reduce
 
@@ -14,6 +15,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Want
+from shardforge.sql.plan.dependent_keys import dependent_keys
 from shardforge.sql.plan.logical import Relation, column_types, columns_of, is_repeatable, substitute, with_conditions
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.rules.pushdown import push_down_conditions
@@ -23,9 +25,10 @@ from shardforge.sql.types import oids
 def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) -> Node:
     """An aggregation."""
     below = context.build(aggregate.input, ALL)
-    keys = tuple(value for _, value in aggregate.keys)
+    carried = () if "group_by_keys" in context.off else dependent_keys(aggregate)
+    keys = tuple(value for column, value in aggregate.keys if column not in carried)
     rows = context.estimates.groups(keys, below.rows)
-    hashing = _node(aggregate, below, rows)
+    hashing = _node(aggregate, below, rows, carried)
     if "index_order" in context.off or aggregate.sets is not None or aggregate.grouping:
         return hashing
     if not keys:
@@ -38,7 +41,7 @@ def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) 
     ordered = context.build(aggregate.input, Want(order, want.rows * below.rows / rows))
     if not ordered.order:
         return hashing
-    node = _node(aggregate, ordered, rows)
+    node = _node(aggregate, ordered, rows, carried)
     presorted = tuple(key.expression for key in order[: ordered.order])
     return replace(node, presorted=presorted, order=ordered.order, startup=ordered.startup, cost=node.cost + rows * 10)
 
@@ -53,13 +56,16 @@ def through(want: Want, values: dict[ColumnId, tree.Expression]) -> tuple[tree.S
     return tuple(keys)
 
 
-def _node(aggregate: tree.Aggregate, below: Node, rows: float) -> nodes.Aggregate:
-    keys, calls = tuple(value for _, value in aggregate.keys), tuple(call for _, call in aggregate.calls)
+def _node(aggregate: tree.Aggregate, below: Node, rows: float, dependent: Collection[ColumnId] = ()) -> nodes.Aggregate:
+    compared = {column: value for column, value in aggregate.keys if column not in dependent}
+    carried = {column: value for column, value in aggregate.keys if column in dependent}
+    keys, calls = tuple(compared.values()), tuple(call for _, call in aggregate.calls)
     each = costs.KEEP * bool(keys) + costs.PASS * len(calls) + costs.evaluation((*keys, *calls))  # type: ignore[arg-type]
     return nodes.Aggregate(
-        columns=columns_of(aggregate),
+        columns=(*compared, *carried, *columns_of(aggregate)[len(aggregate.keys) :]),
         input=below,
         keys=keys,
+        carried=tuple(carried.values()),
         calls=calls,
         sets=aggregate.sets,
         grouping=tuple(offsets for _, offsets in aggregate.grouping),

@@ -183,6 +183,15 @@ def is_repeatable(value: Any) -> bool:
     )
 
 
+def may_be_narrowed(relation: Relation) -> bool:
+    """Whether a relation may be computed anew, and only in part, for each row of another.
+
+    It may call functions that return sets, but none in FROM that would give the same rows again each time.
+    """
+    scans = (node.functions for node in walk.nodes(relation) if isinstance(node, tree.FunctionScan))
+    return is_pure(relation) and all(walk.references(calls) or not walk.is_volatile(calls) for calls in scans)
+
+
 def is_pure(value: Any) -> bool:
     """Whether it calls nothing volatile, and neither locks nor changes rows. It may call functions that return sets."""
     return not effects_of(value)

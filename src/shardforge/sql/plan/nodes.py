@@ -252,6 +252,20 @@ class Materialize(Node):
 
 
 @plan_node
+class KeptKeys(Node):
+    """One row without columns, if a row of the input has `keys` that equal the values `sought`.
+
+    These are over outer columns. The input uses none, so its keys are kept for the next outer row.
+    """
+
+    input: Node
+    keys: tuple[Expression, ...]
+    sought: tuple[Expression, ...]
+    at_once: bool
+    """Whether the input is read whole for the first outer row. Else it is read only as far as needed."""
+
+
+@plan_node
 class LockRows(Node):
     """Locks each row's keys before passing it on."""
 
@@ -344,6 +358,23 @@ class Aggregate(Node):
     grouping: tuple[tuple[int, ...], ...]
     presorted: tuple[Expression, ...] = ()
     """The keys by which the input comes: groups go out whenever these change."""
+    carried: tuple[Expression, ...] = ()
+    """Values that the keys determine. Their columns follow those of the keys."""
+
+
+class LastRank(NamedTuple):
+    """No row is needed once the window's call with this number has given more than `bound`."""
+
+    call: int
+    bound: Expression
+
+
+class Streaming(NamedTuple):
+    """The order in which a window's rows come. `early`: it may give a partition's first rows before its last came."""
+
+    keys: tuple[tree.SortKey, ...]
+    early: bool
+    last: LastRank | None
 
 
 @plan_node
@@ -355,6 +386,8 @@ class Window(Node):
     order_by: tuple[tree.SortKey, ...]
     frame: tree.Frame
     calls: tuple[tree.WindowCall, ...]
+    streaming: Streaming | None = None
+    """None: it sorts all rows itself."""
 
 
 @plan_node

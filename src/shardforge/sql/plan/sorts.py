@@ -26,7 +26,7 @@ _BUDGET_MIN: Final = 1000
 
 def plan_limit(context: PlanContext, limit: tree.Limit, want: Want) -> Node:
     """LIMIT and OFFSET."""
-    skipped, count = _count(limit.offset, 0.0), _count(limit.limit, math.inf)
+    skipped, count = rows_in(limit.offset, 0.0), rows_in(limit.limit, math.inf)
     inner = limit.input
     ties: tuple[tree.SortKey, ...] = ()
     # Which rows a LIMIT leaves must not depend on an order that is wanted above it: only its own sort is asked.
@@ -69,7 +69,8 @@ def _is_one_key(node: Node) -> bool:
     return isinstance(node, nodes.TableScan) and node.access.single
 
 
-def _count(expression: Expression | None, absent: float) -> float:
+def rows_in(expression: Expression | None, absent: float) -> float:
+    """The estimate of a number of rows, such as a LIMIT. `absent` stands for NULL."""
     if expression is None:
         return absent
     if isinstance(expression, tree.Const):
@@ -157,6 +158,8 @@ def _drops_rows(node: Node) -> bool:
     match node:
         case nodes.IndexJoin(kind="inner", scan=scan, condition=condition):
             return condition is not None or scan.condition is not None or not scan.access.index.primary
-        case nodes.IndexJoin(kind="left") | nodes.NestedLoop(kind="left") | nodes.Distinct() | nodes.Aggregate():
+        case nodes.IndexJoin(kind="left") | nodes.NestedLoop(kind="left"):
+            return False
+        case nodes.Distinct() | nodes.Aggregate() | nodes.Window():
             return False
     return True

@@ -191,6 +191,8 @@ class _Rewriter:
             return self._project(node, needed, kept=kept)
         if isinstance(node, nodes.Race | nodes.Choice | nodes.Branch):
             return self._rivals(node, needed, kept=kept)
+        if isinstance(node, nodes.Aggregate) and node.carried:
+            return self._groups(node, needed)
         if _passes_on(node):
             return self._top(node, needed, kept=kept) if _is_top(node) else self._passing(node, needed, kept=kept)
         if isinstance(node, nodes.Modification | nodes.Merge):
@@ -277,6 +279,23 @@ class _Rewriter:
         columns = tuple(column for column, _ in made)
         fields = {column: field for column, field in fields.items() if field.row.column in columns}
         return _Carrying(replace(node, input=below, columns=columns, outputs=tuple(value for _, value in made)), fields)
+
+    def _groups(self, node: nodes.Aggregate, needed: set[ColumnId]) -> _Carrying:
+        """A group keeps the stored row of its first row, in the place of the columns that it only carries."""
+        start, end = len(node.keys), len(node.keys) + len(node.carried)
+        carried = dict(zip(node.columns[start:end], node.carried, strict=True))
+        sources = {column: source for column, value in carried.items() if (source := _passed(value)) is not None}
+        computed = [value for column, value in carried.items() if column not in sources]
+        looked_at = walk.references((*node.keys, *node.calls, *node.presorted, *computed))
+        below, found = self.carrying(node.input, looked_at, kept=True)
+        fields = {column: found[source] for column, source in sources.items() if source not in below.columns}
+        carried = {column: value for column, value in carried.items() if column not in fields}
+        carried |= {field.row.column: field.row for field in fields.values()}
+        columns = (*node.columns[:start], *carried, *node.columns[end:])
+        groups = replace(node, input=below, columns=columns, carried=tuple(carried.values()))
+        return _Carrying(
+            _decoded(groups, fields, [*columns, *(column for column in fields if column in needed)]), fields
+        )
 
     def _top(self, node: Node, needed: set[ColumnId], *, kept: bool) -> _Carrying:
         """What is needed above a top-N sort is decoded only for the rows that it gives."""

@@ -15,16 +15,15 @@ from typing import Any, Final
 from shardforge import limits
 from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import ROWS, parts, yield_point
-from shardforge.sql.bind import tree
-from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.accumulators import ByRow, Growth, accumulator
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged
 from shardforge.sql.execute.operators.basic import Operator
-from shardforge.sql.execute.rows import project_function
+from shardforge.sql.execute.rows import project_function, row_function
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.row_files import Parts
 from shardforge.sql.execute.spilling.sizes import size_of_rows
+from shardforge.sql.plan import nodes
 from shardforge.sql.types.registry import sort_key
 
 STATE_BYTES: Final = 200
@@ -38,24 +37,19 @@ GROUPS_SORTED_MAX: Final = limits.declare(__name__, "GROUPS_SORTED_MAX", 64, sma
 class Aggregate(Operator):
     """Groups and their aggregates; with grouping sets, once for each set."""
 
-    def __init__(
-        self,
-        columns: tuple[ColumnId, ...],
-        source: Operator,
-        keys: Sequence[Expression],
-        calls: Sequence[tree.AggregateCall],
-        sets: Sequence[Sequence[int]] | None,
-        grouping: Sequence[Sequence[int]],
-    ) -> None:
-        super().__init__(columns)
+    def __init__(self, node: nodes.Aggregate, source: Operator) -> None:
+        super().__init__(node.columns)
+        keys, sets = node.keys, node.sets
         self._source = source
         self.width = len(keys)
         self.keys = project_function(keys, source.layout)
+        self.carried = row_function(node.carried, source.layout) if node.carried else None
+        """Gives the values that the keys determine. Only a group's first row is asked."""
         self.transforms = [sort_key(key.type) for key in keys]
-        self.calls = [accumulator(call, source.layout) for call in calls]
+        self.calls = [accumulator(call, source.layout) for call in node.calls]
         self.by_row = [call for call in self.calls if isinstance(call, ByRow)]
         self.sets = [tuple(range(len(keys)))] if sets is None else [tuple(s) for s in sets]
-        self._grouping = grouping
+        self._grouping = node.grouping
 
     def first_scan(self) -> Operator | None:
         return self._source.first_scan()
@@ -111,7 +105,7 @@ class _Groups:
         """The groups for which these rows have waited."""
         self._level: int = 0 if outer is None else outer._level + 1
         self._found: MutableMapping[Any, tuple[Row, list[Any]]] = {}
-        """Key -> (the keys' values, a state for each call)."""
+        """Key -> (the keys' values with those that are carried, a state for each call)."""
         self._later: Parts | None = None
         """Rows of groups that there was no room for."""
         self._all_wait = False
@@ -126,9 +120,12 @@ class _Groups:
         self._new_keys: list[Row] = []
         self._left_out = [place for place in range(operator.width) if place not in places]
         if not places:
-            self._begin((), (None,) * operator.width)  # it is there without any row
+            self._begin((), (None,) * operator.width, ())  # it is there without any row
 
-    def _begin(self, key: Any, values: Row) -> list[Any]:
+    def _begin(self, key: Any, values: Row, first: Row) -> list[Any]:
+        carried = self._operator.carried
+        if carried is not None:
+            values = values + carried(first, self._run)
         group = None if self._outer is None else self._outer._handed_over(key)
         if group is None:
             run, account = self._run, self._account
@@ -183,7 +180,7 @@ class _Groups:
                 yield_point()
             key = values if plain else self._identity(values)
             group: Any = known(key)
-            groups.append(self._begin(key, values) if group is None else group[1])
+            groups.append(self._begin(key, values, batch[len(groups)]) if group is None else group[1])
         for place, call in enumerate(operator.by_row):
             call.add_to_each(groups, place, batch, run, self._growth)
 
@@ -196,7 +193,7 @@ class _Groups:
             if group is not None:
                 states = group[1]
             elif self._later is None:
-                states = self._begin(key, values)
+                states = self._begin(key, values, rows[0])
             else:
                 late += rows
                 late_keys += [key] * len(rows)

@@ -15,7 +15,6 @@ from typing import Any, Final
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import ROWS, parts, yield_point
 from shardforge.sql.bind import tree
-from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.accumulators import accumulator
 from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
 from shardforge.sql.execute.cursors import Cursor, Staged, chunks
@@ -27,6 +26,7 @@ from shardforge.sql.execute.rows import key_function, row_function
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.functions.aggregates.window import Partition, window_function
+from shardforge.sql.plan import nodes
 
 BOUNDS_BYTES: Final = 16
 """The memory of two row numbers. Each row has them for its peers, and for its frame in each call."""
@@ -60,24 +60,16 @@ class Peers:
 class Window(Operator):
     """The source's rows with a value more for each call, in the order of partitions and of the window."""
 
-    def __init__(
-        self,
-        columns: tuple[ColumnId, ...],
-        source: Operator,
-        partition_by: Sequence[Expression],
-        order_by: Sequence[tree.SortKey],
-        frame: tree.Frame,
-        calls: Sequence[tree.WindowCall],
-    ) -> None:
-        super().__init__(columns)
-        self._source = source
+    def __init__(self, node: nodes.Window, source: Operator) -> None:
+        super().__init__(node.columns)
+        self.source = source
         layout = source.layout
-        self._partition = key_function(partition_by, layout) if partition_by else None
-        by = [tree.SortKey(key, descending=False, nulls_first=False) for key in partition_by]
-        self._sorted_by = Order([*by, *order_by], layout)
-        self._order = [order_key(key, layout) for key in order_by]
-        self._frames = FrameFinder(frame, order_by, layout)
-        self._calls = [self._compiled(call, layout) for call in calls]
+        self.partition = key_function(node.partition_by, layout) if node.partition_by else None
+        by = [tree.SortKey(key, descending=False, nulls_first=False) for key in node.partition_by]
+        self._sorted_by = Order([*by, *node.order_by], layout)
+        self._order = [order_key(key, layout) for key in node.order_by]
+        self._frames = FrameFinder(node.frame, node.order_by, layout)
+        self._calls = [self._compiled(call, layout) for call in node.calls]
 
     def _compiled(self, call: tree.WindowCall, layout: Layout) -> Compute:
         if call.aggregate is not None:
@@ -146,31 +138,40 @@ class Window(Operator):
         return grown if growing else afresh
 
     def first_scan(self) -> Operator | None:
-        return self._source.first_scan()
+        return self.source.first_scan()
 
     def open(self, run: Run) -> Cursor:
         return _Windowed(self, run)
 
     async def sorted_rows(self, run: Run, account: Account) -> MergeSort:
         """All rows of the source."""
-        return await self._sorted_by.of_all(self._source.open(run), run, account)
+        return await self._sorted_by.of_all(self.source.open(run), run, account)
 
     def computed(self, found: MergeSort, run: Run, partitions: Account) -> Iterator[list[Row]]:
         """The rows with their new values."""
         for kept in self._partitions(found, run, partitions):
             yield_point()
-            if len(kept) > BATCH_ROWS:
-                partitions.keep_bytes(len(kept) * BOUNDS_BYTES * (1 + len(self._calls)))
-            yield from self._of_partition(kept, run)
+            yield from self.of_partition(kept, run, partitions)
             del kept  # or it would stay while the next one is read
             partitions.release()
 
-    def _of_partition(self, kept: Spool, run: Run) -> Iterator[list[Row]]:
+    def of_partition(self, kept: Spool, run: Run, account: Account) -> Iterator[list[Row]]:
+        """The rows of one whole partition with their new values."""
+        if len(kept) > BATCH_ROWS:
+            account.keep_bytes(len(kept) * BOUNDS_BYTES * (1 + len(self._calls)))
         rows = kept.for_random_access()
-        peers = Peers([order(row, run) for order in self._order] for row in rows)
-        results = [iter(compute(rows, peers, run)) for compute in self._calls]
         portions: Iterable[Sequence[Row]] = (rows,) if len(rows) <= BATCH_ROWS else chunks(rows)
-        for portion in kept.batches() if kept.on_disk else portions:
+        return self._with_values(kept.batches() if kept.on_disk else portions, rows, self._peers(rows, run), run)
+
+    def _peers(self, rows: Sequence[Row], run: Run) -> Peers:
+        return Peers([order(row, run) for order in self._order] for row in rows)
+
+    def _with_values(
+        self, portions: Iterable[Sequence[Row]], rows: Sequence[Row], peers: Peers, run: Run
+    ) -> Iterator[list[Row]]:
+        """The `portions`, which are the first of a partition's `rows` or all, with their new values."""
+        results = [iter(compute(rows, peers, run)) for compute in self._calls]
+        for portion in portions:
             yield [(*row, *values) for row, *values in zip(portion, *results, strict=False)]
 
     def _partitions(self, found: MergeSort, run: Run, account: Account) -> Iterator[Spool]:
@@ -179,7 +180,7 @@ class Window(Operator):
         kept, last = Spool(where), None
         for batch in found.ordered():
             start = 0
-            for at, key in enumerate(self._partition(row, run) for row in batch) if self._partition else ():
+            for at, key in enumerate(self.partition(row, run) for row in batch) if self.partition else ():
                 if key != last and (kept or at > start):
                     kept.add(batch[start:at])
                     yield kept

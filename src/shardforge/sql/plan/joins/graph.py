@@ -12,6 +12,7 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, same_key
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.logical import Relation, columns_of, free_columns, is_repeatable, passing_on
+from shardforge.sql.plan.uniqueness import has_one_partner
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,11 +106,17 @@ def _add_join(graph: Graph, join: tree.Join, *, reorders: bool) -> None:
 
 
 def turned(context: PlanContext, graph: Graph) -> Iterator[Graph]:
-    """For each semi join by equalities, the graph that begins with the distinct values of its right side."""
+    """For each semi join that allows it, the graph that begins with its right side.
+
+    One by equalities alone takes the distinct values of that side. Any other needs a side that is distinct already.
+    """
     is_free = graph.first is None and not any(item.waits for item in graph.inputs)
     for number, item in enumerate(graph.inputs if is_free else ()):
         sides = [_sides(condition, item.columns) for condition in item.own]
-        if item.kind != "semi" or item.lateral or not sides or None in sides:
+        if item.kind != "semi" or item.lateral or not sides:
+            continue
+        if None in sides:
+            yield from _as_inner(graph, number)
             continue
         outputs = tuple((context.ids.take(), side[1]) for side in sides if side is not None)
         conditions = list(graph.conditions)
@@ -122,6 +129,16 @@ def turned(context: PlanContext, graph: Graph) -> Iterator[Graph]:
         values = tree.Project(tree.Distinct(tree.Project(item.relation, outputs)), passing_on(columns))
         inputs = [Input(values, frozenset(columns)) if other is item else other for other in graph.inputs]
         yield Graph(inputs, conditions, first=number)
+
+
+def _as_inner(graph: Graph, number: int) -> Iterator[Graph]:
+    """The graph that begins with the right side of a semi join, if that has one partner at most for each row."""
+    item = graph.inputs[number]
+    is_copy = any(other is not item and not other.columns.isdisjoint(item.columns) for other in graph.inputs)
+    if not is_copy and has_one_partner(item.relation, walk.conjunction(list(item.own))):
+        inputs = [Input(item.relation, item.columns) if other is item else other for other in graph.inputs]
+        own = [Condition(part, graph.needed_by(walk.references(part)) | {number}) for part in item.own]
+        yield Graph(inputs, graph.conditions + own, first=number)
 
 
 def _sides(condition: Expression, columns: frozenset[ColumnId]) -> tuple[tree.Call, Expression] | None:

@@ -22,13 +22,13 @@ from shardforge.sql.plan.comparisons import as_comparison, equal_pairs, is_discr
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Want, cost_of_first
 from shardforge.sql.plan.joins.graph import Input
-from shardforge.sql.plan.logical import Relation, free_columns, is_repeatable, with_conditions
+from shardforge.sql.plan.logical import Relation, free_columns, may_be_narrowed
 from shardforge.sql.plan.materialize import keep_independent_parts
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.advice import advice_for
 from shardforge.sql.plan.paths.scans import LookUp, look_up
 from shardforge.sql.plan.rules.equalities import equalities
-from shardforge.sql.plan.rules.pushdown import push_down_conditions
+from shardforge.sql.plan.rules.pushdown import push_into
 
 _ONE: Final = Want(rows=1.0)
 _RERUN_MAX: Final = 200.0
@@ -57,7 +57,6 @@ class Step:
         if self._look_up is not None:
             self._partners = min(self._partners, self._look_up.scan.rows)
         self._tests = costs.evaluation(conditions)
-        self._laterals: dict[float, Node | None] = {}
 
     def _looked_up(self) -> LookUp | None:
         if self._table is None or self._kind == "full" or "join_lookups" in self._context.off:
@@ -92,20 +91,12 @@ class Step:
     def again(self, left: Node, want: Want) -> Iterator[Node]:
         """The join that runs the input's plan for each left row, with the conditions as its own."""
         relation = self._item.relation
-        if (
-            self._kind == "full"
-            or "join_lookups" in self._context.off
-            or not is_repeatable((relation, self._conditions))
-        ):
+        if self._kind == "full" or "join_lookups" in self._context.off or self._context.hurried:
             return
-        if self._context.hurried or not walk.has(relation, tree.Scan):
+        if not walk.has(relation, tree.Scan) or not may_be_narrowed(relation) or walk.is_volatile(self._conditions):
             return
-        sought = push_down_conditions(with_conditions(relation, self._conditions))
-        right = None if want.order else self._laterals.get(want.rows)
-        if right is None:
-            right = self._context.build(sought, want)
-            if not want.order:
-                self._laterals[want.rows] = right
+        sought = self._sought()
+        right = self._context.build(sought, want)
         # A condition on the left row alone is tested first, and spares the input where it fails.
         gates = [c for c in self._conditions if not walk.references(c) & self._item.columns]
         passing = max(self._context.estimates.share(gates), _PASSING_MIN)
@@ -115,6 +106,14 @@ class Step:
             return  # no index helps: under a LIMIT that is reached late, all would be read for each left row
         joined = self._lateral(left, right, sought, [], want.order)
         yield replace(joined, order=right.order, startup=left.cost + right.startup) if want.order else joined
+
+    def _sought(self) -> Relation:
+        """The input with the conditions inside. Each search gets the same object, whose plans are made only once."""
+        parts = (self._item.relation, *self._conditions)
+        key, known = tuple(map(id, parts)), self._context.sought
+        if key not in known:
+            known[key] = parts, push_into(self._item.relation, self._conditions)
+        return known[key][1]
 
     def _rows(self, left: Node) -> float:
         partners = self._partners

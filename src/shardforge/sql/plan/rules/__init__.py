@@ -16,6 +16,7 @@ from shardforge.sql.plan.rules.cheap_first import cheap_conditions_first
 from shardforge.sql.plan.rules.common_arms import factor_or
 from shardforge.sql.plan.rules.early_limits import limits_before_outer_joins
 from shardforge.sql.plan.rules.equalities import pass_on_equalities
+from shardforge.sql.plan.rules.implied_arms import split_or
 from shardforge.sql.plan.rules.inlining import inline_with
 from shardforge.sql.plan.rules.late_subqueries import limits_before_subqueries
 from shardforge.sql.plan.rules.outputs import compute_outputs_where_used
@@ -33,6 +34,8 @@ class Scope(NamedTuple):
     statement: tree.BoundStatement
     ids: ColumnIds
     catalog: CatalogSnapshot
+    off: frozenset[str]
+    """The names of the rules and paths that the session has switched off."""
 
 
 class Rule(NamedTuple):
@@ -60,7 +63,7 @@ RULES: Final = (
     Rule(
         "subqueries_as_joins",
         "EXISTS and IN become semi and anti joins, so that either side can drive the other.",
-        lambda relation, scope: subqueries_as_joins(relation, scope.ids),
+        lambda relation, scope: subqueries_as_joins(relation, scope.ids, nested="nested_subqueries" not in scope.off),
     ),
     Rule(
         "subqueries_as_columns",
@@ -95,13 +98,18 @@ RULES: Final = (
         lambda relation, _: lift_projections(relation),
     ),
     Rule(
+        "split_or",
+        "What the arms of an OR over several tables ask of one table is a condition of its own, for its indexes.",
+        lambda relation, _: split_or(relation),
+    ),
+    Rule(
         "pass_equalities",
         "A value that one side of a join equals is passed to the other, even into a grouping.",
         lambda relation, _: pass_on_equalities(relation),
     ),
     Rule(
         "drop_joins",
-        "A left join goes when it adds one row at most, and nobody looks at that row.",
+        "A left join whose rows nobody looks at goes if it adds one at most, or is an anti join if it must add none.",
         lambda relation, _: without_unused_joins(relation),
     ),
     Rule(
@@ -128,9 +136,9 @@ RULES: Final = (
 )
 
 
-def apply_rules(relation: Relation, scope: Scope, off: frozenset[str]) -> Relation:
+def apply_rules(relation: Relation, scope: Scope) -> Relation:
     """`relation` after every rule that is not switched off."""
     for rule in RULES:
-        if rule.needed or rule.name not in off:
+        if rule.needed or rule.name not in scope.off:
             relation = rule.apply(relation, scope)
     return relation

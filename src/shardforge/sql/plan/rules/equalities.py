@@ -14,7 +14,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, is_discreet, without_relabel
-from shardforge.sql.plan.logical import Apply, Relation, columns_of, is_repeatable, with_conditions, with_inputs
+from shardforge.sql.plan.logical import Apply, Relation, columns_of, may_be_narrowed, with_conditions, with_inputs
 from shardforge.sql.plan.rules.pushdown import push_down_conditions
 from shardforge.sql.types import oids
 
@@ -48,7 +48,7 @@ def _given(join: tree.Join, source: Relation, target: Relation) -> Relation:
             if isinstance(column, tree.ColumnRef) and column.column in columns and theirs not in known:
                 found = [_equality(theirs, value, (own, proc), ours) for side, value, own in facts if side == ours]
                 added += [new for new in found if new is not None][:1]
-    if not added or not is_repeatable(target):
+    if not added or not may_be_narrowed(target):
         return target
     return pass_on_equalities(push_down_conditions(with_conditions(target, added)))
 

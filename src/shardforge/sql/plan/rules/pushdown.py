@@ -2,16 +2,19 @@
 
 A condition that is volatile stays where it is. An outer join whose NULL-extended rows a condition above rejects is
 an inner join. Right joins are turned into left joins. A condition that tells equal values apart stays above whatever
-takes them as one: below it, it would take rows out of a group.
+takes them as one: below it, it would take rows out of a group. Only a condition that takes out whole partitions passes
+a window or DISTINCT ON.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
+from typing import Any
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.sameness import same
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.comparisons import is_discreet, tells_equals_apart
 from shardforge.sql.plan.lazy import LazyColumn
@@ -27,62 +30,71 @@ from shardforge.sql.plan.logical import (
 )
 
 Conditions = list[Expression]
+Push = Callable[[Relation, Conditions], Relation]
+"""Gives a relation with some conditions more, each at its lowest place."""
 
 
 def push_down_conditions(relation: Relation) -> Relation:
     """`relation` with every condition at its lowest place."""
-    return _push(relation, [])
+    return _everywhere(relation, [])
 
 
-def _push(relation: Relation, conditions: Conditions) -> Relation:
+def push_into(relation: Relation, conditions: Conditions) -> Relation:
+    """A relation after the rule, with further conditions. The parts that these do not reach stay the same objects."""
+    return _push(push_into, relation, conditions) if conditions else relation
+
+
+def _everywhere(relation: Relation, conditions: Conditions) -> Relation:
+    return _push(_everywhere, relation, conditions)
+
+
+def _push(push: Push, relation: Relation, conditions: Conditions) -> Relation:
     yield_point()
     if conditions and (compared := _compared(relation)):
         staying = [part for part in conditions if tells_equals_apart(part, compared)]
         if staying:
-            return with_conditions(_push(relation, [part for part in conditions if part not in staying]), staying)
+            return with_conditions(push(relation, [part for part in conditions if part not in staying]), staying)
     match relation:
         case tree.Filter(input=inner, condition=condition):
             parts = _parts(condition)
             staying = [part for part in parts if walk.is_volatile(part)]
             moving = [part for part in parts if not walk.is_volatile(part)]
-            return with_conditions(_push(inner, moving + conditions), staying)
+            return with_conditions(push(inner, moving + conditions), staying)
         case tree.AllowedRows(input=inner):
             telling = _computed_indiscreetly(inner) if conditions else set()
             down = [part for part in conditions if is_discreet(part) and telling.isdisjoint(walk.references(part))]
             return with_conditions(
-                tree.AllowedRows(_push(inner, down)), [part for part in conditions if part not in down]
+                tree.AllowedRows(push(inner, down)), [part for part in conditions if part not in down]
             )
-        case tree.Project(input=inner, outputs=outputs):
+        case tree.Project(input=inner, outputs=outputs) | tree.ProjectSet(input=inner, outputs=outputs):
             down, up = _through(conditions, dict(outputs), set(dict(outputs)))
-            return with_conditions(replace(relation, input=_push(inner, down)), up)
+            return with_conditions(replace(relation, input=push(inner, down)), up)
         case tree.Join():
-            return _join(relation, conditions)
+            return _join(push, relation, conditions)
         case Apply(input=inner, column=column):
             down, up = _split(conditions, lambda used: column not in used)
-            return with_conditions(_apply(replace(relation, input=_push(inner, down))), up)
+            return with_conditions(_apply(push, replace(relation, input=push(inner, down))), up)
         case tree.Aggregate(input=inner, keys=keys, sets=sets):
             own = set(columns_of(relation))
             down, up = ([], conditions) if sets is not None else _through(conditions, dict(keys), own)
-            return with_conditions(replace(relation, input=_push(inner, down)), up)
-        case tree.Window(input=inner, partition_by=partition_by):
-            fixed = {e.column for e in partition_by if isinstance(e, tree.ColumnRef)}
-            own = {column for column, _ in relation.calls}
-            inputs = set(columns_of(inner))
-            down, up = _split(conditions, lambda used: used & (inputs | own) <= fixed and bool(used))
-            return with_conditions(replace(relation, input=_push(inner, down)), up)
+            return with_conditions(replace(relation, input=push(inner, down)), up)
+        case tree.Window(input=inner, partition_by=by) | tree.Distinct(input=inner, on=(_, *_) as by):
+            own = set(columns_of(relation)) if conditions else set()
+            down, up = _parted(conditions, lambda part: _is_about_keys(part, by, own))
+            return with_conditions(replace(relation, input=push(inner, down)), up)
         case Parameter(input=inner):
-            return _apply(replace(relation, input=_push(inner, conditions)))
+            return _apply(push, replace(relation, input=push(inner, conditions)))
         case tree.Sort(input=inner) | tree.LockRows(input=inner) | tree.Distinct(input=inner, on=()):
-            return replace(relation, input=_push(inner, conditions))
+            return replace(relation, input=push(inner, conditions))
         case tree.SetOperation(orders=orders) if orders:  # a condition may tell apart what their keys take for equal
-            return with_conditions(_set_operation(relation, []), conditions)
+            return with_conditions(_set_operation(push, relation, []), conditions)
         case tree.SetOperation():
-            return _set_operation(relation, conditions)
+            return _set_operation(push, relation, conditions)
         case tree.With(ctes=ctes, body=body):
-            pushed = tuple(with_query(cte, push_down_conditions) for cte in ctes)
-            return replace(relation, ctes=pushed, body=_push(body, conditions))
-        case tree.Limit(input=inner) | tree.ProjectSet(input=inner) | tree.Distinct(input=inner):
-            return with_conditions(replace(relation, input=_push(inner, [])), conditions)
+            pushed = tuple(with_query(cte, lambda query: push(query, [])) for cte in ctes)
+            return replace(relation, ctes=pushed, body=push(body, conditions))
+        case tree.Limit(input=inner):
+            return with_conditions(replace(relation, input=push(inner, [])), conditions)
     return with_conditions(relation, conditions)
 
 
@@ -91,9 +103,25 @@ def _compared(relation: Relation) -> Collection[ColumnId]:
     match relation:
         case tree.SetOperation(op="union", all=True):
             return ()
-        case tree.SetOperation() | tree.Distinct() | tree.Aggregate() | tree.Window():
+        case tree.SetOperation() | tree.Distinct(on=()) | tree.Aggregate():
             return set(columns_of(relation))
     return ()
+
+
+def _is_about_keys(condition: Expression, keys: tuple[Expression, ...], own: set[ColumnId]) -> bool:
+    """Whether a condition has one answer for all rows whose `keys` are equal. These rows have the columns `own`."""
+    stand_ins = {ColumnId(-1 - place): key for place, key in enumerate(keys)}
+
+    def change(node: Any) -> Any:
+        own_id = node.column if isinstance(node, tree.ColumnRef) else None
+        for column, key in stand_ins.items():
+            if key.column == own_id if isinstance(key, tree.ColumnRef) else same(node, key):
+                return tree.ColumnRef(column, node.type, node.typmod)
+        return None
+
+    over_keys = walk.rewrite(condition, change)
+    used = walk.references(over_keys)
+    return bool(used) and used.isdisjoint(own) and not tells_equals_apart(over_keys, stand_ins)
 
 
 def _parts(condition: Expression | None) -> Conditions:
@@ -101,17 +129,21 @@ def _parts(condition: Expression | None) -> Conditions:
     return [part for part in walk.conjuncts(condition) if not (isinstance(part, tree.Const) and part.value is True)]
 
 
-def _apply(apply: Apply | Parameter) -> Relation:
+def _apply(push: Push, apply: Apply | Parameter) -> Relation:
     subquery = apply.subquery
-    query = replace(subquery.query, root=_push(subquery.query.root, []))
+    query = replace(subquery.query, root=push(subquery.query.root, []))
     return replace(apply, subquery=replace(subquery, query=query))
 
 
 def _split(conditions: Conditions, goes_down: Callable[[set[ColumnId]], bool]) -> tuple[Conditions, Conditions]:
+    return _parted(conditions, lambda condition: goes_down(walk.references(condition)))
+
+
+def _parted(conditions: Conditions, goes_down: Callable[[Expression], bool]) -> tuple[Conditions, Conditions]:
     down: Conditions = []
     up: Conditions = []
     for condition in conditions:
-        (down if goes_down(walk.references(condition)) else up).append(condition)
+        (down if goes_down(condition) else up).append(condition)
     return down, up
 
 
@@ -119,8 +151,8 @@ def _computed_indiscreetly(relation: Relation) -> set[tree.ColumnId]:
     """The columns whose computation may tell of a row, as by an error. A condition on one would take it along."""
     found: set[tree.ColumnId] = set()
     for node in reversed(list(walk.nodes(relation))):  # inputs come first
-        if isinstance(node, tree.Project | tree.Aggregate):
-            for column, value in node.outputs if isinstance(node, tree.Project) else node.keys:
+        if isinstance(node, tree.Project | tree.ProjectSet | tree.Aggregate):
+            for column, value in node.keys if isinstance(node, tree.Aggregate) else node.outputs:
                 if not is_discreet(value) or not found.isdisjoint(walk.references(value)):
                     found.add(column)
         elif isinstance(node, tree.SetOperation):
@@ -152,7 +184,7 @@ def _costly(value: Expression) -> bool:
 # ---------------------------------------------------------------- joins
 
 
-def _join(join: tree.Join, conditions: Conditions) -> Relation:
+def _join(push: Push, join: tree.Join, conditions: Conditions) -> Relation:
     if join.kind == "right":
         join = replace(join, kind="left", left=join.right, right=join.left)
     left_columns, right_columns = set(columns_of(join.left)), set(columns_of(join.right))
@@ -167,7 +199,7 @@ def _join(join: tree.Join, conditions: Conditions) -> Relation:
         elif keeps_left:
             kind = "left"
         elif keeps_right and not join.lateral:
-            return _join(replace(join, kind="right"), conditions)
+            return _join(push, replace(join, kind="right"), conditions)
     own = _parts(join.condition)
     if kind in ("inner", "cross"):
         # What no row decides stays above: it is asked once, before either side is read.
@@ -175,7 +207,7 @@ def _join(join: tree.Join, conditions: Conditions) -> Relation:
         varying: Conditions = []
         for part in own + conditions:
             (varying if walk.references(part) or walk.is_volatile(part) else fixed).append(part)
-        return with_conditions(_inner(join, varying, left_columns, right_columns), fixed)
+        return with_conditions(_inner(push, join, varying, left_columns, right_columns), fixed)
     to_left, staying = _split(conditions, lambda used: not used & right_columns and bool(used))
     if kind == "full":
         to_left, staying = [], conditions
@@ -186,17 +218,21 @@ def _join(join: tree.Join, conditions: Conditions) -> Relation:
         volatile = [part for part in to_right if walk.is_volatile(part)]
         if volatile:
             to_right, at_join = [], own
+        if kind == "semi" and any(walk.references(part) & right_columns for part in at_join) and not volatile:
+            # With the comparisons of its left row alone out of the way, it may begin with its right side.
+            alone, at_join = _parted(at_join, lambda c: not walk.references(c) & right_columns and is_discreet(c))
+            to_left += alone
     joined = replace(
         join,
         kind=kind,
-        left=_push(join.left, to_left),
-        right=_push(join.right, to_right),
+        left=push(join.left, to_left),
+        right=push(join.right, to_right),
         condition=walk.conjunction(at_join),
     )
     return with_conditions(joined, staying)
 
 
-def _inner(join: tree.Join, conditions: Conditions, left: set[ColumnId], right: set[ColumnId]) -> Relation:
+def _inner(push: Push, join: tree.Join, conditions: Conditions, left: set[ColumnId], right: set[ColumnId]) -> Relation:
     to_left: Conditions = []
     to_right: Conditions = []
     here: Conditions = []
@@ -213,8 +249,8 @@ def _inner(join: tree.Join, conditions: Conditions, left: set[ColumnId], right: 
     return replace(
         join,
         kind="inner",
-        left=_push(join.left, to_left),
-        right=_push(join.right, to_right),
+        left=push(join.left, to_left),
+        right=push(join.right, to_right),
         condition=walk.conjunction(here),
     )
 
@@ -222,7 +258,7 @@ def _inner(join: tree.Join, conditions: Conditions, left: set[ColumnId], right: 
 # ---------------------------------------------------------------- set operations
 
 
-def _set_operation(operation: tree.SetOperation, conditions: Conditions) -> Relation:
+def _set_operation(push: Push, operation: tree.SetOperation, conditions: Conditions) -> Relation:
     def renamed(names: Iterable[ColumnId]) -> dict[ColumnId, Expression]:
         pairs = zip(operation.columns, names, strict=True)
         types = operation.types or (0,) * len(operation.columns)
@@ -232,6 +268,6 @@ def _set_operation(operation: tree.SetOperation, conditions: Conditions) -> Rela
     right = renamed(operation.right_columns)
     return replace(
         operation,
-        left=_push(operation.left, [substitute(c, left) for c in conditions]),
-        right=_push(operation.right, [substitute(c, right) for c in conditions]),
+        left=push(operation.left, [substitute(c, left) for c in conditions]),
+        right=push(operation.right, [substitute(c, right) for c in conditions]),
     )

@@ -6,6 +6,7 @@
     WHERE (a, b) IN (SELECT c, d ...)                         ->  semi join on a = c AND b = d
     anything else                                             ->  Apply below the node, and a column in its place
 
+The innermost subquery comes first, so one that is a join by now does not hold up those around it (`plan.correlation`).
 NOT IN stays an Apply: a NULL among the values makes it NULL, which no join says.
 
 A subquery runs when its expression gets to it, so its Apply is lazy. It is run beforehand only where nobody can tell:
@@ -22,6 +23,7 @@ from shardforge.errors import unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison
+from shardforge.sql.plan.correlation import lifted_from
 from shardforge.sql.plan.lazy import UNTOLD, Guards, LazyColumn, is_delicate, leaves
 from shardforge.sql.plan.logical import (
     Apply,
@@ -39,9 +41,11 @@ from shardforge.sql.plan.logical import (
 from shardforge.sql.plan.traces import sees, traces_of
 
 
-def subqueries_as_joins(relation: Relation, ids: ColumnIds) -> Relation:
-    """`relation` without subqueries in expressions: joins where that is exact."""
-    return _Extraction(ids, joins=True).relation(relation) if walk.has(relation, tree.Subquery) else relation
+def subqueries_as_joins(relation: Relation, ids: ColumnIds, *, nested: bool) -> Relation:
+    """`relation` without subqueries in expressions: joins where that is exact. See `lifted_from` for `nested`."""
+    if not walk.has(relation, tree.Subquery):
+        return relation
+    return _Extraction(ids, joins=True, nested=nested).relation(relation)
 
 
 def subqueries_as_columns(relation: Relation, ids: ColumnIds) -> Relation:
@@ -72,9 +76,10 @@ def extract_from_assignments(update: tree.Update, ids: ColumnIds) -> tree.Update
 
 
 class _Extraction:
-    def __init__(self, ids: ColumnIds, *, joins: bool) -> None:
+    def __init__(self, ids: ColumnIds, *, joins: bool, nested: bool = True) -> None:
         self._ids = ids
         self._joins = joins
+        self._nested = nested
         self._roots: dict[int, tuple[Relation, Relation]] = {}
         """By identity, queries of subqueries before and after: what is tried as a join may end as an `Apply`."""
 
@@ -183,10 +188,20 @@ class _Extraction:
             result = tree.Join("left", kept, self._filter(other, [*plain, *nested]), None, lateral=True)
         else:
             for part in nested:
-                condition, left, right = self._beside(part, left, right)
-                plain.append(condition)
+                if join.kind == "left" and (fewer := self._of_partners(part, left, right)) is not None:
+                    right = fewer
+                elif join.kind == "right" and (fewer := self._of_partners(part, right, left)) is not None:
+                    left = fewer
+                else:
+                    condition, left, right = self._beside(part, left, right)
+                    plain.append(condition)
             result = replace(join, left=left, right=right, condition=walk.conjunction(plain))
         return tree.Project(result, tuple((column, tree.ColumnRef(column, 0)) for column in before))
+
+    def _of_partners(self, part: Expression, kept: Relation, other: Relation) -> Relation | None:
+        """The side of an outer join that may be NULL, in a semi or anti join for a condition about it alone."""
+        is_its_own = self._joins and is_repeatable(part) and _outer_of(part).isdisjoint(columns_of(kept))
+        return self._semi_join(other, part) if is_its_own else None
 
     def _beside(self, part: Expression, left: Relation, right: Relation) -> tuple[Expression, Relation, Relation]:
         """An outer join's condition: its subqueries must be about one side alone. Only pairs of rows get to them."""
@@ -227,26 +242,20 @@ class _Extraction:
             kind, condition = "anti", condition.args[0]
         if not isinstance(condition, tree.Subquery):
             return None
-        root = self._root(condition)
-        if condition.kind == "exists":
-            found = _decorrelated(root, set(), keep=False)
-            if found is None or not found[1]:
+        pairs = walk.conjuncts(condition.test)  # one for each column of a row
+        if condition.kind != "exists":
+            if condition.kind != "any" or kind != "semi":
                 return None
-            right, parts = found
-        elif condition.kind == "any" and kind == "semi":
-            pairs = walk.conjuncts(condition.test)  # one for each column of a row
             if not all((one := as_comparison(pair)) is not None and one.strategy == EQUAL for pair in pairs):
                 return None
             if walk.has(condition.test, tree.Subquery) or walk.is_volatile(condition.test):
                 return None
-            outputs = {output.column for output in condition.query.outputs}
-            found = _decorrelated(root, outputs, keep=True)
-            if found is None:
-                return None
-            right, parts = found[0], [*found[1], *pairs]
-        else:
+        found = lifted_from(self._root(condition), has_values=bool(pairs), nested=self._nested)
+        if found is None or not (found.conditions or pairs) or (found.beside and kind == "anti"):
             return None
-        return tree.Join(kind, left, right, _all(parts))
+        for join in found.beside:
+            left = replace(join, left=left)
+        return tree.Join(kind, left, found.relation, _all([*found.conditions, *pairs]))
 
     # ---- expressions -----------------------------------------------------------------------------
 
@@ -342,47 +351,3 @@ def _outer_of(value: Any) -> frozenset[ColumnId]:
         if isinstance(node, tree.Subquery):
             found |= free_columns(node)
     return frozenset(found)
-
-
-def _decorrelated(root: Relation, outputs: set[ColumnId], *, keep: bool) -> tuple[Relation, list[Expression]] | None:
-    """The subquery without its correlated conditions, and those; None when it is correlated otherwise.
-
-    `keep`: the output columns are needed, and the conditions' columns are passed up beside them.
-    """
-    match root:
-        case tree.Project(input=inner) if not keep:
-            return _decorrelated(inner, outputs, keep=False)
-        case tree.Sort(input=inner):
-            return _decorrelated(inner, outputs, keep=keep)
-        case tree.Limit(input=inner, limit=tree.Const(value=int() as count), offset=None) if count > 0 and not keep:
-            return _decorrelated(inner, outputs, keep=False)  # Django writes EXISTS (... LIMIT 1)
-        case tree.Distinct(input=inner, on=()) if not keep:
-            return _decorrelated(inner, outputs, keep=False)
-        case tree.Project(input=inner) if not walk.is_volatile(root.outputs):
-            if _correlated(root.outputs, inner):
-                return None
-            found = _decorrelated(inner, outputs, keep=True)
-            if found is None:
-                return None
-            below, parts = found
-            have = {column for column, _ in root.outputs}
-            wanted = walk.references(parts) & set(columns_of(below)) - have
-            extra = tuple((column, tree.ColumnRef(column, 0)) for column in sorted(wanted))
-            return replace(root, input=below, outputs=root.outputs + extra), parts
-        case tree.Filter(input=inner, condition=condition):
-            found = _decorrelated(inner, outputs, keep=True)
-            if found is None:
-                return None
-            below, parts = found
-            own: list[Expression] = []
-            for part in walk.conjuncts(condition):
-                outside = walk.references(part) - set(columns_of(below))
-                if outside and (walk.is_volatile(part) or walk.has(part, LazyColumn)):
-                    return None
-                (parts if outside else own).append(part)
-            return (tree.Filter(below, _all(own)) if own else below), parts
-    return None if free_columns(root) else (root, [])
-
-
-def _correlated(values: Any, inner: Relation) -> bool:
-    return bool(walk.references(values) - set(columns_of(inner)))

@@ -3,6 +3,7 @@
     SELECT count(*) FROM (SELECT * FROM orders o LEFT JOIN account a ON a.id = o.account_id) q
     ->   SELECT count(*) FROM orders
 
+A left join that is there only to find the rows without a partner becomes an anti join, which stops at the first one.
 What is volatile stays, as in PostgreSQL.
 Source: PostgreSQL 15, remove_unused_subquery_outputs (allpaths.c) and remove_useless_joins (analyzejoins.c).
 """
@@ -16,8 +17,18 @@ from typing import Any, TypeAlias, TypeVar
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.plan.comparisons import EQUAL, as_comparison, same_key, without_relabel
-from shardforge.sql.plan.logical import Apply, Parameter, Relation, columns_of, is_pure, is_repeatable, with_query
+from shardforge.sql.plan.logical import (
+    Apply,
+    Parameter,
+    Relation,
+    columns_of,
+    is_pure,
+    is_repeatable,
+    rejects_null,
+    with_conditions,
+    with_query,
+)
+from shardforge.sql.plan.uniqueness import has_one_partner
 
 T = TypeVar("T")
 Needed: TypeAlias = AbstractSet[ColumnId] | None
@@ -46,6 +57,9 @@ class _Pruner:
                 return self._scan(relation, needed, None)
             case tree.Filter(input=tree.Scan() as scan, condition=condition):
                 return replace(relation, input=self._scan(scan, needed, condition))
+            case tree.Filter(input=tree.Join(kind="left") as join) if self._joins and needed is not None:
+                if (anti := _as_anti_join(join, relation.condition, needed)) is not None:
+                    return self.pruned(anti, needed)
             case tree.Project(outputs=outputs):
                 kept = _used(outputs, needed)
                 return self._over(replace(relation, outputs=kept), walk.references(kept))
@@ -145,42 +159,19 @@ def _adds_nothing(join: tree.Join, needed: AbstractSet[ColumnId]) -> bool:
     own = set(columns_of(join.right))
     if not own.isdisjoint(needed) or not is_repeatable((join.right, join.condition)):
         return False
-    return _is_unique(join.right, _equated(join.condition, own))
+    return has_one_partner(join.right, join.condition)
 
 
-def _equated(condition: Expression | None, own: set[ColumnId]) -> set[ColumnId]:
-    """The columns among `own` that have one value, as their indexes see it, for each row of the other side."""
-    found: set[ColumnId] = set()
+def _as_anti_join(join: tree.Join, condition: Expression, needed: AbstractSet[ColumnId]) -> Relation | None:
+    """A left join under a condition that keeps only the rows without a partner; None if it is no such join."""
+    own, rest, asks_for_none = set(columns_of(join.right)), [], False
     for part in walk.conjuncts(condition):
-        comparison = as_comparison(part)
-        for strategy, side, value in () if comparison is None else (comparison, comparison.flipped()):
-            column = without_relabel(side)
-            if (
-                strategy != EQUAL
-                or not isinstance(column, tree.ColumnRef)
-                or not own.isdisjoint(walk.references(value))
-            ):
-                continue
-            if same_key(column.type, side.type) and same_key(side.type, value.type):
-                found.add(column.column)
-    return found
-
-
-def _is_unique(relation: Relation, fixed: set[ColumnId]) -> bool:
-    """Whether a relation has one row at most for given values of some columns."""
-    match relation:
-        case tree.Scan(table=table, columns=columns):
-            attnums = {attnum for column, attnum in columns if column in fixed and attnum > 0}
-            keys = (i for i in table.indexes if i.unique and i.predicate is None and i.state == "public")
-            return any(all(p.column_id in attnums and not p.sort_keys for p in index.columns) for index in keys)
-        case tree.Filter(input=inner, condition=condition):
-            return _is_unique(inner, fixed | _equated(condition, set(columns_of(inner))))
-        case tree.Project(input=inner, outputs=outputs):
-            return _is_unique(inner, {v.column for c, v in outputs if c in fixed and isinstance(v, tree.ColumnRef)})
-        case tree.Aggregate(keys=keys, sets=None):
-            return all(column in fixed for column, _ in keys)
-        case tree.Limit(limit=tree.Const(value=1), with_ties=False):
-            return True
-        case tree.AllowedRows(input=inner):
-            return _is_unique(inner, fixed)
-    return False
+        match part:
+            case tree.NullTest(arg=tree.ColumnRef(column=column), negated=False, row=False) if column in own:
+                asks_for_none = asks_for_none or (join.condition is not None and rejects_null(join.condition, {column}))
+            case _:
+                rest.append(part)
+    if not asks_for_none or not own.isdisjoint(needed | walk.references(rest)):
+        return None
+    is_free = is_repeatable((join.right, join.condition, condition))
+    return with_conditions(replace(join, kind="anti"), rest) if is_free else None

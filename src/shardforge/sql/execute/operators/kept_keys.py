@@ -1,0 +1,89 @@
+"""Whether a source has a row with some key, for an EXISTS that no index serves.
+
+The keys that have come are kept for the whole statement. The source is read only until the key that is sought comes,
+so a few outer rows whose partners come early cost no more than they would without the set.
+No cursor stays open between two outer rows. The source begins again instead, and each time gets several times as far.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged, one_batch
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.rows import join_keys_function
+from shardforge.sql.execute.spilling.spools import KeySet
+from shardforge.sql.plan import nodes
+
+_GROWTH: Final = 8
+"""Each pass reads at least this many times the rows of the one before it."""
+
+
+class _Known:
+    """The keys of the source's first `count` rows."""
+
+    def __init__(self, run: Run) -> None:
+        self.moment = run.moment()
+        self.keys = KeySet(run.spools)
+        self.count = 0
+        self.is_complete = False
+
+
+class KeptKeys(Operator):
+    """One row without columns if the source has the key that the outer row gives; else none."""
+
+    def __init__(self, node: nodes.KeptKeys, source: Operator) -> None:
+        super().__init__(node.columns)
+        self._source = source
+        self._first = ALL_ROWS if node.at_once else 1
+        self._keys = join_keys_function(node.keys, source.layout)
+        self._sought = join_keys_function(node.sought, {})
+
+    def open(self, run: Run) -> Cursor:
+        return _Found(self, run)
+
+    async def has_key(self, run: Run) -> bool:
+        """Whether the current outer row has a partner."""
+        known: _Known | None = run.memo.get(self)
+        if known is None or known.moment != run.moment():
+            known = _Known(run)
+            await self._read(known, None, run)
+            run.memo[self] = known  # not before, or a failed read would look like an empty source
+        if not known.count:  # without a row to compare it with, the outer row's key is not computed
+            return False
+        key = self._sought([()], run)[0]
+        if key is None:
+            return False
+        return key in known.keys or (not known.is_complete and await self._read(known, key, run))
+
+    async def _read(self, known: _Known, key: Any, run: Run) -> bool:
+        """Read further than before, and at least until a key has come; None: until any row has. Whether it has."""
+        least, count, is_found = max(known.count * _GROWTH, self._first), 0, False
+        cursor = self._source.open(run)
+        try:
+            while not (is_found and count >= least):
+                batch = await cursor.next(least)
+                if batch is None:
+                    known.is_complete = True
+                    break
+                keys = self._keys(batch, run)
+                is_found = is_found or key is None or key in keys
+                known.keys.fresh([one for one in keys if one is not None])
+                count += len(batch)
+        finally:
+            cursor.close()
+        known.count = count
+        return is_found
+
+
+class _Found(Staged):
+    def __init__(self, operator: KeptKeys, run: Run) -> None:
+        super().__init__()
+        self._operator = operator
+        self._run = run
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        self.ended = True
+        return one_batch([()] if await self._operator.has_key(self._run) else [])

@@ -1,0 +1,125 @@
+"""Window functions over rows that come in order. A row goes out as soon as no later one can change its values.
+
+The first rows of a partition are computed as if it ended with them, and those whose values are *settled* go out.
+That is done again whenever the rows have doubled, so a whole partition costs three times as much at most.
+A partition that has overflowed into a file waits for its end.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import groupby
+
+from shardforge.scheduler.yielding import each
+from shardforge.sql.bind import tree
+from shardforge.sql.execute.context import Account, Row, Run
+from shardforge.sql.execute.cursors import Cursor, Staged, chunks
+from shardforge.sql.execute.expressions import Function, compile_expression
+from shardforge.sql.execute.frames import FrameFinder
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.operators.windows import Peers, Window
+from shardforge.sql.execute.spilling.spool import Section, Spool
+from shardforge.sql.plan import nodes
+from shardforge.sql.plan.windows import RANKS, SHIFTS
+from shardforge.sql.types import oids
+
+Settled = Callable[[Sequence[Row], Peers, Run], int]
+"""(the first rows of a partition, their peers, run) -> how many of them have their final value of a call."""
+
+
+class StreamedWindow(Window):
+    """A window whose source gives partition after partition, each in the window's order."""
+
+    def __init__(self, node: nodes.Window, streaming: nodes.Streaming, source: Operator) -> None:
+        super().__init__(node, source)
+        self.early = streaming.early
+        self._settled = [self._settling(call) for call in node.calls] if self.early else []
+        last = streaming.last
+        self.bound = None if last is None else compile_expression(last.bound, {})
+        self.rank_at = 0 if last is None else len(source.columns) + last.call
+        """The offset of the rank that ends the rows when it exceeds `bound`."""
+
+    def _settling(self, call: tree.WindowCall) -> Settled:
+        if call.aggregate is None and call.name in RANKS:
+            return lambda rows, peers, run: len(rows)
+        if call.aggregate is None and call.name in SHIFTS:
+            distance = call.args[1] if len(call.args) > 1 else tree.Const(1, oids.INT4)
+            return partial(_settled_by_shift, compile_expression(distance, self.source.layout), SHIFTS[call.name])
+        return partial(_settled_by_frame, self._frames)
+
+    def open(self, run: Run) -> Cursor:
+        return _Streamed(self, run)
+
+    def of_beginning(self, rows: Sequence[Row], run: Run) -> Iterator[list[Row]]:
+        """Those of a partition's first rows that are settled, with their new values."""
+        peers = self._peers(rows, run)
+        count = min(settled(rows, peers, run) for settled in self._settled)
+        return self._with_values(chunks(Section(rows, 0, count)), rows, peers, run)
+
+
+def _settled_by_shift(distance: Function, direction: int, rows: Sequence[Row], _: Peers, run: Run) -> int:
+    targets = (at + direction * (distance(row, run) or 0) for at, row in enumerate(each(rows)))
+    return next((at for at, target in enumerate(targets) if target >= len(rows)), len(rows))
+
+
+def _settled_by_frame(frames: FrameFinder, rows: Sequence[Row], peers: Peers, run: Run) -> int:
+    """A frame is complete once a row behind it has come. The ends of frames never go back."""
+    return bisect_left(frames.bounds(rows, peers.start, peers.end, run).last, len(rows))
+
+
+class _Streamed(Staged):
+    def __init__(self, window: StreamedWindow, run: Run) -> None:
+        super().__init__()
+        self._window = window
+        self._run = run
+        self._source = self.hold(window.source.open(run))
+        self._account = self.hold(Account(run))
+        self._kept = Spool(self._account)
+        """The rows of the current partition, which has the `_key`."""
+        self._key: Row = ()
+        self._given = 0
+        """The number of its rows that have gone out."""
+        self._computed = 0
+        """The number of rows that it had when it was last computed."""
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        bound = None if self._window.bound is None else max(self._window.bound((), self._run) or 0, 0)
+        batch = await self._source.next((goal if bound is None else min(goal, bound)) + 1)
+        self.ended = batch is None
+        batches = self._end_partition() if batch is None else self._take(batch)
+        return batches if bound is None else self._up_to(bound, batches)
+
+    def _up_to(self, bound: int, batches: Iterator[list[Row]]) -> Iterator[list[Row]]:
+        for rows in batches:
+            yield rows
+            if rows and rows[-1][self._window.rank_at] > bound:
+                self.ended = True
+                return
+
+    def _take(self, batch: list[Row]) -> Iterator[list[Row]]:
+        window, run, partition = self._window, self._run, self._window.partition
+        for key, rows in groupby(each(batch), lambda row: () if partition is None else partition(row, run)):
+            if key != self._key:
+                yield from self._end_partition()
+                self._key = key
+            self._kept.add(list(rows))
+        if window.early and not self._kept.on_disk and len(self._kept) >= 2 * self._computed:
+            self._computed = len(self._kept)
+            yield from self._not_yet_given(window.of_beginning(self._kept.for_random_access(), run))
+
+    def _end_partition(self) -> Iterator[list[Row]]:
+        if len(self._kept) > self._given:
+            yield from self._not_yet_given(self._window.of_partition(self._kept, self._run, self._account))
+        self._account.release()
+        self._kept, self._given, self._computed = Spool(self._account), 0, 0
+
+    def _not_yet_given(self, batches: Iterator[list[Row]]) -> Iterator[list[Row]]:
+        """The rest of a partition's rows, which come from its first one on."""
+        passed = 0
+        for rows in batches:
+            fresh = rows[max(self._given - passed, 0) :]
+            passed += len(rows)
+            self._given += len(fresh)
+            yield fresh

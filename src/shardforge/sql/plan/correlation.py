@@ -1,0 +1,145 @@
+"""The conditions by which a subquery depends on the outer row are lifted out of it, so that it can be read once.
+
+    v WHERE v.p = p.id AND EXISTS (s WHERE s.v = v.id)                 ->   v SEMI JOIN s, by v.p = p.id
+    v WHERE v.p = p.id AND EXISTS (s WHERE s.v = v.id AND s.x = p.x)   ->   v JOIN s, by v.p = p.id AND s.x = p.x
+    v WHERE v.p = p.id AND EXISTS (s WHERE s.x = p.x)                  ->   v, by v.p = p.id; and s beside it
+
+Invariant: the result serves EXISTS and IN only. Its rows may come more often than before, and in another order.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, NamedTuple
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.plan.lazy import LazyColumn
+from shardforge.sql.plan.logical import (
+    Apply,
+    Parameter,
+    Relation,
+    columns_of,
+    free_columns,
+    is_pure,
+    is_repeatable,
+    passing_on,
+    with_conditions,
+)
+
+
+class Lifted(NamedTuple):
+    """A subquery that takes nothing from outside. Its rows count for an outer row if they pass the `conditions`."""
+
+    relation: Relation
+    conditions: tuple[Expression, ...] = ()
+    beside: tuple[tree.Join, ...] = ()
+    """Semi and anti joins that the outer row has to pass too, in the place of their left sides."""
+
+
+def lifted_from(root: Relation, *, has_values: bool, nested: bool) -> Lifted | None:
+    """The subquery without its correlation; None if that is more than conditions which can be lifted.
+
+    `has_values`: its outputs are needed. `nested`: conditions may come from under its joins and its own subqueries.
+    """
+    lifting = _Lifting(root, nested=nested)
+    return lifting.of(root if has_values else _without_values(root))
+
+
+def _without_values(relation: Relation) -> Relation:
+    """A relation without the steps at its top that cannot change whether it has a row."""
+    while True:
+        match relation:
+            case tree.Project() | tree.Sort() | tree.Distinct(on=()):
+                pass
+            # Django writes EXISTS (... LIMIT 1). The plan cache makes a parameter only of a LIMIT of 2 or more.
+            case tree.Limit(limit=tree.Const(value=int() as count) | tree.Param(expected=count), offset=None) if (
+                count > 0
+            ):
+                pass
+            case tree.Aggregate(keys=keys, calls=(), sets=None) if keys and is_pure(keys):
+                pass
+            case Apply(subquery=subquery) if is_pure(subquery):
+                pass
+            case _:
+                return relation
+        relation = relation.input
+
+
+class _Lifting:
+    def __init__(self, root: Relation, *, nested: bool) -> None:
+        self._outer = free_columns(root)
+        self._nested = nested and bool(self._outer) and is_repeatable(root)
+
+    def _is_correlated(self, value: Any) -> bool:
+        return bool(self._outer) and not self._outer.isdisjoint(walk.references(value))
+
+    def of(self, relation: Relation) -> Lifted | None:
+        """A part of the subquery. It keeps its columns, and gets those that the lifted conditions need."""
+        yield_point()
+        match relation:
+            case tree.Sort(input=inner):
+                return self.of(inner)
+            case tree.Project(outputs=outputs) if not walk.is_volatile(outputs):
+                return None if self._is_correlated(outputs) else self._project(relation)
+            case tree.Filter(input=inner, condition=condition):
+                below = self.of(inner)
+                return None if below is None else self._filtered(below, condition)
+        if not self._is_correlated(relation):
+            return Lifted(relation)
+        match relation if self._nested else None:
+            case tree.Join():
+                return self._join(relation)
+            case Apply(subquery=subquery) | Parameter(subquery=subquery) if not self._is_correlated(subquery):
+                return self._through(relation)
+            case tree.AllowedRows():
+                return self._through(relation)
+        return None
+
+    def _through(self, relation: Relation) -> Lifted | None:
+        below = self.of(relation.input)
+        return None if below is None else below._replace(relation=replace(relation, input=below.relation))
+
+    def _project(self, project: tree.Project) -> Lifted | None:
+        below = self.of(project.input)
+        if below is None:
+            return None
+        wanted = walk.references(below.conditions) & set(columns_of(below.relation)) - set(columns_of(project))
+        return below._replace(relation=tree.Project(below.relation, project.outputs + passing_on(sorted(wanted))))
+
+    def _parted(self, condition: Expression | None) -> tuple[list[Expression], list[Expression]] | None:
+        """The parts of a condition that stay, and those that are lifted; None if one can do neither."""
+        own: list[Expression] = []
+        lifted: list[Expression] = []
+        for part in walk.conjuncts(condition):
+            (lifted if self._is_correlated(part) else own).append(part)
+        return None if any(walk.is_volatile(part) or walk.has(part, LazyColumn) for part in lifted) else (own, lifted)
+
+    def _filtered(self, below: Lifted, condition: Expression) -> Lifted | None:
+        parted = self._parted(condition)
+        if parted is None:
+            return None
+        return Lifted(with_conditions(below.relation, parted[0]), (*below.conditions, *parted[1]), below.beside)
+
+    def _join(self, join: tree.Join) -> Lifted | None:
+        if join.kind == "right" and not join.lateral:
+            join = replace(join, kind="left", left=join.right, right=join.left)
+        left = None if join.kind in ("full", "right") else self.of(join.left)
+        if left is None:
+            return None
+        if not self._is_correlated((join.right, join.condition)):
+            return left._replace(relation=replace(join, left=left.relation))
+        uses_left = not walk.references((join.right, join.condition)).isdisjoint(columns_of(join.left))
+        if join.kind in ("semi", "anti") and not uses_left and not self._is_correlated(join.right):
+            return left._replace(beside=(*left.beside, join))
+        if join.kind in ("left", "anti"):  # whether a row has a partner would depend on the outer row
+            return None
+        right, parted = self.of(join.right), self._parted(join.condition)
+        if right is None or parted is None:
+            return None
+        if not set(columns_of(left.relation)).isdisjoint(columns_of(right.relation)):  # two copies of one subquery
+            return None
+        # A semi join becomes an inner one, because the lifted conditions need the columns of its right side.
+        joined = tree.Join("inner", left.relation, right.relation, walk.conjunction(parted[0]), join.lateral)
+        return Lifted(joined, (*left.conditions, *right.conditions, *parted[1]), left.beside + right.beside)

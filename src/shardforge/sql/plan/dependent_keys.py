@@ -1,0 +1,59 @@
+"""The keys of a grouping that its other keys determine. They are taken from a group's first row, and not compared.
+
+    SELECT p.*, min(price) FROM product p JOIN variant ... GROUP BY p.id, p.name   ->   the groups go by p.id alone
+
+That holds behind an outer join too: where it has put NULL in a primary key, it has done so in all columns of the table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.plan.logical import Apply, Parameter, Relation
+
+_PASSING = (tree.Filter, tree.AllowedRows, tree.Sort, tree.Limit, tree.Distinct, tree.Window, Apply, Parameter)
+
+
+def dependent_keys(aggregate: tree.Aggregate) -> set[ColumnId]:
+    """The columns of those keys that are computed from one table, whose primary key is among the other keys."""
+    found: set[ColumnId] = set()
+    if len(aggregate.keys) < 2 or aggregate.sets is not None or aggregate.grouping:
+        return found
+    plain = {column: value.column for column, value in aggregate.keys if isinstance(value, tree.ColumnRef)}
+    for table, attnums in _tables(aggregate.input):
+        primary = _primary_key(table)
+        deciding = {column: attnums[source] for column, source in plain.items() if attnums.get(source) in primary}
+        if not primary or set(deciding.values()) != primary:
+            continue
+        for column, value in aggregate.keys:
+            if column not in deciding and not walk.is_volatile(value) and walk.references(value) <= attnums.keys():
+                found.add(column)
+    return found
+
+
+def _primary_key(table: Table) -> set[int]:
+    """Its columns. A deferrable key does not count, and its index is not unique."""
+    keys = (index for index in table.indexes if index.is_primary_key and index.unique and index.state == "public")
+    return {part.column_id for index in keys for part in index.columns}
+
+
+def _tables(relation: Relation) -> Iterator[tuple[Table, dict[ColumnId, int]]]:
+    """The tables whose values a relation gives unchanged, each with the number that these columns have in it."""
+    yield_point()
+    match relation:
+        case tree.Scan(table=table, columns=columns):
+            yield table, dict(columns)
+        case tree.Join(kind=kind, left=left, right=right):
+            yield from _tables(left)
+            if kind not in ("semi", "anti"):
+                yield from _tables(right)
+        case tree.Project(input=inner, outputs=outputs):
+            passed = [(column, value.column) for column, value in outputs if isinstance(value, tree.ColumnRef)]
+            for table, attnums in _tables(inner):
+                yield table, {column: attnums[source] for column, source in passed if source in attnums}
+        case _ if isinstance(relation, _PASSING):
+            yield from _tables(relation.input)

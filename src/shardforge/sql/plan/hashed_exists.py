@@ -1,0 +1,57 @@
+"""An EXISTS that is no join, and that no index serves, keeps the keys of its rows and is not read for each outer row.
+
+WHERE a.owner = 0 OR EXISTS (SELECT FROM b WHERE b.code = a.id)   ->   a.id is sought among the values of b.code
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.plan import costs, nodes
+from shardforge.sql.plan.comparisons import equal_pairs
+from shardforge.sql.plan.context import PlanContext
+from shardforge.sql.plan.correlation import lifted_from
+from shardforge.sql.plan.costs import ALL
+from shardforge.sql.plan.logical import Relation, columns_of, is_pure
+from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.rules.unused import without_unused_columns
+
+_STARTUP_MAX: Final = 0.25
+"""A plan that spends more of its cost before its first row is not begun a second time."""
+
+
+def hashed_exists(context: PlanContext, root: Relation, plan: Node, outer: frozenset[ColumnId]) -> Node | None:
+    """What takes the place of the subquery's `plan`; None unless it depends on the `outer` columns by equalities."""
+    if "hashed_exists" in context.off or _is_narrowed(plan, outer) or not is_pure(root):
+        return None
+    found = lifted_from(root, has_values=False, nested=True)
+    if found is None or found.beside:
+        return None
+    pairs, rest = equal_pairs(found.conditions, set(outer), set(columns_of(found.relation)))
+    if rest or not pairs:
+        return None
+    keys = tuple((context.ids.take(), key) for _, key in pairs)
+    relation = tree.Project(found.relation, keys)
+    if "drop_columns" not in context.off:  # the scans have to pass on what only their conditions have used so far
+        relation = without_unused_columns(relation)
+    below = context.build(relation, ALL)
+    return nodes.KeptKeys(
+        columns=(),
+        rows=1.0,
+        cost=below.cost + below.rows * costs.KEEP,
+        input=below,
+        keys=tuple(tree.ColumnRef(column, key.type, key.typmod) for column, key in keys),
+        sought=tuple(value for value, _ in pairs),
+        at_once=below.startup > below.cost * _STARTUP_MAX,
+    )
+
+
+def _is_narrowed(plan: Node, outer: frozenset[ColumnId]) -> bool:
+    """Whether the outer row decides what is read. A catalog table may have an index for any condition."""
+    return any(
+        isinstance(node, nodes.VirtualTableScan)
+        or (isinstance(node, nodes.TableScan) and not outer.isdisjoint(walk.references(node.access)))
+        for node in nodes.all_below(plan)
+    )

@@ -1,0 +1,114 @@
+"""Window functions: over a sort of all rows, or over rows that come in order and are read only as far as needed.
+
+SELECT lag(x) OVER (ORDER BY id) FROM t ORDER BY id LIMIT 10
+SELECT * FROM (SELECT *, row_number() OVER (ORDER BY id) AS n FROM t) q WHERE n <= 10
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from shardforge.sql.bind import tree
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.plan import costs, nodes, steps
+from shardforge.sql.plan.comparisons import EQUAL, as_comparison, without_key
+from shardforge.sql.plan.context import PlanContext
+from shardforge.sql.plan.costs import ALL, Want, cost_of_first
+from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.sorts import rows_in
+from shardforge.sql.types import oids
+
+RANKS: Final = frozenset(("row_number", "rank", "dense_rank"))
+"""The functions that look at no later row, and whose values never fall within a partition."""
+SHIFTS: Final = {"lag": -1, "lead": 1}
+"""The functions that look at one other row, each with its direction."""
+_OF_FRAMES: Final = frozenset(("first_value", "last_value", "nth_value"))
+
+
+def plan_window(context: PlanContext, window: tree.Window, want: Want, conditions: Sequence[Expression] = ()) -> Node:
+    """A window. Only the rows that pass the `conditions` are needed."""
+    whole = context.build(window.input, ALL)
+    sorting = _node(window, whole, steps.blocking(whole, costs.sorting(whole.rows) + whole.rows * costs.KEEP))
+    if not (want.few or conditions) or "streamed_windows" in context.off:
+        return sorting
+    streamed = _streamed(context, window, want, conditions)
+    if streamed is None:
+        return sorting
+    is_cheaper = cost_of_first(streamed, steps.rows_to_read(context.estimates, streamed, want)) < sorting.cost
+    return streamed if is_cheaper else sorting
+
+
+def _node(window: tree.Window, below: Node, figures: dict[str, Any]) -> nodes.Window:
+    return nodes.Window(
+        columns=(*below.columns, *(column for column, _ in window.calls)),  # not always in the relation's order
+        input=below,
+        partition_by=window.partition_by,
+        order_by=window.order_by,
+        frame=window.frame,
+        calls=tuple(call for _, call in window.calls),
+        **figures,
+    )
+
+
+def _streamed(context: PlanContext, window: tree.Window, want: Want, conditions: Sequence[Expression]) -> Node | None:
+    """The window over an input that gives its order; None if there is none, or if all rows would be read anyway."""
+    early = all(_ends_early(call, window.frame) for _, call in window.calls)
+    last = _last_rank(window, conditions) if early and not window.partition_by else None
+    keys = (*_partition_order(window, want), *window.order_by)
+    shared = min(len(keys), len(want.order))
+    order = next((n for n in range(shared) if keys[n] != want.order[n]), shared)
+    ranked = math.inf if last is None else rows_in(last.bound, 0.0) + 1
+    rows = min(want.rows, ranked) if order or not want.order else ranked
+    if rows == math.inf or not (early or window.partition_by):
+        return None
+    partition = Want(keys[: len(window.partition_by)])
+    below = context.build(window.input, Want(keys, rows))
+    if keys and not below.order:
+        return None
+    below = steps.in_order(context.estimates, below, Want(keys, rows))
+    ahead = 1.0 if early else below.rows / context.estimates.groups((k.expression for k in partition.order), below.rows)
+    node = _node(window, below, steps.streaming(below, costs.KEEP) | {"order": order})
+    return replace(
+        node,
+        rows=min(node.rows, ranked),
+        startup=cost_of_first(node, ahead),
+        cost=cost_of_first(node, ranked),
+        streaming=nodes.Streaming(keys, early, last),
+    )
+
+
+def _ends_early(call: tree.WindowCall, frame: tree.Frame) -> bool:
+    """Whether the first values can be told from the first rows of a partition.
+
+    They are computed again when more rows have come, which an aggregate of users could notice.
+    """
+    if call.aggregate is not None:
+        return call.aggregate.proc < FIRST_USER_OID and frame.end != "unbounded_following"
+    return call.name in RANKS or call.name in SHIFTS or (call.name in _OF_FRAMES and frame.end != "unbounded_following")
+
+
+def _partition_order(window: tree.Window, want: Want) -> list[tree.SortKey]:
+    """An order that keeps partitions together. Any does, so it begins as the wanted one if it can."""
+    left, keys = list(window.partition_by), []
+    for key in want.order:
+        value = without_key(key.expression)[0]
+        if value not in left:
+            break
+        left.remove(value)
+        keys.append(key)
+    return keys + [tree.SortKey(value, descending=False, nulls_first=False) for value in left]
+
+
+def _last_rank(window: tree.Window, conditions: Sequence[Expression]) -> nodes.LastRank | None:
+    """The bound that a condition such as `row_number() <= 10` sets."""
+    ranks = {c: n for n, (c, call) in enumerate(window.calls) if call.aggregate is None and call.name in RANKS}
+    for comparison in filter(None, map(as_comparison, conditions)):
+        for strategy, rank, bound in (comparison, comparison.flipped()):
+            is_count = isinstance(bound, tree.Const | tree.Param) and bound.type in (oids.INT2, oids.INT4, oids.INT8)
+            if strategy <= EQUAL and is_count and isinstance(rank, tree.ColumnRef) and rank.column in ranks:
+                return nodes.LastRank(ranks[rank.column], bound)
+    return None

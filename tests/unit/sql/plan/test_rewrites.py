@@ -1,0 +1,169 @@
+"""A query for a few rows reads a few, whichever way it is written, and no rewrite changes an answer."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+import pytest
+
+from shardforge.sql.execute.operators import aggregation
+from shardforge.sql.plan.build import Builder
+from shardforge.sql.session.session import Session
+from tests.inprocess import run, run_script
+from tests.unit.sql.plan.rewrite_cases import EDGES, SCHEMA, first_rows_of_windows, nested_subqueries, rows_of
+
+ROWS = 500
+SHOP = f"""
+CREATE TABLE product (id int PRIMARY KEY, slug text UNIQUE, owner int, tags int[], doc jsonb);
+CREATE TABLE variant (id int PRIMARY KEY, product int, price int, code numeric);
+CREATE TABLE stock (id int PRIMARY KEY, variant int, warehouse int);
+INSERT INTO product SELECT g, 's' || g, g / 4, ARRAY[1, g], to_jsonb(g) FROM generate_series(1, {ROWS}) g;
+INSERT INTO variant SELECT g, g, g * 37 % 100, g % 50 FROM generate_series(1, {ROWS}) g;
+INSERT INTO stock SELECT g, g, g % 125 FROM generate_series(1, {ROWS}) g;
+CREATE INDEX ON product (owner); CREATE INDEX ON product (upper(slug)); CREATE INDEX ON variant (product);
+CREATE INDEX ON stock (variant); CREATE INDEX ON stock (warehouse);
+CREATE VIEW latest AS SELECT DISTINCT ON (owner) owner, id FROM product ORDER BY owner, id DESC;
+CREATE VIEW tagged AS SELECT id, unnest(tags) AS tag FROM product;
+CREATE VIEW named AS SELECT id, upper(slug) AS name, count(*) OVER (PARTITION BY upper(slug)) FROM product;
+ANALYZE; SET shardforge.columnar = off
+"""
+IN_STOCK = "EXISTS (SELECT 1 FROM stock s WHERE s.variant = v.id AND s.warehouse = 7 {} LIMIT 1)"
+OF_VARIANT = "EXISTS (SELECT 1 FROM variant v WHERE {} AND v.product = p.id LIMIT 1)"
+NESTED = OF_VARIANT.format(IN_STOCK.format(""))
+PAGE = "SELECT id FROM product p WHERE {} ORDER BY slug LIMIT 21"
+FOR_A_FEW_ROWS = {
+    "nested_subqueries": [
+        PAGE.format(NESTED),
+        PAGE.format(OF_VARIANT.format(f"EXISTS (SELECT FROM variant o WHERE o.id = v.id AND {IN_STOCK.format('')})")),
+        PAGE.format(OF_VARIANT.format(IN_STOCK.format("AND s.id = p.id"))),
+        PAGE.format(OF_VARIANT.format(IN_STOCK.format("AND p.owner > 1"))),
+        PAGE.format(OF_VARIANT.format("EXISTS (SELECT FROM stock s WHERE s.id = p.id AND s.warehouse = 7)")),
+        PAGE.format(OF_VARIANT.format("v.id IN (SELECT variant FROM stock WHERE warehouse = 7)")),
+        PAGE.format(OF_VARIANT.format("v.id < 9 AND NOT EXISTS (SELECT FROM stock WHERE id = v.id AND warehouse = 7)")),
+        PAGE.format(OF_VARIANT.format(f"v.id < 9 AND (v.price = 37 OR {IN_STOCK.format('')})")),
+        PAGE.format("EXISTS (SELECT FROM variant v JOIN stock s ON s.id = v.id AND v.product = p.id WHERE s.id < 5)"),
+        f"UPDATE product p SET doc = NULL WHERE {NESTED} RETURNING id",
+        f"DELETE FROM product p WHERE {NESTED} RETURNING id",
+    ],
+    "subqueries_as_joins": [
+        PAGE.format("EXISTS (SELECT FROM stock s WHERE s.id = p.id AND s.warehouse = 7 AND s.variant > p.owner)"),
+        PAGE.format("EXISTS (SELECT FROM stock s WHERE s.variant = p.id AND s.warehouse = 7 GROUP BY s.id)"),
+        f"SELECT v.id FROM stock o LEFT JOIN variant v ON v.price > o.id AND {IN_STOCK.format('')} WHERE o.id < 3",
+    ],
+    "push_conditions": [
+        "SELECT * FROM latest WHERE owner = 77",
+        "SELECT * FROM tagged WHERE id = 77 AND tag > 1",
+        "SELECT * FROM named WHERE name = 'S77'",
+    ],
+    "join_lookups,pass_equalities": [
+        "SELECT l.id FROM stock s JOIN latest l ON l.owner = s.id WHERE warehouse = 7",
+        "SELECT tag FROM stock s JOIN tagged t ON t.id = s.id WHERE warehouse = 7",
+        "SELECT tag FROM stock s LEFT JOIN tagged t ON t.id = s.id WHERE s.id = 7",
+    ],
+    "split_or": [
+        "SELECT p.id FROM product p JOIN variant v USING (id) WHERE owner = 1 AND price > 5 OR owner = 9 AND code > 5",
+        "SELECT p.id FROM product p LEFT JOIN variant v USING (id) WHERE owner = 1 OR owner = 9 AND code > 5",
+    ],
+    "drop_joins": [
+        "SELECT v.id FROM variant v LEFT JOIN stock s ON s.id > v.id * 100 WHERE v.id < 9 AND s.id IS NULL",
+    ],
+    "streamed_windows": [
+        "SELECT id, lag(tags) OVER (ORDER BY id), lead(id, 3) OVER (ORDER BY id) FROM product ORDER BY id LIMIT 10",
+        "SELECT owner, sum(id) OVER (ORDER BY owner DESC) FROM product ORDER BY owner DESC LIMIT 10",
+        "SELECT id, count(*) OVER (PARTITION BY owner) FROM product ORDER BY owner, id LIMIT 10",
+        "SELECT id FROM (SELECT id, row_number() OVER (ORDER BY slug) AS n FROM product) q WHERE n <= 10 AND n > 5",
+    ],
+}
+"""By the switches without which each reads a table."""
+
+
+async def answer_and_rows_read(session: Session, query: str, off: str) -> tuple[list, int]:
+    counted = "SELECT sum(seq_tup_read + idx_tup_fetch) FROM pg_stat_user_tables"
+    await run(session, f"SET shardforge.planner_off = '{off}'")
+    [[before]] = await run(session, counted)
+    rows = await rows_of(session, query)
+    [[after]] = await run(session, counted)
+    return rows, after - before
+
+
+async def test_queries_for_a_few_rows_read_no_table(session: Session) -> None:
+    await run_script(session, SHOP)
+    wrong = []
+    for switch, queries in FOR_A_FEW_ROWS.items():
+        for query in queries:
+            rows, read = await answer_and_rows_read(session, query, "")
+            expected, without = await answer_and_rows_read(session, query, switch)
+            assert rows == expected != [], query
+            if not read < ROWS / 5 < ROWS <= without:
+                wrong.append((query, read, without))
+    assert not wrong
+
+
+@pytest.mark.parametrize("source", ["variant v", "variant v JOIN stock s ON s.id = v.id"])
+async def test_an_exists_without_an_index_is_not_computed_again_for_each_row(session: Session, source: str) -> None:
+    await run_script(session, SHOP)
+    query = f"SELECT id FROM product p WHERE id < 80 AND (id = 70 OR EXISTS (SELECT FROM {source} WHERE code = p.id))"
+    assert sorted(await run(session, query)) == [(found,) for found in (*range(1, 50), 70)]
+    counts = re.findall(r"rows=(\d+) loops=(\d+)", str(await run(session, f"EXPLAIN ANALYZE {query}")))
+    assert ROWS <= max(int(rows) * int(loops) for rows, loops in counts) < 3 * ROWS
+
+
+async def test_an_exists_reads_no_further_than_the_keys_that_are_sought(session: Session) -> None:
+    await run_script(session, SHOP)
+    query = "SELECT bool_and(EXISTS (SELECT FROM variant v WHERE v.code = p.id)) FROM product p WHERE id < 9"
+    rows, read = await answer_and_rows_read(session, query, "")
+    assert (rows, read < ROWS / 5) == ([["t"]], True)
+
+
+async def test_a_grouping_by_a_primary_key_compares_no_other_column(
+    session: Session, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    compared, identity = [], aggregation.Aggregate
+    await run_script(session, SHOP)
+    monkeypatch.setattr(aggregation, "Aggregate", lambda node, rows: compared.append(node) or identity(node, rows))
+    query = "SELECT p.*, min(price) AS low FROM product p JOIN variant v USING (id) GROUP BY p.id ORDER BY low, slug"
+    rows = await run(session, f"{query} LIMIT 3")
+    assert [(len(node.keys), len(node.carried)) for node in compared] == [(1, 1)], "its stored row is not even decoded"
+    await run(session, "SET shardforge.planner_off = 'group_by_keys'")
+    assert await run(session, f"{query} LIMIT 3") == rows
+    assert len(compared[-1].keys) == 5
+
+
+async def test_rows_beyond_the_memory_give_the_same_answers(session: Session) -> None:
+    await run_script(session, SHOP)
+    session.context().work_memory = 20_000
+    await assert_alike(
+        session,
+        [
+            "SELECT p.*, count(*), array_agg(v.id) FROM product p JOIN variant v USING (id) GROUP BY p.id",
+            "SELECT id, lead(slug, 2) OVER w, sum(id) OVER w FROM product WINDOW w AS (ORDER BY id) LIMIT 5 OFFSET 450",
+            "SELECT id, EXISTS (SELECT FROM product o WHERE o.doc = to_jsonb(p.id * 8)) FROM product p WHERE id < 70",
+        ],
+    )
+
+
+async def test_the_plans_of_nested_subqueries_grow_with_their_depth(
+    session: Session, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    built, build, depth = [], Builder._build, 8
+    await run(session, "CREATE TABLE t (id int PRIMARY KEY, a int, b int UNIQUE)")
+    monkeypatch.setattr(Builder, "_build", lambda *args: built.append(None) or build(*args))
+    condition = "true"
+    for level in range(depth, 0, -1):
+        condition = f"EXISTS (SELECT FROM t t{level} WHERE t{level}.id = t{level - 1}.a AND {condition})"
+    await run(session, f"SELECT * FROM t t0 WHERE b < 5 AND {condition} ORDER BY id LIMIT 5")
+    assert len(built) < 15 * depth
+
+
+async def assert_alike(session: Session, queries: Iterable[str]) -> None:
+    for query in queries:
+        await run(session, "SET shardforge.planner_off = ''")
+        rows = await rows_of(session, query)
+        await run(session, "SET shardforge.planner_off = 'all'")
+        assert rows == await rows_of(session, query), query
+
+
+async def test_no_rewrite_changes_an_answer_at_its_edges(session: Session) -> None:
+    await run_script(session, SCHEMA)
+    await assert_alike(session, [*EDGES, *map(nested_subqueries, range(20)), *map(first_rows_of_windows, range(30))])
