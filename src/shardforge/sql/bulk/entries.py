@@ -203,6 +203,8 @@ class EntryMaker:
         return keys, row_keys, unique
 
     def _keys(self, block: Mapping[int, Column], count: int, *, with_primary: bool) -> pa.Array:
+        if any(part.grouped for part in self._index.columns):
+            return self._one_by_one(block, with_primary=with_primary)
         placing = self._own
         columns = placing + self._primary if with_primary else placing
         kind, place = self._space.kind, self._place
@@ -218,6 +220,14 @@ class EntryMaker:
             _, hashes = _hashed(block, placing, count)
             head = [b"h", _bytes_of(hashes >> np.uint16(10)), place]
         return _joined([*head, *(_encoded(block, column) for column in columns)], count)
+
+    def _one_by_one(self, block: Mapping[int, Column], *, with_primary: bool) -> pa.Array:
+        """Networks and ranges are encoded one after the other anyway, so the index's own encoder does it all."""
+        space = self._space
+        parts = self._own + self._primary if with_primary else self._own
+        encode = space.plural_key if with_primary else space.unique_key
+        rows = zip(*[python_values(block[part.attnum], part.oid) for part in (*parts, *self._shard)], strict=True)
+        return pa.array([encode(row[: len(parts)], row[len(parts) :]) for row in rows], pa.binary())
 
 
 def joined_columns(block: Mapping[int, Column], columns: Sequence[KeyPart], count: int) -> pa.Array:

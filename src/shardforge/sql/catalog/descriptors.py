@@ -30,6 +30,8 @@ ROWID_COLUMN = 2000
 
 ROWID_NAME = "(rowid)"
 
+CTID_COLUMN = -1
+
 FIRST_USER_OID = 16384
 """Smaller oids are PostgreSQL's own (pg_type, pg_proc, ...); ours are allocated from here on."""
 

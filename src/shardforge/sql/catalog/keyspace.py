@@ -7,6 +7,7 @@
 The primary index holds the rows; an entry of another holds the row's key. An entry of an index that is not unique, or
 that has a NULL in a unique one, ends with the primary key. PURE.
 A column with an `order` holds the sort key of its text. Callers give texts, and the shard key stays as it is.
+A `grouped` column holds what `regions` says. The bucket is then that of the columns before it, and of its group.
 
 A whole colocated table lies among everything that has a shard key. `owner` tells its keys from the others, and `onward`
 leads a scan from tenant to tenant (`Reader.scan_index`).
@@ -17,7 +18,7 @@ from __future__ import annotations
 import math
 import struct
 from collections.abc import Callable, Iterable, Sequence
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -31,9 +32,12 @@ from shardforge.encoding.storedtypes import kind_of
 from shardforge.encoding.term_keys import TermKeys
 from shardforge.errors import unsupported
 from shardforge.ids import Bounds
-from shardforge.scheduler.yielding import yield_point
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table
+from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Column, Index, IndexColumn, Table
+from shardforge.sql.catalog.regions import RegionKeys, region_keys
+from shardforge.sql.catalog.regions.ranges import RangeKeys
+from shardforge.sql.catalog.regions.stretches import Stretch
 from shardforge.sql.types.collation.values import key_type, keys_in, value_key
 from shardforge.storage.rows.key_columns import SORT_KEY, forms_of
 
@@ -75,6 +79,13 @@ def storage_number(table: Table) -> int:
     return table.storage_id or table.id
 
 
+def ctid_column(table: Table) -> int | None:
+    """The column whose values are the numbers of the ctids: the row number, or an integer that is the whole key."""
+    parts = table.indexes[0].columns
+    last = column_of(table, parts[-1].column_id)
+    return last.id if last.id == ROWID_COLUMN or (len(parts) == 1 and last.type_oid in (20, 21, 23)) else None
+
+
 _BYTEA: Final = 17
 _TERM_PARTS: Final = (IndexColumn(0, type_oid=21), IndexColumn(0, type_oid=_BYTEA))
 """The key columns of an inverted index: the number of the indexed column, and the term."""
@@ -82,6 +93,8 @@ _TERM_PARTS: Final = (IndexColumn(0, type_oid=21), IndexColumn(0, type_oid=_BYTE
 
 def _key_type(table: Table, part: IndexColumn) -> int:
     """The type of what keys have of a column."""
+    if part.grouped:
+        return _BYTEA
     return key_type(_value_type(table, part)) if part.order or part.sort_keys else _value_type(table, part)
 
 
@@ -123,6 +136,13 @@ def _picker(places: Sequence[int]) -> Callable[[Values], Values]:
     return itemgetter(slice(places[0], places[0] + 1) if places else slice(0))
 
 
+def _with_key_at(place: int, key: Callable[[Any], bytes], keyed: Callable[[Values], Values], values: Values) -> Values:
+    found = list(keyed(values))
+    if place < len(found) and found[place] is not None:
+        found[place] = key(found[place])
+    return found
+
+
 class _Fixed(NamedTuple):
     """The columns behind a key's prefix that have equal values in a span."""
 
@@ -149,6 +169,16 @@ class IndexSpace:
         """Replaces the texts among the first values of those columns by their sort keys, where any has an order."""
         if any(part.order for part in parts):
             self._keyed = keys_in([part.recorded_order for part in parts], [_value_type(table, part) for part in parts])
+        own = () if index.inverted else index.columns
+        self.regions = [region_keys(_value_type(table, part), grouped=part.grouped) for part in own]
+        """For each of its own columns that has regions, their keys."""
+        self._grouped: RegionKeys | None = None
+        self.placing = len(self.columns)
+        """The number of first columns that decide the bucket."""
+        for place, (part, known) in enumerate(zip(own, self.regions, strict=True)):
+            if part.grouped and known is not None:
+                self._grouped, self.placing = known, place + 1
+                self._keyed = partial(_with_key_at, place, known.key, self._keyed or tuple)
         ids = [] if index.inverted or index.scattered else [part.column_id for part in index.columns]
         shard_key = table.sharding.shard_key if table.sharding.kind == "colocated" else ()
         self.shard_key: tuple[int, ...] = shard_key if index.primary or set(shard_key) <= set(ids) else ()
@@ -187,9 +217,9 @@ class IndexSpace:
     def _entry_encoder(self, *, with_primary: bool) -> Callable[[Values, Values], bytes]:
         encode, keyed = self._encoder_of_keyed(with_primary=with_primary), self._keyed
         own = self.index.columns
-        if keyed is None or not (with_primary or any(part.order for part in own)):
+        if keyed is None or not (with_primary or any(part.order or part.grouped for part in own)):
             return encode
-        if len(own) == 1 and not with_primary:  # a read by one text is the commonest
+        if len(own) == 1 and own[0].order and not with_primary:  # a read by one text is the commonest
             key = value_key(own[0].recorded_order, _value_type(self.table, own[0]))
             return lambda values, shard: encode((None if values[0] is None else key(values[0]),), shard)
         return lambda values, shard: encode(keyed(values), shard)
@@ -204,6 +234,9 @@ class IndexSpace:
         columns = [*self.columns, *suffix]
         if self.kind == "range":
             direct = keys.key_encoder(columns, range_prefix(self._number, self.index.number))
+        elif self._grouped is not None:
+            whole = keys.key_encoder(columns)
+            return lambda values, shard: self._prefixes(values, shard)[0] + whole(values)
         else:
             direct = keys.hashed_key_encoder(columns, self._number, self.index.number, len(self.columns))
         return lambda values, shard: direct(values)
@@ -243,17 +276,33 @@ class IndexSpace:
             if encode is not None:
                 start = encode(equal if self._keyed is None else self._keyed(equal))
                 return [(start, prefix_end(start))]
+        elif len(equal) + 1 == self.placing and isinstance(self._grouped, RangeKeys):  # for exclusion constraints
+            ends = [None if limit is None else limit.value for limit in (low, high)]
+            return self.spans_in(equal, list(self._grouped.between(*ends)), shard)
         if self._has_shapes:
             limits = self._limits(equal, low, high)
             return [span for pair in limits for span in self._spans(equal, *pair, shard, not_null=not_null)]
         return self._spans(equal, low, high, shard, not_null=not_null)
+
+    def spans_in(self, equal: Values, stretches: Sequence[Stretch], shard: Values | None) -> list[Bounds]:
+        """The spans of entries whose first columns equal `equal` and whose next column is in one of the stretches."""
+        if self._keyed is not None:
+            equal = self._keyed(equal)
+        head = self._suffix(equal, None, None, not_null=False)[0] + _VALUES_START
+        oid, descending, _ = self.columns[len(equal)]
+        spans: list[Bounds] = []
+        for stretch in each(stretches):
+            start, end = stretch.behind(head, is_bytea=kind_of(oid) == "bytea", descending=descending)
+            placed = equal if stretch.placed_as is None else [*equal, stretch.placed_as]
+            spans += [(prefix + start, prefix + end) for prefix in self._prefixes(placed, shard)]
+        return spans
 
     def _beginning(self, count: int) -> keys.KeyEncoder | None:
         """The encoder of what entries begin with whose first columns are equal; None unless those columns decide it."""
         encode, own = None, len(self.columns)
         if self.kind == "range" and count <= own:
             encode = keys.key_encoder(self.columns[:count], range_prefix(self._number, self.index.number))
-        elif self.kind == "hash" and count == own:
+        elif self.kind == "hash" and count == own and self._grouped is None:
             encode = keys.hashed_key_encoder(self.columns, self._number, self.index.number)
         self._beginnings[count] = encode
         return encode
@@ -314,10 +363,13 @@ class IndexSpace:
             if None in shard:
                 return []
             return [keys.colocated_prefix(shard, self._shard_oids, number, index)]
-        if len(equal) >= len(self.columns):
-            bucket = keys.bucket_of(equal[: len(self.columns)], [oid for oid, _, _ in self.columns])
-            return [hash_prefix(bucket, number, index)]
-        return bucket_prefixes(number, index)
+        if len(equal) < self.placing:
+            return bucket_prefixes(number, index)
+        placed = list(equal[: self.placing])
+        if self._grouped is not None and placed[-1] is not None:
+            placed[-1] = self._grouped.group(placed[-1])
+        bucket = keys.bucket_of(placed, [oid for oid, _, _ in self.columns[: self.placing]])
+        return [hash_prefix(bucket, number, index)]
 
     def _suffix(
         self, equal: Values, low: Limit | None, high: Limit | None, *, not_null: bool

@@ -10,9 +10,11 @@ from shardforge.scheduler.yielding import each, parts
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import Limit
+from shardforge.sql.catalog.regions.stretches import united
+from shardforge.sql.execute.ctids import CtidSpans
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
 from shardforge.sql.execute.inverted import InvertedReader
-from shardforge.sql.plan.accesses import Access, Bound, Match
+from shardforge.sql.plan.accesses import Access, Bound, Match, Region
 from shardforge.sql.plan.table_forms import space_of
 from shardforge.txn.remote_filter import filter_of_owner
 
@@ -38,8 +40,12 @@ class AccessReader:
         self._low = self._bound(access.low, layout)
         self._high = self._bound(access.high, layout)
         self._shard = None if access.shard is None else [compile_expression(value, layout) for value in access.shard]
-        self.owns = self.space.owner() if access.whole else None
-        self.sieve = filter_of_owner(self.space) if access.whole else None
+        region = access.region
+        self._operand = None if region is None else compile_expression(region.value, layout)
+        self._ctids = CtidSpans(table) if region is not None and region.relation == "same row" else None
+        may_be_whole = access.whole or self._ctids is not None
+        self.owns = self.space.owner() if may_be_whole else None
+        self.sieve = filter_of_owner(self.space) if may_be_whole else None
         """The filter by which its scans seek past the rows of other tables."""
         self.inverted = InvertedReader(table, access, layout) if access.searches else None
         self.arms = [AccessReader(table, arm, layout) for arm in access.arms]
@@ -114,6 +120,8 @@ class AccessReader:
         """The spans of any other access, each once."""
         if self.access.whole:
             return self.space.whole() if self._shard is None else self._spans_of((), row, ctx)
+        if self.access.region is not None:
+            return united(self._spans_in(self.access.region, row, ctx))
         if not self._has_lists:
             return self._spans_of(tuple([match(row, ctx) for match in self._matches]), row, ctx)
         found: dict[Bounds, None] = {}
@@ -127,9 +135,32 @@ class AccessReader:
         high = None if self._high is None else self._high(row, ctx)
         if (low is not None and low.value is None) or (high is not None and high.value is None):
             return []
-        if None in values and sum([value is None for value in values]) > self._nulls:
+        if self._finds_nothing(values):
             return []
         return self.space.spans(values, low, high, self._shard_values(row, ctx), finds_null=True)
+
+    def _finds_nothing(self, values: tuple[Any, ...]) -> bool:
+        """Whether a value is NULL that IS NULL has not asked for."""
+        return None in values and sum([value is None for value in values]) > self._nulls
+
+    def _spans_in(self, region: Region, row: Any, ctx: Any) -> list[Bounds]:
+        """The spans of a region. They may overlap."""
+        assert self._operand is not None, "a region has one"
+        given = self._operand(row, ctx)
+        if given is None:
+            return []
+        operands = [one for one in each(given.elements) if one is not None] if region.many else [given]
+        if self._ctids is not None:
+            return self._ctids.of(operands)
+        keys = self.space.regions[len(self._matches)]
+        assert keys is not None, "the planner has chosen a column with regions"
+        stretches = [stretch for one in each(operands) for stretch in keys.stretches(region.relation, one)]
+        shard = self._shard_values(row, ctx)
+        spans: list[Bounds] = []
+        for values in each(self._combinations(row, ctx)):
+            if not self._finds_nothing(values):
+                spans += self.space.spans_in(values, stretches, shard)
+        return spans
 
 
 def _distinct(array: Any) -> tuple[Any, ...]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from shardforge.errors import unsupported
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import CTID_COLUMN, Table
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.dml.rowwriter import ctid_function, picker, stored_positions
@@ -20,8 +20,7 @@ from shardforge.telemetry.counters import COMPILED
 ROW_KEY: Final = 0
 """The column number that stands for a row's key."""
 TABLE_OID: Final = -6
-CTID: Final = -1
-_FACTS: Final = (CTID, XMIN, -3, -4, -5)
+_FACTS: Final = (CTID_COLUMN, XMIN, -3, -4, -5)
 """ctid, xmin, cmin, xmax, cmax."""
 _SPECIAL: Final = (ROW_KEY, STORED_ROW, TABLE_OID, *_FACTS)
 _FIELDS: Final = {ROW_KEY: KEY, STORED_ROW: ROW}
@@ -45,7 +44,7 @@ class RowReader:
             self._fields = codec.reader([position[attnum] if attnum > 0 else _FIELDS[attnum] for attnum in attnums])
         self.decode = codec.decoder([position[attnum] for attnum in stored])
         self._plain = not special
-        self._ctid = ctid_function(table) if CTID in special else None
+        self._ctid = ctid_function(table) if CTID_COLUMN in special else None
         self.has_xmin = XMIN in special
         self._key_last = special == [ROW_KEY] and attnums[-1] == ROW_KEY
         self._table = table

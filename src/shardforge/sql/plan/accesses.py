@@ -7,6 +7,7 @@ from typing import NamedTuple
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.bind.tree.node import tree_node
 from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.catalog.regions.stretches import Relation
 
 
 class Match(NamedTuple):
@@ -29,6 +30,15 @@ class Bound(NamedTuple):
     """The values of the following columns, for a row comparison."""
 
 
+class Region(NamedTuple):
+    """A key column stands in a relation to a value, or (`many`) to one of the elements of an array."""
+
+    relation: Relation
+    value: Expression
+    condition: Expression
+    many: bool = False
+
+
 class Search(NamedTuple):
     """A question to a column of an inverted index: `function` of an operator, whose other operand is `value`."""
 
@@ -39,6 +49,8 @@ class Search(NamedTuple):
     place: int
     value: Expression
     condition: Expression
+    many: bool = False
+    """Whether `value` is an array, of which any element may be that operand."""
 
 
 @tree_node
@@ -62,6 +74,8 @@ class Access:
     """The conditions that narrow it, also those that are checked again."""
     spans: int = 1
     """Seeks that it takes."""
+    region: Region | None = None
+    """Instead of bounds: where the next column is, or the ctids of the rows."""
     searches: tuple[Search, ...] = ()
     """The questions to an inverted index, instead of values and bounds."""
     arms: tuple[Access, ...] = ()
@@ -72,7 +86,7 @@ class Access:
     @property
     def whole(self) -> bool:
         """Whether everything is read."""
-        return not self.equal and self.low is None and self.high is None and not self.gathers
+        return not self.equal and self.low is None and self.high is None and self.region is None and not self.gathers
 
     @property
     def gathers(self) -> bool:

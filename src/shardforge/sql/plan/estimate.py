@@ -15,7 +15,7 @@ from shardforge.encoding.keys import key_encoder
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import CTID_COLUMN, Index, Table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.statistics import (
     ColumnStatistics,
@@ -34,7 +34,8 @@ from shardforge.sql.plan.comparisons import (
     without_key,
     without_relabel,
 )
-from shardforge.sql.plan.logical import Relation
+from shardforge.sql.plan.lazy import LazyColumn
+from shardforge.sql.plan.logical import Apply, Parameter, Relation
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.values import comparable
 from shardforge.sql.types.registry import type_by_oid
@@ -70,13 +71,15 @@ class Estimates:
         self._kept: dict[int, TableStatistics | None] = {}
         """After `finish`: the statistics of the tables that the statement reads."""
         self._sources: dict[ColumnId, _Source] = {}
+        self._copied: dict[ColumnId, ColumnId] = {}
+        """For a column that has the values of another, that other one. It may be in a subquery or in WITH."""
 
     def finish(self) -> None:
         """Planning is over. Keep the statistics that EXPLAIN needs, and let go of the catalog, which may be large."""
         assert self._catalog is not None, "a plan is finished once"
         known = self._catalog.statistics  # a read through the catalog would make the plan depend on them
         self._kept = {source.table.id: known.of(source.table) for source in each(self._sources.values())}
-        self._catalog = None
+        self._catalog, self._copied = None, {}
 
     def for_tables(self, tables: Mapping[int, Table], statistics: DatabaseStatistics) -> Estimates:
         """These finished estimates, with the statistics of other tables in the place of those with these oids."""
@@ -95,12 +98,18 @@ class Estimates:
             elif isinstance(node, (tree.Project, tree.Aggregate)):
                 for column, value in node.outputs if isinstance(node, tree.Project) else node.keys:
                     self.alias(column, value)
+            elif isinstance(node, tree.CteScan):
+                self._copied.update(node.columns)
+            elif isinstance(node, (Apply, Parameter)) and node.subquery.kind == "scalar":
+                self._copied[node.column] = node.subquery.query.outputs[0].column
 
     def alias(self, column: ColumnId, value: Expression) -> None:
         """A column has the values of an expression."""
         source = self._source(value)
         if source is not None:
             self._sources[column] = source
+        elif isinstance(value, tree.ColumnRef):
+            self._copied[column] = value.column
 
     def names(self) -> dict[ColumnId, str]:
         """The name, as table.column, of each column that has a table's values."""
@@ -137,6 +146,16 @@ class Estimates:
         column = without_relabel(without_key(expression)[0])
         return self._sources.get(column.column) if isinstance(column, tree.ColumnRef) else None
 
+    def is_ctid(self, expression: Expression | LazyColumn) -> bool:
+        """Whether an expression has the ctids that a scan has read."""
+        value = expression.ref if isinstance(expression, LazyColumn) else expression
+        column = value.column if isinstance(value, tree.ColumnRef) else None
+        seen: set[ColumnId] = set()  # a projection may keep the id of a column
+        while column is not None and column not in self._sources and column not in seen:
+            seen.add(column)
+            column = self._copied.get(column)
+        return column is not None and column in self._sources and self._sources[column].attnum == CTID_COLUMN
+
     def _statistics(self, expression: Expression) -> ColumnStatistics | None:
         source = self._source(expression)
         statistics = None if source is None else self._of_table(source.table)
@@ -148,7 +167,7 @@ class Estimates:
         if source is None:
             return 2.0 if expression.type == oids.BOOL else DEFAULT_DISTINCT
         rows = self.table_rows(source.table)
-        if any(_is_key(index, source.attnum) for index in source.table.indexes):
+        if source.attnum == CTID_COLUMN or any(_is_key(index, source.attnum) for index in source.table.indexes):
             return rows
         statistics = self._statistics(expression)
         if statistics is not None:

@@ -448,7 +448,8 @@ def same_definition(table: Table, index: Index, partition: Table, own: Index) ->
 
     def unordered(columns: tuple[IndexColumn, ...]) -> list[IndexColumn]:
         return [
-            replace(part, descending=False, nulls_first=False, order="", sort_keys="", digest="") for part in columns
+            replace(part, descending=False, nulls_first=False, order="", sort_keys="", digest="", grouped=False)
+            for part in columns
         ]
 
     columns, include = _columns_for(table, partition, index)

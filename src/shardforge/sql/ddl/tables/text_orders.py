@@ -1,4 +1,4 @@
-"""The order of texts that a table records for its keys and for its stored expressions."""
+"""What a table records about the form of its keys: above all the order of texts, also for its stored expressions."""
 
 from __future__ import annotations
 
@@ -11,13 +11,15 @@ from shardforge.errors import unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.collations import column_order, is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table, fields_of
-from shardforge.sql.catalog.keyspace import is_misplaced
+from shardforge.sql.catalog.keyspace import equal_places, is_misplaced
+from shardforge.sql.catalog.regions import has_regions
 from shardforge.sql.catalog.sharing.libraries import expressions_of, has_unchecked_expressions
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.collation.orders import is_of_icu, recorded, without_digest
 from shardforge.sql.types.collation.values import names_in
+from shardforge.versions import ClusterVersion
 
 
 def _order_of_part(ddl: Ddl, table: Table, part: IndexColumn) -> str:
@@ -77,13 +79,26 @@ def computing_orders(ddl: Ddl, table: Table, index: Index) -> tuple[str, ...]:
 
 
 def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
-    """An index whose entries are written anew, with the orders and the library that they get."""
+    """An index whose entries are written anew, with the orders, the groups and the library that they get."""
     if not index.name:
         return index
-    columns = tuple(with_order(ddl, table, part, index.method) for part in index.columns)
+    grouped = _place_to_group(ddl, table, index)
+    parts = (with_order(ddl, table, part, index.method) for part in index.columns)
+    columns = tuple(replace(part, grouped=place == grouped) for place, part in enumerate(parts))
     made = with_placement(table, replace(index, columns=columns, computed_by=None))
     orders = computing_orders(ddl, table, made)
     return replace(made, computed_by=orders) if orders or has_unchecked_expressions(table, made) else made
+
+
+def _place_to_group(ddl: Ddl, table: Table, index: Index) -> int | None:
+    """The first column of networks or ranges, in an index of a method that people choose to search among those."""
+    if index.method not in ("gist", "spgist", "brin") or ddl.store.coordinator.cluster_version < ClusterVersion.V0_6:
+        return None
+    guarded = equal_places(index)  # the guards of an exclusion constraint must not depend on the form of its index
+    for place, part in enumerate(index.columns):
+        if has_regions(part.type_oid) and place not in guarded and part.column_id not in table.sharding.shard_key:
+            return place
+    return None
 
 
 def with_placement(table: Table, index: Index) -> Index:

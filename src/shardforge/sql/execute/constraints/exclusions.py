@@ -4,8 +4,9 @@ The rows that a statement has written are compared with the others when it ends,
 each other when the columns with `=` are equal, so such a group of rows has one guard (`guarded`).
 
 Where the only other column is one of ranges with `&&`, the rows of a group do not overlap. In the order of the index
-each then ends before the next begins, and a new one need only be compared with its neighbour. Shapes are in the order
-of their left edges, and one need only be compared with those that reach it.
+each then ends before the next begins, and a new one need only be compared with its neighbour in each span: in each
+bucket, or in each class of widths. Shapes are in the order of their left edges, and one need only be compared with
+those that reach it.
 Source: PostgreSQL 15, src/backend/executor/execIndexing.c (check_exclusion_or_unique_constraint).
 """
 
@@ -180,7 +181,8 @@ class Exclusion(GuardedIndex):
         spans: list[Bounds] = []
         for row in each(gone if self._comparison.in_order else ()):
             values, shard = entries.values(row, run), entries.shard(row) or None
-            spans += entries.space.spans(values[:-1], Limit(values[-1], inclusive=True), None, shard, not_null=True)
+            if values[-1] is not None:
+                spans += entries.space.spans(values[:-1], Limit(values[-1], inclusive=True), None, shard, not_null=True)
         spans = sorted(set(spans))
         following: dict[bytes, bytes] = {}
         with PresentView(transaction):
@@ -258,7 +260,11 @@ class Exclusion(GuardedIndex):
     ) -> AsyncGenerator[_Stored, None]:
         """The rows that may exclude a new one. Ranges are read backwards, up to the first that begins before it."""
         are_ranges, key = self._comparison.in_order, self._comparison.key
-        for span in self._spans(new, since):
+        spans = self._spans(new, since)
+        if len(spans) > 1:  # most are empty, and one read finds out which
+            heads = await run.transaction.spans_many(spans, 1, reverse=are_ranges)
+            spans = [span for span, head in zip(spans, heads, strict=True) if head.pairs or head.rest is not None]
+        for span in spans:
             async with aclosing(self._rows_in(span, skipped, run)) as others:
                 async for other in others:
                     yield other
@@ -268,12 +274,15 @@ class Exclusion(GuardedIndex):
     def _spans(self, new: NewRow, since: NewRow | None) -> list[Bounds]:
         """Where the entries lie that may exclude a row. With `since`, they begin at that row's range."""
         entries, comparison = self._entries, self._comparison
+        equal, shard = new.values[: comparison.leading], entries.shard(new.row) or None
         low, high = comparison.limits(new.values)
         if comparison.in_order:
+            keys = entries.space.regions[-1]
+            if since is None and keys is not None and not keys.is_in_order:
+                return entries.space.spans_in(equal, list(keys.stretches("overlaps", new.values[-1])), shard)
             low = None if since is None else Limit(since.values[-1], inclusive=True)
             end = new.values[-1].upper  # a range that begins behind it cannot overlap this one
             high = None if end is None else Limit(Range(LOWER_INC | UPPER_INF, end, None), inclusive=True)
-        equal, shard = new.values[: comparison.leading], entries.shard(new.row) or None
         return entries.space.spans(equal, low, high, shard, not_null=comparison.in_order)
 
     async def _rows_in(self, span: Bounds, skipped: Container[bytes], run: Run) -> AsyncGenerator[_Stored, None]:

@@ -17,7 +17,8 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import WIDE_ROW, yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.walk import references
-from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Index, Table
+from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.keyspace import ctid_column
 from shardforge.sql.catalog.operator_classes import term_classes
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Function, compile_expression
@@ -85,10 +86,8 @@ def picker(offsets: Sequence[int]) -> Callable[[Sequence[Any]], Sequence[Any]]:
 
 def ctid_function(table: Table) -> Callable[[bytes, bytes], Tid]:
     """(a row's key, its stored value) -> its ctid."""
-    parts = table.indexes[0].columns
-    last = next(column for column in table.columns if column.id == parts[-1].column_id)
-    numbered = last.id == ROWID_COLUMN or (len(parts) == 1 and last.type_oid in (20, 21, 23))
-    number_of = row_codec(table).decoder([stored_positions(table)[last.id]]) if numbered else None
+    column = ctid_column(table)
+    number_of = None if column is None else row_codec(table).decoder([stored_positions(table)[column]])
     return lambda key, value: tid_of(key, None if number_of is None else number_of(value)[0])
 
 

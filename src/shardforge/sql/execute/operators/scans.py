@@ -63,7 +63,7 @@ class TableScanOperator(Operator):
         node, access = self.node, self.access
         if not access.primary or node.access.point:
             return None
-        place = access.space.place() if node.access.whole else None
+        place = None if access.owns is None else access.space.place()
         if node.condition is None and place is None:
             return None
         attnum_of = dict(zip(node.columns, node.attnums, strict=True))
@@ -245,6 +245,8 @@ def _depends_on(scan: TableScanOperator, given: list[tuple[ColumnId, int]]) -> b
     if access.whole or access.searches or (access.point and not scan.access.single):
         return False
     bounds = [bound.expression for bound in (access.low, access.high) if bound is not None]
+    if access.region is not None:
+        bounds.append(access.region.value)
     values = (*[match.expression for match in access.equal], *bounds, *(access.shard or ()))
     if may_wait(values):
         return False

@@ -1,4 +1,4 @@
-"""The path through each index: equalities on its first columns, then a range on the next one. Also unions of them.
+"""The path through each index: equalities on its first columns, then a range or a region of the next one. Also unions.
 
 The entries of an index that is not unique end with the primary key, so the range may also be on a column of that.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import islice
 from typing import Final
 
 from shardforge.encoding.keys import BUCKETS, is_shape, width_classes
@@ -17,14 +18,16 @@ from shardforge.sql.bind.tree import Expression
 from shardforge.sql.bind.tree.node import tree_node
 from shardforge.sql.catalog.descriptors import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.regions import RegionKeys
 from shardforge.sql.plan import costs
-from shardforge.sql.plan.accesses import Access, Bound, Match
+from shardforge.sql.plan.accesses import Access, Bound, Match, Region
 from shardforge.sql.plan.comparisons import EQUAL, GREATER_EQUAL, LESS_EQUAL, arms_of
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.estimate import BOUND_SHARE, DEFAULT_DISTINCT, SEARCH_SHARE, list_size
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, guard_for, joined
 from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.inverted import inverted_access
+from shardforge.sql.plan.paths.regions import ctid_regions, regions_of
 from shardforge.sql.plan.paths.shapes import Edge
 from shardforge.sql.plan.paths.terms import Places, Term, terms_of
 from shardforge.sql.types.collation.orders import recorded
@@ -32,6 +35,9 @@ from shardforge.sql.types.collation.orders import recorded
 _ROWS_MIN: Final = 200.0
 """Reading a whole table costs at least so many rows: it may have grown since it was sampled, and a serializable
 transaction that reads all of it conflicts with every writer."""
+_WIDE_SHARE: Final = 0.3
+"""The share of entries in a region that is open at one end."""
+_REGIONS_MAX: Final = 4
 _ARMS_MAX: Final = 2000
 _UNIONS_MAX: Final = 4
 _BESIDE_ARMS_MAX: Final = 16
@@ -135,6 +141,10 @@ def _index_paths(context: PlanContext, places: Places, conditions: Sequence[Expr
     terms = terms_of(places, conditions)
     sure = [term for term in terms if term.guard is None]
     guarded = {term.place for term in terms if term.guard is not None}
+    for region in islice(ctid_regions(places, conditions, context.estimates), _REGIONS_MAX):
+        rows = list_size(region.value) if region.many else 1.0
+        access = Access(scan.table.indexes[0], region=region, asked=(region.condition,))
+        yield Path(access, max(rows, 1.0), rows, frozenset((id(region.condition),)))
     for index in scan.table.indexes:
         yield_point()
         if index.state != "public" and not index.primary:
@@ -167,7 +177,7 @@ class _IndexPaths:
         conditions: Sequence[Expression],
     ) -> None:
         self._estimates, self._places, self._index, self._guard = context.estimates, places, index, guard
-        self._table = places.scan.table
+        self._table, self._conditions = places.scan.table, conditions
         self._space, self._parts, self._numbers = places.keys_of(index)
         self._statistics = context.estimates.of_index(self._table, index)
         self._rows = context.estimates.table_rows(self._table)
@@ -188,18 +198,45 @@ class _IndexPaths:
             yield Path(access, max(self._rows * SEARCH_SHARE, 1.0), access.spans, frozenset(map(id, used)), self._guard)
 
     def spanned(self, terms: Sequence[Term]) -> Iterator[Path]:
-        """The path through an ordered index."""
-        index, own = self._index, len(self._index.columns)
-        space = self._space
+        """The paths through an ordered index."""
+        index, space = self._index, self._space
         shard = _shard_terms(space, terms)
-        terms = [*(shard or ()), *terms]  # a key has one value of a column: any other term on it stays a condition
-        equal, low, high = _matched(self._numbers, self._parts, own, terms)
-        if (space.kind == "colocated" and shard is None) or (index.primary and not (equal or low or high or shard)):
+        if space.kind == "colocated" and shard is None:
             return
-        if not (equal or low or high or shard or self._narrowing or self._implied):  # it can only give an order
+        terms = [*(shard or ()), *terms]  # a key has one value of a column: any other term on it stays a condition
+        equal, low, high = _matched(self._numbers, self._parts, len(index.columns), terms)
+        keys = space.regions[len(equal)] if len(equal) < len(space.regions) else None
+        if keys is not None:
+            for region in islice(regions_of(self._places, self._numbers[len(equal)], self._conditions), _REGIONS_MAX):
+                yield self._within(self._between(equal, None, None, shard), region, keys)
+            if not keys.is_in_order:
+                low = high = None
+        if equal or low or high or shard or (not index.primary and (self._narrowing or self._implied)):
+            yield self._between(equal, low, high, shard)
+        elif not index.primary:  # it can only give an order
             spans = BUCKETS if space.kind == "hash" else 1
             yield Path(Access(index, spans=spans), max(self._rows, 1.0), spans, guard=self._guard)
-            return
+
+    def _within(self, path: Path, region: Region, keys: RegionKeys) -> Path:
+        """A path of equalities, narrowed to a region of the next column."""
+        space, access = self._space, path.access
+        placed, spread = keys.count(region.relation)
+        if len(access.equal) + 1 < space.placing:
+            placed, spread = 0, placed + spread
+        buckets = access.spans if spread else 1
+        operands = list_size(region.value) if region.many else 1.0
+        share = min(operands * (SEARCH_SHARE if keys.is_narrow(region.relation) else _WIDE_SHARE), 1.0)
+        return Path(
+            replace(access, region=region, asked=(*access.asked, region.condition), spans=buckets),
+            max(path.entries * share, 1.0),
+            path.seeks / access.spans * operands * (placed + spread * buckets),
+            path.used | {id(region.condition)},
+            path.guard,
+        )
+
+    def _between(self, equal: Sequence[Term], low: Term | None, high: Term | None, shard: list[Term] | None) -> Path:
+        """The path of equalities and bounds."""
+        index, own, space = self._index, len(self._index.columns), self._space
         complete = len(equal) >= own
         point = complete and index.unique and not any(term.null for term in equal)
         taken = [*equal, *(term for term in (low, high) if term is not None), *(shard or ())]
@@ -213,7 +250,7 @@ class _IndexPaths:
             point=point,
             conditions=tuple((exact | {id(condition): condition for condition in self._implied}).values()),
             asked=tuple({id(term.condition): term.condition for term in taken}.values()),
-            spans=1 if complete or space.kind != "hash" else BUCKETS,
+            spans=1 if len(equal) >= space.placing or space.kind != "hash" else BUCKETS,
         )
         keys = math.prod(list_size(term.value) for term in equal if term.many)
         seeks = keys * access.spans
@@ -222,7 +259,7 @@ class _IndexPaths:
         used = frozenset(id(condition) for condition in (*(term.condition for term in taken), *self._narrowing))
         guard = joined("and", (self._guard, *(term.guard for term in taken if term.guard is not None)))
         entries = keys if point else self._entries(equal[:own], taken[min(len(equal), own) :], keys)
-        yield Path(access, max(entries, 1.0), seeks, used, guard)
+        return Path(access, max(entries, 1.0), seeks, used, guard)
 
     def _entries(self, equal: Sequence[Term], others: Sequence[Term], keys: float) -> float:
         estimates = self._estimates

@@ -23,6 +23,8 @@ def ordered(places: Places, access: Access, terms: Sequence[Term], keys: Sequenc
         return access, 0
     if any(is_shape(part.type_oid) for part in index.columns):
         return access, 0
+    if not all(keys is None or keys.is_in_order for keys in places.keys_of(index).space.regions):
+        return access, 0
     if table.sharding.kind == "colocated" and index.primary and access.shard is None:
         return access, 0
     fixed = {term.place for term in terms if term.strategy == EQUAL and not term.many and term.guard is None}
@@ -52,4 +54,4 @@ def ordered(places: Places, access: Access, terms: Sequence[Term], keys: Sequenc
         given += 1
     if backwards is None:  # no key needs the index
         return access, given if given == len(keys) else 0
-    return replace(access, reverse=backwards, merged=access.spans > 1), given
+    return replace(access, reverse=backwards, merged=access.spans > 1 or access.region is not None), given

@@ -253,4 +253,4 @@ def _rivals(chosen: Path, paths: Sequence[Path]) -> list[Path]:
 
 
 def _has_values(access: Access) -> bool:
-    return bool(access.low or access.high or access.gathers)
+    return bool(access.low or access.high or access.region or access.gathers)

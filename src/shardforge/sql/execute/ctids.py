@@ -1,0 +1,45 @@
+"""Where the rows with some ctids are (`types.tid`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from shardforge.ids import Bounds
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
+from shardforge.sql.catalog.keyspace import Limit, column_of, ctid_column, table_finder
+from shardforge.sql.plan.table_forms import space_of
+from shardforge.sql.types import oids
+from shardforge.sql.types.tid import NUMBER_MAX, Tid
+
+
+class CtidSpans:
+    """The spans of one table. Requires: its `ctid_column`, if it has one, decides a row's whole key."""
+
+    def __init__(self, table: Table) -> None:
+        space = self._space = space_of(table, table.indexes[0])
+        self._table_of = table_finder([table])
+        number = ctid_column(table)
+        self._is_numbered = number is not None
+        self._digested: list[Bounds] = []
+        """Where the rows are whose ctids are digests of their keys."""
+        if number is None or (number != ROWID_COLUMN and space.kind == "colocated"):
+            self._digested = space.whole()
+        elif number != ROWID_COLUMN:
+            self._digested = space.spans(high=Limit(0, inclusive=False))
+            if column_of(table, number).type_oid == oids.INT8:
+                self._digested += space.spans(low=Limit(NUMBER_MAX, inclusive=False))
+
+    def of(self, ctids: Iterable[Tid]) -> list[Bounds]:
+        """Spans that have these rows. They may overlap."""
+        keys: list[bytes] = []
+        may_be_digest = False
+        for ctid in ctids:
+            yield_point()
+            if not ctid.key:
+                may_be_digest |= ctid.key is None
+                if self._is_numbered:
+                    keys.append(self._space.unique_key((ctid.number,), (ctid.number,)))
+            elif self._table_of(ctid.key) is not None:  # it may have been read from another table
+                keys.append(ctid.key)
+        return [(key, key + b"\x00") for key in keys] + (self._digested if may_be_digest else [])

@@ -1,0 +1,94 @@
+"""Conditions that select a region of an index (`catalog.regions`): `net >> $1`, `during && $1`, `ctid = $1`.
+
+The other operand may also be each element of an array, as in `address <<= ANY ($1)`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import cache
+from typing import Final
+
+from shardforge.sql import pgdata
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.descriptors import CTID_COLUMN, ROWID_COLUMN
+from shardforge.sql.catalog.keyspace import ctid_column
+from shardforge.sql.catalog.regions.stretches import Relation
+from shardforge.sql.plan.accesses import Region
+from shardforge.sql.plan.estimate import Estimates
+from shardforge.sql.plan.paths.terms import Places
+
+_Sides = tuple[Relation | None, Relation | None]
+"""What a function says of its first argument, and what of its second."""
+
+_OF_RANGES: Final[dict[str, _Sides]] = {
+    "overlaps": ("overlaps", "overlaps"),
+    "adjacent": ("adjacent", "adjacent"),
+    "contains": ("contains", "within"),
+    "contained_by": ("within", "contains"),
+    "before": ("before", "after"),
+    "after": ("after", "before"),
+    "overleft": ("ends no later", "ends no earlier"),
+    "overright": ("starts no earlier", "starts no later"),
+}
+_BY_SOURCE: Final[dict[str, _Sides]] = {
+    "network_sub": ("strictly within", "strictly contains"),
+    "network_subeq": ("within", "contains"),
+    "network_sup": ("strictly contains", "strictly within"),
+    "network_supeq": ("contains", "within"),
+    "network_overlap": ("overlaps", "overlaps"),
+    "range_contains_elem": ("has element", None),
+    "multirange_contains_elem": ("has element", None),
+    "elem_contained_by_range": (None, "has element"),
+    "elem_contained_by_multirange": (None, "has element"),
+    "tideq": ("same row", "same row"),
+    **{
+        form.format(name): sides
+        for name, sides in _OF_RANGES.items()
+        for form in ("range_{}", "range_{}_multirange", "multirange_{}_range", "multirange_{}_multirange")
+    },
+}
+
+
+@cache
+def _sides_of(proc: int) -> _Sides:
+    row = pgdata.proc_by_oid(proc)
+    return (None, None) if row is None else _BY_SOURCE.get(row.prosrc, (None, None))
+
+
+def _regions(places: Places, conditions: Sequence[Expression]) -> Iterator[tuple[Expression, Region]]:
+    """Each operand that a condition confines to a region, with that region."""
+    for condition in conditions:
+        match condition:
+            case tree.Call(proc=proc, args=(left, right)):
+                for relation, own, other in zip(_sides_of(proc), (left, right), (right, left), strict=True):
+                    if relation is not None and places.is_known(other):
+                        yield own, Region(relation, other, condition)
+            case tree.ScalarArrayOp(proc=proc, left=left, array=array, use_or=True):
+                if (relation := _sides_of(proc)[0]) is not None and places.is_known(array):
+                    yield left, Region(relation, array, condition, many=True)
+
+
+def regions_of(places: Places, number: int, conditions: Sequence[Expression]) -> Iterator[Region]:
+    """The regions to which the conditions confine one place."""
+    for own, region in _regions(places, conditions):
+        if (place := places.of(own)) is not None and place.number == number:
+            yield region
+
+
+def ctid_regions(places: Places, conditions: Sequence[Expression], estimates: Estimates) -> Iterator[Region]:
+    """The regions of the primary index that the conditions name by the ctids of their rows."""
+    scan = places.scan
+    ctid = next((column for column, attnum in scan.columns if attnum == CTID_COLUMN), None)
+    if ctid is None:
+        return
+    number = ctid_column(scan.table)
+    if number is not None and not set(scan.table.sharding.shard_key) <= {number}:  # a number does not tell the tenant
+        return
+    for own, region in _regions(places, conditions):
+        if isinstance(own, tree.ColumnRef) and own.column == ctid:
+            # A digest from a client may take a scan of the table, which a join must not repeat for each row.
+            is_repeated = not region.many and walk.references(region.value) and not estimates.is_ctid(region.value)
+            if number == ROWID_COLUMN or not is_repeated:
+                yield region
