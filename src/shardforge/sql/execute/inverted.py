@@ -11,11 +11,12 @@ from typing import Any, Final
 
 from shardforge import limits
 from shardforge.ids import Bounds
+from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.context import BATCH_ROWS, Run
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
-from shardforge.sql.functions.inverted import Question, Some, Term, every, term_class
+from shardforge.sql.functions.inverted import Question, Some, Term, either, every, term_class
 from shardforge.sql.plan.accesses import Access, Search
 from shardforge.txn.scan import Scan
 
@@ -35,7 +36,7 @@ class InvertedReader:
         self.rows = IndexSpace(table, table.indexes[0])
         self._space = IndexSpace(table, access.index)
         self._searches = [(search, compile_expression(search.value, layout)) for search in access.searches]
-        only = access.searches[0] if len(access.searches) == 1 else None
+        only = access.searches[0] if len(access.searches) == 1 and not access.searches[0].many else None
         self._is_exact = None if only is None else term_class(only.term_class, only.type_oid).is_exact
         self.may_settle = None if only is None or self._is_exact is None else only.condition
         """The condition that needs no check in the executions in which the reader `is_exact`."""
@@ -52,7 +53,9 @@ class InvertedReader:
             value = value_of(row, run)
             if value is None:
                 return False, None
-            asked.append(_numbered(self._ask(search)(run.eval, value), search.column))
+            ask = self._ask(search)
+            operands = [one for one in each(value.elements) if one is not None] if search.many else [value]
+            asked.append(_numbered(either([ask(run.eval, one) for one in each(operands)]), search.column))
         return True, every(asked)
 
     @staticmethod

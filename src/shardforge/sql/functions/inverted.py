@@ -15,14 +15,19 @@ from dataclasses import dataclass, field
 from functools import cache, lru_cache
 from hashlib import blake2b
 from itertools import product, takewhile
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from shardforge.encoding.keys import key_encoder
 from shardforge.encoding.letters import lower
 from shardforge.encoding.storedtypes import element_of
+from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.contrib import pg_trgm
+from shardforge.sql.types.contrib.query_int import query_tree
 from shardforge.sql.types.contrib.vector_classes import DISTANCES
 from shardforge.sql.types.textsearch import Both, Word, parse_query
+
+if TYPE_CHECKING:
+    from shardforge.sql.types.json.jsonpath import PathNode
 
 TERM_BYTES_MAX: Final = 128
 """Longer terms are kept by a digest."""
@@ -124,11 +129,68 @@ def _all_terms(terms: Callable[[Any], Iterable[bytes]]) -> Ask:
     return lambda _context, value: every(map(Term, terms(value)))
 
 
+_Keys: TypeAlias = tuple[str, ...] | None
+"""The keys above some items of a document; None where they are not known."""
+_LITERALS: Final = {"true": True, "false": False, "null": None}
+_DEPTH_MAX: Final = 50
+
+
+@dataclass(frozen=True, slots=True)
+class _JsonPaths:
+    """The questions of jsonpath. `has_keys`: the class has terms for keys and scalars, instead of whole paths."""
+
+    has_keys: bool
+
+    def of_predicate(self, node: PathNode, current: _Keys, depth: int = 0) -> Question:
+        """What a document has if the predicate is true. `current` is where `@` is."""
+        if depth > _DEPTH_MAX:
+            return None
+        if node.kind in ("&&", "||"):
+            parts = [self.of_predicate(part, current, depth + 1) for part in node.parts]
+            return every(parts) if node.kind == "&&" else either(parts)
+        if node.kind == "exists":
+            return self.of_path(node.parts[0], current, depth)
+        for path, other in (node.parts, node.parts[::-1]) if node.kind == "==" else ():
+            if other.kind in ("string", "number", *_LITERALS):
+                return self.of_path(path, current, depth, other)
+        return None
+
+    def of_path(self, node: PathNode, current: _Keys, depth: int = 0, equal: PathNode | None = None) -> Question:
+        """What a document has if the path selects an item, which is `equal` to a literal if one is given."""
+        base, *steps = node.parts if node.kind == "path" else (node,)
+        if base.kind not in ("$", "@"):
+            return None
+        keys, asked = () if base.kind == "$" else current, []
+        for step in each(steps):
+            if step.kind == "key":
+                keys = None if keys is None else (*keys, str(step.value))
+                asked.append(_has_key(None, str(step.value)) if self.has_keys else None)
+            elif step.kind == "?":
+                asked.append(self.of_predicate(step.parts[0], keys, depth + 1))
+            elif step.kind in (".*", ".**"):
+                keys = None
+            elif step.kind not in ("[*]", "[]"):  # a method makes items that are not in the document
+                return every(asked)
+        return every([*asked, None if equal is None else self._of_scalar(keys, _LITERALS.get(equal.kind, equal.value))])
+
+    def _of_scalar(self, keys: _Keys, value: Any) -> Question:
+        if self.has_keys:  # a string in an array has another term than one in an object
+            return either(Term(term) for element in (True, False) for term in _json_terms(value, element=element))
+        path = None if keys is None else b"".join([key.encode() + b"\0" for key in keys])
+        return None if path is None else every(map(Term, _json_paths(value, path)))
+
+
 def _jsonb(terms: Callable[[Any], Iterable[bytes]], *, keys: bool) -> TermClass:
     def of_value(value: Any) -> Iterable[bytes]:
         return terms(value.value)
 
-    asks = {("jsonb_contains", 0): _all_terms(of_value), ("jsonb_contained", 1): _all_terms(of_value)}
+    paths = _JsonPaths(keys)
+    asks: dict[tuple[str, int], Ask] = {
+        ("jsonb_contains", 0): _all_terms(of_value),
+        ("jsonb_contained", 1): _all_terms(of_value),
+        ("jsonb_path_exists_opr", 0): lambda _context, path: paths.of_path(path.root, None),
+        ("jsonb_path_match_opr", 0): lambda _context, path: paths.of_predicate(path.root, None),
+    }
     if keys:
         asks |= {
             ("jsonb_exists", 0): _has_key,
@@ -147,11 +209,20 @@ def _array(type_oid: int) -> TermClass:
     def terms(value: Any) -> Iterable[bytes]:
         return [_short(encode((item,))) for item in value.elements if item is not None]
 
+    def of_query(tree: tuple[Any, ...], depth: int = 0) -> Question:
+        """For intarray's query_int."""
+        if tree[0] == "word":
+            return Term(encode((int(tree[1]),)))
+        if tree[0] == "!" or depth > _DEPTH_MAX:
+            return None
+        return (every if tree[0] == "&" else either)([of_query(part, depth + 1) for part in tree[1:]])
+
     contains = _all_terms(terms)
     asks = {("arraycontains", 0): contains, ("arraycontained", 1): contains, ("array_eq", 0): contains}
     for place in (0, 1):
         asks["arrayoverlap", place] = lambda _context, value: either(map(Term, terms(value)))
         asks["_int_overlap", place] = asks["arrayoverlap", place]
+    asks["boolop", 0] = asks["rboolop", 1] = lambda _context, query: of_query(query_tree(query))
     return TermClass(
         terms, asks | {("array_eq", 1): contains, ("_int_contains", 0): contains, ("_int_contained", 1): contains}
     )
@@ -216,6 +287,14 @@ def _like_in_any_case(_context: Any, pattern: str) -> Question:
     return every(either(Term("".join(spelling).encode()) for spelling in same) for same in spellings)
 
 
+def _regex(*, any_case: bool) -> Ask:
+    def ask(context: Any, regex: str) -> Question:
+        patterns, like = pg_trgm.like_patterns(regex, any_case=any_case), _like_in_any_case if any_case else _like
+        return None if patterns is None else either([like(context, pattern) for pattern in patterns])
+
+    return ask
+
+
 def _alike(setting: str) -> Ask:
     def ask(context: Any, text: str) -> Question:
         pieces = tuple(Term(term) for term in sorted(_text_terms(text)))
@@ -230,6 +309,8 @@ _TRIGRAMS: Final = TermClass(
     {
         ("textlike", 0): _like,
         ("texticlike", 0): _like_in_any_case,
+        ("textregexeq", 0): _regex(any_case=False),
+        ("texticregexeq", 0): _regex(any_case=True),
         ("texteq", 0): _all_terms(_text_terms),
         ("texteq", 1): _all_terms(_text_terms),
         ("similarity_op", 0): _alike("pg_trgm.similarity_threshold"),
@@ -269,6 +350,10 @@ def _matching(context: Any, query: str) -> Question:
     return _below(context, ".".join(plain))
 
 
+def _matching_any(context: Any, queries: Any) -> Question:
+    return either(_matching(context, query) for query in each(queries.elements) if query is not None)
+
+
 _LTREE: Final = TermClass(
     _ltree_terms,
     {
@@ -277,6 +362,9 @@ _LTREE: Final = TermClass(
         ("ltree_isparent", 0): _above,
         ("ltree_risparent", 1): _above,
         ("ltree_eq", 0): lambda _context, path: Term(_short(b"e" + path.encode())),
+        ("ltree_eq", 1): lambda _context, path: Term(_short(b"e" + path.encode())),
+        ("lt_q_regex", 0): _matching_any,
+        ("lt_q_rregex", 1): _matching_any,
         ("ltq_regex", 0): _matching,
         ("ltq_rregex", 1): _matching,
     },

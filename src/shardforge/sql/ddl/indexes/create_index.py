@@ -16,7 +16,7 @@ from shardforge.ids import TableId
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table, View
 from shardforge.sql.catalog.indexes import NEAREST
 from shardforge.sql.catalog.object_names import refuse_own_class, require_method
-from shardforge.sql.catalog.operator_classes import class_named, default_class
+from shardforge.sql.catalog.operator_classes import class_named, class_of, default_class
 from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
@@ -38,6 +38,8 @@ _SINGLE: Final = ("hash", "spgist", *NEAREST)
 """The access methods whose indexes have one column."""
 _IN_ORDER: Final = ("gist", "spgist", "brin", "bloom")
 """The access methods whose indexes are kept in the order of their columns, unless GIN's classes fit."""
+_WITHOUT_EFFECT: Final = (("gist", "gist__ltree_ops"), ("gist", "tsquery_ops"))
+"""The operator classes of which no index answers any operator."""
 
 
 async def create_index(ddl: Ddl, node: Node) -> str:
@@ -105,7 +107,20 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
         check_kept(index)
     table = with_text_order(ddl, table, build.with_index(table, index))
     index = renewed(ddl, table, index)
+    _report_limits(ddl, index)
     return build.replace_index(table, index), index
+
+
+def _report_limits(ddl: Ddl, index: Index) -> None:
+    """Send a notice for each purpose that the index serves in PostgreSQL, and not here."""
+    for part in index.columns:
+        used = class_of(index.method, part)
+        if used is not None and (index.method, used.opcname) in _WITHOUT_EFFECT:
+            message = f'index "{index.name}" does not speed up the operators of class "{used.opcname}"'
+            ddl.notice(message, detail="Queries with these operators read the table.")
+    if index.method in ("brin", "bloom") and len(index.columns) > 1:
+        message = f'index "{index.name}" serves only queries with a condition on its first column'
+        ddl.notice(message, detail="It is kept in the order of its columns. The others need indexes of their own.")
 
 
 def check_kept(index: Index) -> None:

@@ -24,6 +24,13 @@ from shardforge.sql.types.values import Array
 _WORD: Final = re.compile(r"[^\W_]+")
 _IN_WORD: Final = re.compile(r"[^\W_]*+")
 _BETWEEN: Final = re.compile(r"[\W_]*+")
+_REGEX_PART: Final = re.compile(
+    r"""(?P<sign>[|^$])
+    |(?:(?P<char>[^\\.\[\](){}|^$*+?])|\\(?P<escaped>[ -/:-@\[-`{-~])|\.|\\[dDsSwW]|\[\^?+[^\[\]\\]++\])
+     (?P<times>(?:[*+?]|\{[0-9]+(?:,[0-9]*)?\})\??)?""",
+    re.VERBOSE,
+)
+"""An anchor, a bar, or one character with its quantifier."""
 _LIMITS: Final = {
     "pg_trgm.similarity_threshold": 0.3,
     "pg_trgm.word_similarity_threshold": 0.6,
@@ -69,6 +76,32 @@ def fixed_words(pattern: str) -> Iterator[tuple[str, bool, bool]]:
     for found in _WORD.finditer(text):
         start, end = found.span()
         yield found[0], text[start - 1 : start] != "\0", text[end : end + 1] != "\0"
+
+
+def like_patterns(regex: str, *, any_case: bool) -> list[str] | None:
+    """LIKE patterns of which each match of a regular expression matches one; None: it has groups, options or the like.
+
+    With `any_case` they are for ILIKE. The cases of letters beyond ASCII differ there, so these become wildcards.
+    """
+    if len(regex) > sliced.SMALL:
+        return None
+    patterns = []
+    parts, at = ["%"], 0
+    while at < len(regex):
+        found = _REGEX_PART.match(regex, at)
+        if found is None:
+            return None
+        char, at = found["char"] or found["escaped"], found.end()
+        if found["sign"] == "|":
+            patterns.append("".join(parts) + "%")
+            parts = ["%"]
+        elif found["sign"] == "^" and regex[found.start() - 1 : found.start()] in ("", "|"):
+            parts = []
+        elif char is None or (found["times"] or "+")[0] != "+" or (any_case and not char.isascii()):
+            parts.append("%")
+        else:
+            parts.append(f"\\{char}%" if found["times"] else f"\\{char}")
+    return [*patterns, "".join(parts) + "%"]
 
 
 def _characters(pattern: str) -> Iterator[tuple[str, bool]]:

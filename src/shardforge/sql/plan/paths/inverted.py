@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from shardforge.encoding.storedtypes import element_of
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
@@ -34,29 +35,33 @@ def inverted_access(scan: tree.Scan, index: Index, conditions: Sequence[Expressi
 def _searches(
     scan: tree.Scan, part: IndexColumn, number: int, name: str, type_oid: int, condition: Expression
 ) -> Iterator[Search]:
-    if not isinstance(condition, tree.Call) or len(condition.args) != 2:
-        return
-    row = pgdata.proc_by_oid(condition.proc)
+    match condition:
+        case tree.Call(proc=proc, args=(left, right)):
+            many, types = False, (left.type, right.type)
+        case tree.ScalarArrayOp(proc=proc, left=left, array=right, use_or=True):
+            many, types = True, (left.type, element_of(right.type))
+        case _:
+            return
+    row = pgdata.proc_by_oid(proc)
     if row is None:
         return
-    asks = term_class(name, type_oid).asks
-    for place in (0, 1):
-        function = row.prosrc if (row.prosrc, place) in asks else _equality(condition, asks, type_oid)
-        value = condition.args[1 - place]
+    asks, args = term_class(name, type_oid).asks, (left, right)
+    for place in (0,) if many else (0, 1):
+        function = row.prosrc if (row.prosrc, place) in asks else _equality(proc, types, type_oid)
+        value = args[1 - place]
         if (
             (function, place) in asks
-            and _is_indexed(scan, part, condition.args[place])
+            and _is_indexed(scan, part, args[place])
             and not walk.references(value) & {column for column, _ in scan.columns}
             and not walk.is_volatile(value)
         ):
-            yield Search(number, name, type_oid, function, place, value, condition)
+            yield Search(number, name, type_oid, function, place, value, condition, many)
             return
 
 
-def _equality(condition: tree.Call, asks: object, type_oid: int) -> str:
+def _equality(proc: int, types: Sequence[int], type_oid: int) -> str:
     """`=` where the values' equality is that of their keys."""
-    types = {arg.type for arg in condition.args}
-    return "=" if strategy_of(condition.proc) == EQUAL and all(same_key(type_oid, oid) for oid in types) else ""
+    return "=" if strategy_of(proc) == EQUAL and all(same_key(type_oid, oid) for oid in types) else ""
 
 
 def _is_indexed(scan: tree.Scan, part: IndexColumn, expression: Expression) -> bool:

@@ -1,0 +1,228 @@
+"""An index answers the operators for which people make it, by reading few keys."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from dataclasses import replace
+
+import pytest
+
+from shardforge.node import Node
+from shardforge.sql.session.session import Session
+from shardforge.versions import NEWEST
+from tests.asynchronous import async_fixture
+from tests.golden.releases import FORMAT_5, go_back_to, unpacked
+from tests.inprocess import failure, run, run_each, run_script, running_node, session_of
+from tests.planting import findings_of
+from tests.three_nodes import until
+
+READ = "SELECT sum(seq_tup_read + coalesce(idx_tup_fetch, 0)) FROM pg_stat_user_tables"
+ROWS = 1500
+
+
+@async_fixture
+async def node() -> AsyncIterator[Node]:
+    async with running_node() as node:
+        yield node
+
+
+async def answer_and_read(session: Session, statement: str) -> tuple[object, int]:
+    """The one value that a statement gives, and the rows that it has read."""
+    await run(session, "SET shardforge.fast_paths_off = on")  # one that declines has read rows too
+    [[before]] = await run(session, READ)
+    [[value]] = await run(session, statement)
+    [[after]] = await run(session, READ)
+    return value, after - before
+
+
+async def check_counts(session: Session, table: str, counts: dict[str, int], *, spare: int) -> None:
+    for condition, count in counts.items():
+        found, read = await answer_and_read(session, f"SELECT count(*) FROM {table} WHERE {condition}")
+        assert found == count, condition
+        assert read <= count + spare, condition
+
+
+@pytest.mark.parametrize("sharding", ["range", "hash"])
+async def test_networks_are_found_within_and_around_another(session: Session, sharding: str) -> None:
+    await run_script(
+        session,
+        f"""CREATE TABLE t (id int PRIMARY KEY, address inet, net cidr, ban inet) WITH (sharding = '{sharding}');
+        INSERT INTO t SELECT n, set_masklen(inet '10.0.0.0' + n, 16), set_masklen(inet '10.0.0.0' + n * 256, 24),
+            set_masklen(inet '10.0.0.7' + n * 256, 24) FROM generate_series(1, {ROWS}) n;
+        INSERT INTO t VALUES (0, '::1', '10.0.0.0/8', '0.0.0.0/0');
+        CREATE INDEX ON t (CAST(host(address) AS inet)); CREATE INDEX ON t (net);
+        CREATE INDEX ON t USING gist (ban inet_ops); ANALYZE t""",
+    )
+    counts = {
+        "CAST(HOST(address) AS inet) <<= '10.0.1.0/28'": 16,
+        "'::/64' >> CAST(HOST(address) AS inet)": 1,
+        "net << '10.1.0.0/22'": 4,
+        "net >> '10.1.3.4'": 2,
+        "'10.1.3.0/24' << net": 1,
+        "net >>= '10.1.3.0/24'": 2,
+        "net && '10.1.0.0/22'": 5,
+        "ban >>= '10.1.3.4'": 2,
+        "ban >>= ANY ('{10.1.3.4,10.1.3.5,NULL}')": 2,
+    }
+    await check_counts(session, "t", counts, spare=0)
+    join = "SELECT count(*) FROM t a JOIN t b ON b.net >> a.ban WHERE a.id IN (5, 6, 7)"
+    assert await answer_and_read(session, join) == (3, 6)
+    first = "SELECT text(net) FROM t WHERE net <<= '10.1.0.0/16' ORDER BY net DESC LIMIT 1"
+    assert await answer_and_read(session, first) == ("10.1.255.0/24", 1)
+
+
+@pytest.mark.parametrize("sharding", ["range", "hash"])
+async def test_long_unbounded_and_empty_ranges_do_not_spoil_an_index(session: Session, sharding: str) -> None:
+    await run_script(
+        session,
+        f"""CREATE TABLE t (id int PRIMARY KEY, during tstzrange, parts int4multirange) WITH (sharding = '{sharding}');
+        INSERT INTO t SELECT n, tstzrange(CASE n % 5 WHEN 0 THEN '-infinity' WHEN 1 THEN NULL ELSE to_timestamp(n) END,
+            to_timestamp(n + 3)), int4multirange(int4range(n, n + 1), int4range(n + 3, n + 4))
+            FROM generate_series(1, {ROWS}) n;
+        INSERT INTO t VALUES (0, 'empty', '{{}}'), (-1, '[1970-01-01,1980-01-01)', '{{[0,9000)}}'),
+            (-2, '(,)', '{{(,)}}');
+        CREATE INDEX ON t USING spgist (during); CREATE INDEX ON t USING gist (parts); ANALYZE t""",
+    )
+    counts = {
+        "during && tstzrange(to_timestamp(1497), to_timestamp(1499))": 7,
+        "during @> to_timestamp(1497)": 6,
+        "tstzrange(to_timestamp(1497), to_timestamp(1498)) <@ during": 6,
+        "during <@ tstzrange(to_timestamp(702), to_timestamp(706))": 3,
+        "during -|- tstzrange(to_timestamp(1499), to_timestamp(1500))": 1,
+        "during >> tstzrange(NULL, to_timestamp(1497))": 3,
+        "during && 'empty'::tstzrange": 0,
+        "during = 'empty'": 1,
+        "parts @> 700": 4,
+        "parts && '{[10,11),[1400,1401)}'::int4multirange": 6,
+    }
+    await check_counts(session, "t", counts, spare=20)
+
+
+async def test_the_index_of_an_exclusion_constraint_finds_a_booking(session: Session) -> None:
+    await run_script(
+        session,
+        f"""CREATE EXTENSION btree_gist;
+        CREATE TABLE t (room int, during int4range, EXCLUDE USING gist (room WITH =, during WITH &&));
+        INSERT INTO t SELECT n % 2, int4range(n, n + 2) FROM generate_series(1, {ROWS}) n;
+        INSERT INTO t VALUES (0, '(,0)'), (0, '[5000,90000)'), (0, 'empty'); ANALYZE t""",
+    )
+    counts = {"room = 0 AND during && '[1400,1404)'::int4range": 2, "room IN (0, 1) AND during @> 80000": 1}
+    await check_counts(session, "t", counts, spare=5)
+    for during in ("[-9,-8)", "[701,702)", "[89999,)", "[1502,5001)"):
+        assert (await failure(session, f"INSERT INTO t VALUES (0, '{during}')")).sqlstate == "23P01", during
+    await run(session, "INSERT INTO t VALUES (0, '[1502,5000)'), (0, '[90000,)')")
+
+
+async def test_an_index_from_before_the_raise_stays_right_and_reindex_makes_it_faster(tmp_path, monkeypatch) -> None:
+    go_back_to(FORMAT_5, monkeypatch)
+    monkeypatch.chdir(tmp_path)
+    config, query = unpacked(FORMAT_5, tmp_path), "SELECT count(*) FROM t WHERE during @> 590"
+    async with running_node(replace(config, cluster=replace(config.cluster, hold_version=True))) as node:
+        await run(session_of(node), "CREATE DATABASE held")
+        await run_each(
+            session_of(node, database="held"),
+            "CREATE TABLE t (during int4range, EXCLUDE USING gist (during WITH &&))",
+            "INSERT INTO t SELECT int4range(n, n + 1) FROM generate_series(1, 600) n",
+        )
+    async with running_node(config) as node:
+        held = session_of(node, database="held")
+        await until(lambda: held.coordinator.cluster_version == NEWEST)
+        assert (await failure(held, "INSERT INTO t VALUES ('[7,9)')")).sqlstate == "23P01"
+        await run(held, "DELETE FROM t WHERE during <@ '[1,101)'::int4range")
+        assert await answer_and_read(held, query) == (1, 490)
+        await run(held, "REINDEX TABLE t")
+        assert await answer_and_read(held, query) == (1, 2)
+
+
+@pytest.mark.parametrize("layout", ["sharding = 'hash'", "shard_key = 'tenant'"])
+async def test_workers_write_the_entries_that_rows_get(session: Session, layout: str) -> None:
+    await run_script(
+        session,
+        f"""CREATE EXTENSION btree_gist;
+        CREATE TABLE t (tenant int, name text, net inet, low int, parts nummultirange, PRIMARY KEY (tenant, name))
+            WITH ({layout});
+        INSERT INTO t SELECT n % 3, n, set_masklen(inet '10.0.0.0' + n, n % 33), nullif(n, 5),
+            CASE WHEN n > 1 THEN nummultirange(numrange(n, n * n)) END FROM generate_series(1, 60) n;
+        SET shardforge.bulk_work = workers;
+        CREATE INDEX ON t USING gist (net inet_ops); CREATE INDEX ON t USING gist (tenant, parts);
+        CREATE INDEX ON t USING gist (int4range(low, 70), tenant)""",
+    )
+    assert await findings_of(session.instance) == []
+
+
+CTID_TABLES = {
+    "a row number": "(id int8, owner int)",
+    "an integer key": "(id int8 PRIMARY KEY, owner int) WITH (sharding = 'hash')",
+    "a digest": "(id int8, owner int, PRIMARY KEY (owner, id)) WITH (shard_key = 'owner')",
+}
+
+
+@pytest.mark.parametrize("kind", CTID_TABLES)
+async def test_rows_are_found_by_their_ctids(session: Session, kind: str) -> None:
+    await run_script(
+        session,
+        f"""CREATE TABLE t {CTID_TABLES[kind]}; CREATE TABLE other {CTID_TABLES[kind]}; CREATE INDEX ON t (owner);
+        INSERT INTO t SELECT n, n / 10 FROM generate_series(0, {ROWS}) n;
+        INSERT INTO t VALUES (-5, 77), (1::int8 << 60, 77); INSERT INTO other VALUES (-5, 77); ANALYZE""",
+    )
+    counts = {
+        "ctid = ANY (ARRAY(SELECT ctid FROM t WHERE owner = 77))": 12,
+        "ctid IN (SELECT ctid FROM t WHERE owner = 77 LIMIT 5)": 5,
+        "ctid = (SELECT ctid FROM t WHERE owner = 77 LIMIT 1)": 1,
+        "ctid IN (WITH c AS MATERIALIZED (SELECT ctid FROM t WHERE owner = 77 LIMIT 5) TABLE c)": 5,
+        "ctid IN (SELECT ctid FROM other)": kind == "a row number",
+    }
+    await check_counts(session, "t", counts, spare=24)
+    for number, ctid in await run(session, "SELECT id, ctid::text FROM t WHERE id IN (-5, 7, 1::int8 << 60)"):
+        found, read = await answer_and_read(session, f"SELECT id FROM t WHERE ctid = '{ctid}'")
+        assert found == number
+        assert read <= 3 or kind == "a digest", "a client sends a digest without its key"
+    for change in ("UPDATE t SET owner = owner", "DELETE FROM t"):
+        batch = f"{change} WHERE ctid IN (SELECT ctid FROM t WHERE owner = 77 LIMIT 5) RETURNING id"
+        found, read = await answer_and_read(session, f"WITH done AS ({batch}) SELECT count(*) FROM done")
+        assert (found, read <= 30) == (5, True), change
+
+
+async def test_a_join_does_not_scan_the_table_for_each_ctid_of_a_client(session: Session) -> None:
+    await run(session, "CREATE TABLE t (id text PRIMARY KEY)")
+    await run(session, "INSERT INTO t SELECT n FROM generate_series(1, 300) n")
+    [[ctids]] = await run(session, "SELECT array_agg(ctid)::text FROM t WHERE id LIKE '7%'")
+    query = f"SELECT count(*) FROM t WHERE ctid IN (SELECT unnest('{ctids}'::tid[]))"
+    assert await answer_and_read(session, query) == (11, 300)
+
+
+async def test_inverted_indexes_answer_lists_paths_and_regular_expressions(session: Session) -> None:
+    await run_script(
+        session,
+        """CREATE EXTENSION pg_trgm; CREATE EXTENSION btree_gin; CREATE EXTENSION intarray; CREATE EXTENSION ltree;
+        CREATE TABLE t (id int PRIMARY KEY, n int, name text, doc jsonb, same jsonb, tags int[], path ltree);
+        INSERT INTO t SELECT n, n, 'Item' || n, doc, doc, ARRAY[n, n + 1], text2ltree('top.' || n)
+            FROM generate_series(1, 400) n, jsonb_build_object('a', jsonb_build_array(jsonb_build_object('b', n))) doc;
+        CREATE INDEX ON t USING gin (n, name gin_trgm_ops, doc, same jsonb_path_ops, tags gin__int_ops);
+        CREATE INDEX ON t USING gist (path); ANALYZE t""",
+    )
+    counts = {
+        "n IN (5, 6, NULL)": 2,
+        "name LIKE ANY ('{%m123,%m321}')": 2,
+        "name ~ '^Item123$'": 1,
+        "name ~* 'EM123|.*m321'": 2,
+        "doc @@ '$.a.b == 7'": 1,
+        "same @? '$.a[*] ? (@.b == 7 || @.b == 8)'": 2,
+        "tags @@ '7 & !8 | 20'": 3,
+        "path ? '{top.7.*,top.8}'": 2,
+    }
+    await check_counts(session, "t", counts, spare=10)
+
+
+async def test_create_index_says_what_the_index_will_not_do(session: Session) -> None:
+    await run_script(session, "CREATE EXTENSION ltree; CREATE TABLE t (a int, b int, paths ltree[], q tsquery)")
+    for columns, said in {
+        "gist (paths)": 'index "i" does not speed up the operators of class "gist__ltree_ops"',
+        "gist (q)": 'index "i" does not speed up the operators of class "tsquery_ops"',
+        "brin (a, b)": 'index "i" serves only queries with a condition on its first column',
+        "brin (a)": None,
+        "btree (q, a)": None,
+    }.items():
+        session.notices.clear()
+        await run_script(session, f"CREATE INDEX i ON t USING {columns}; DROP INDEX i")
+        assert [notice.message for _, notice in session.notices] == ([said] if said else [])
