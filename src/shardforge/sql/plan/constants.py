@@ -138,6 +138,24 @@ def with_constants(bound: B) -> tuple[B, DatabaseError | None, GivenConstants | 
     return bound, None, (GivenConstants(bound) or None) if planning.computes_params or planning.nulls else None
 
 
+def constant_of(expression: Expression) -> tree.Const | None:
+    """The constant that an expression surely is, for any parameters. None if it is none, or fails."""
+    try:
+        value = _Planning(expression).value(expression)
+    except DatabaseError:
+        return None
+    return tree.Const(value, expression.type, expression.typmod) if _state(value) is None else None
+
+
+def fails_when_planned(expressions: tuple[Expression, ...]) -> bool:
+    """Whether a constant part of the expressions fails, so that a statement with them may fail before it runs."""
+    try:
+        _Planning(expressions).look()
+    except DatabaseError:
+        return True
+    return False
+
+
 class GivenConstants:
     """What is constant in a statement once its parameters are given."""
 
@@ -178,9 +196,9 @@ def _computed(part: Any) -> Callable[[Sequence[Any]], Any]:
 
 
 class _Planning:
-    """One statement's constants."""
+    """The constants of one statement, or of some expressions."""
 
-    def __init__(self, bound: tree.BoundStatement, params: Sequence[Any] | None = None) -> None:
+    def __init__(self, bound: object, params: Sequence[Any] | None = None) -> None:
         self._bound = bound
         self._params = params
         self.computes_params = False
@@ -231,7 +249,7 @@ class _Planning:
         """Whatever is no expression itself."""
         yield_point()
         if isinstance(part, walk.EXPRESSIONS):
-            self._value(part)
+            self.value(part)
             return
         if type(part) is tuple:
             for item in part:
@@ -269,11 +287,11 @@ class _Planning:
     def _columns(self, outputs: tuple[tuple[ColumnId, Any], ...]) -> None:
         for column, expression in outputs:
             if column in self._needed:
-                self._value(expression)
+                self.value(expression)
 
     # ---- expressions -----------------------------------------------------------------------------
 
-    def _value(self, expression: Any) -> Any:
+    def value(self, expression: Any) -> Any:
         """The constant that an expression is, _VARIES or _UNSURE. Raises what computing it raises."""
         yield_point()
         match expression:
@@ -286,13 +304,13 @@ class _Planning:
             case tree.Placeholder():
                 return _UNSURE
             case tree.Relabel(arg=arg):
-                return self._value(arg)
+                return self.value(arg)
             case tree.Call():
                 return self._call(expression)
             case tree.LengthCoercion(arg=arg):
-                return self._cut(expression, self._value(arg))
+                return self._cut(expression, self.value(arg))
             case tree.BoolOp(op="not", args=(arg,)):
-                value = self._value(arg)
+                value = self.value(arg)
                 return value if value in (None, _VARIES, _UNSURE) else not value
             case tree.BoolOp(op=op, args=args):
                 return self._decided(args, decides=op == "or")
@@ -301,7 +319,7 @@ class _Planning:
             case tree.Coalesce(args=args):
                 return self._coalesce(args)
             case tree.NullTest(arg=arg, negated=negated, row=False):
-                value = self._value(arg)
+                value = self.value(arg)
                 return value if value in (_VARIES, _UNSURE) else (value is None) != negated
             case tree.Subquery(kind=kind, query=query):
                 self._part(query.root if kind == "exists" else query)
@@ -320,7 +338,7 @@ class _Planning:
         return _UNSURE
 
     def _call(self, call: tree.Call) -> Any:
-        values = [self._value(arg) for arg in call.args]
+        values = [self.value(arg) for arg in call.args]
         if call.strict and not call.retset and any(value is None for value in values):
             if any(map(_state, values)):
                 self.nulls[id(call)] = tree.Const(None, call.type, call.typmod)
@@ -340,7 +358,7 @@ class _Planning:
         """AND or OR, which one value decides whatever the others are."""
         found: Any = not decides
         for arg in args:
-            value = self._value(arg)
+            value = self.value(arg)
             if value is decides or value is _UNSURE:
                 return value
             if value is _VARIES or (value is None and found is not _VARIES):
@@ -350,22 +368,22 @@ class _Planning:
     def _case(self, case: tree.Case) -> Any:
         varies = False
         for condition, result in case.whens:
-            value = self._value(condition)
+            value = self.value(condition)
             if value is _UNSURE:
                 return _UNSURE
             if value is None or value is False:
                 continue
-            outcome = self._value(result)
+            outcome = self.value(result)
             if value is True:
                 return _VARIES if varies else outcome
             varies = True
-        outcome = None if case.otherwise is None else self._value(case.otherwise)
+        outcome = None if case.otherwise is None else self.value(case.otherwise)
         return _VARIES if varies else outcome
 
     def _coalesce(self, args: tuple[Expression, ...]) -> Any:
         varies = False
         for arg in args:
-            value = self._value(arg)
+            value = self.value(arg)
             if value is _UNSURE:
                 return _UNSURE
             if value is _VARIES:
@@ -383,7 +401,7 @@ class _Planning:
                 if type(item) is tree.Const:
                     continue
                 if isinstance(item, walk.EXPRESSIONS):
-                    found.append(self._value(item))
+                    found.append(self.value(item))
                 elif type(item) is tuple:
                     self._part(item)
         return _VARIES if _VARIES in map(_state, found) else _UNSURE

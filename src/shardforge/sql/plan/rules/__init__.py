@@ -24,6 +24,7 @@ from shardforge.sql.plan.rules.parameters import subqueries_as_parameters
 from shardforge.sql.plan.rules.projections import lift_projections
 from shardforge.sql.plan.rules.pushdown import push_down_conditions
 from shardforge.sql.plan.rules.routines import compute_routines_first
+from shardforge.sql.plan.rules.simplify import simplify_conditions
 from shardforge.sql.plan.rules.subqueries import subqueries_as_columns, subqueries_as_joins
 from shardforge.sql.plan.rules.unused import without_unused_columns, without_unused_joins
 
@@ -48,6 +49,12 @@ class Rule(NamedTuple):
     """Whether the executor depends on it, or it decides which expressions are evaluated at all."""
 
 
+_SIMPLIFY: Final = Rule(
+    "simplify",
+    "Conditions lose the COALESCE, CASE and booleans that hide a comparison, so that an index can answer it.",
+    lambda relation, _: simplify_conditions(relation),
+)
+
 RULES: Final = (
     Rule(
         "inline_with",
@@ -60,6 +67,7 @@ RULES: Final = (
         lambda relation, _: compute_outputs_where_used(relation),
         needed=True,
     ),
+    _SIMPLIFY,
     Rule(
         "subqueries_as_joins",
         "EXISTS and IN become semi and anti joins, so that either side can drive the other.",
@@ -92,6 +100,7 @@ RULES: Final = (
         "Conditions go down to the tables, and an outer join whose NULL rows they reject becomes an inner join.",
         lambda relation, _: push_down_conditions(relation),
     ),
+    _SIMPLIFY,  # again, because the conditions now have the expressions of views in them
     Rule(
         "lift_projections",
         "The select lists of views and subqueries go above joins, so that all tables take part in one join order.",

@@ -1,0 +1,70 @@
+"""NOT, pushed inwards as far as an index can gain by it.
+
+    NOT (a < 1 OR b IS NOT NULL)   ->   a >= 1 AND b IS NULL
+
+Source: PostgreSQL 15, negate_clause (src/backend/optimizer/prep/prepqual.c).
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import cache
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql import pgdata
+from shardforge.sql.bind import tree
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.plan.comparisons import strategy_of
+
+
+def negated(condition: Expression) -> Expression:
+    """NOT `condition`. It is NULL where the condition is, and evaluates the same parts in the same order."""
+    yield_point()
+    match condition:
+        case tree.Const(value=value):
+            return replace(condition, value=None if value is None else not value)
+        case tree.BoolOp(op="not", args=(arg,)):
+            return arg
+        case tree.BoolOp(op=op, args=args):
+            # Without a gain the OR of a long NOT IN stays, which is answered by one look into a dictionary.
+            opposite = tree.BoolOp("or" if op == "and" else "and", tuple(map(negated, args)))
+            if may_narrow(opposite):
+                return opposite
+        case tree.NullTest(row=False) | tree.BooleanTest() | tree.DistinctTest():
+            return replace(condition, negated=not condition.negated)
+        case tree.Call(proc=proc, variant=0) if (row := _opposites().get(proc)) is not None:
+            return replace(condition, proc=row.oid, name=row.proname)
+        case tree.ScalarArrayOp(proc=proc, use_or=False) if (row := _opposites().get(proc)) is not None:
+            return replace(condition, proc=row.oid, use_or=True)
+        case tree.Case(whens=whens, otherwise=otherwise, subject=None):
+            arms = tuple((when, negated(then)) for when, then in whens)
+            return replace(condition, whens=arms, otherwise=None if otherwise is None else negated(otherwise))
+    return tree.BoolOp("not", (condition,))
+
+
+def may_narrow(condition: Expression) -> bool:
+    """Whether an index or a join could answer a condition, as far as its form tells."""
+    match condition:
+        case tree.BoolOp(op="not", args=(arg,)):
+            return isinstance(arg, tree.ColumnRef) or (isinstance(arg, tree.Subquery) and arg.kind == "exists")
+        case tree.BoolOp(op=op, args=args):
+            return (any if op == "and" else all)(map(may_narrow, args))
+        case tree.Call(proc=proc) | tree.ScalarArrayOp(proc=proc, use_or=True):
+            return strategy_of(proc) is not None
+        case tree.NullTest() | tree.BooleanTest():
+            return not condition.negated
+    return isinstance(condition, tree.ColumnRef | tree.RowCompare | tree.Subquery)
+
+
+@cache
+def _opposites() -> dict[int, pgdata.ProcRow]:
+    """The function of each btree operator's negator, and the reverse. Their orders are total, so each is exact."""
+    found: dict[int, pgdata.ProcRow] = {}
+    for oid in {member.amopopr for member in pgdata.amops() if member.amname == "btree"}:
+        operator = pgdata.operator_by_oid(oid)
+        negator = None if operator is None else pgdata.operator_by_oid(operator.oprnegate)
+        if operator is not None and negator is not None:
+            one, other = pgdata.proc_by_oid(operator.oprcode), pgdata.proc_by_oid(negator.oprcode)
+            if one is not None and other is not None:
+                found[one.oid], found[other.oid] = other, one
+    return found

@@ -1,0 +1,333 @@
+"""Conditions lose the COALESCE, CASE and booleans that hide a comparison from the indexes.
+
+    (a = 1) = true, (a = 1) IS TRUE, NOT (a <> 1)   ->   a = 1
+    a = coalesce(7, a)                              ->   a = 7
+    a = coalesce($1, a)                             ->   a IS NOT NULL AND ($1 IS NULL OR a = $1)
+    CASE WHEN $1 THEN a = 1 ELSE b = 2 END          ->   ($1 IS NOT TRUE OR a = 1) AND ($1 OR b = 2)
+
+PostgreSQL plans for the values of parameters. Here they become optional filters, for which a scan has a `Branch`. An OR
+is evaluated from the left, so a branch that is not taken still raises no error.
+Each result is true for the same rows, but may be NULL where the condition was false. So only conditions are rewritten.
+Source: PostgreSQL 15, eval_const_expressions_mutator (src/backend/optimizer/util/clauses.c).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from functools import cached_property, partial
+from operator import is_not
+from typing import Any, Final, NamedTuple
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.plan.comparisons import (
+    GREATER,
+    LESS,
+    arms_of,
+    as_comparison,
+    is_discreet,
+    without_key,
+    without_relabel,
+)
+from shardforge.sql.plan.constants import constant_of
+from shardforge.sql.plan.lazy import LazyColumn
+from shardforge.sql.plan.logical import Relation, is_computed, rejects_null
+from shardforge.sql.plan.paths.indexed import stored, texts_of
+from shardforge.sql.plan.rules.negation import may_narrow, negated
+from shardforge.sql.types import oids
+
+_TRUE: Final = tree.Const(True, oids.BOOL)
+_BOOLEQ: Final = 60
+_BOOLNE: Final = 84
+_ARMS_MAX: Final = 16
+"""A longer CASE or COALESCE stays, because each arm would take a level of recursion."""
+_CHOICES_MAX: Final = 4
+"""Choices by parameters within one another. Each may double the conditions."""
+_HIDING: Final = frozenset((tree.Case, tree.Coalesce, tree.BooleanTest))
+_LEAVES: Final = (tree.ColumnRef, tree.Const, tree.Param)
+
+
+class _Choice(NamedTuple):
+    """An expression as `CASE WHEN test THEN then ELSE otherwise END`, whose test is known before a row is read."""
+
+    test: Expression
+    then: Expression
+    otherwise: Expression
+
+    def within(self, around: Callable[[Expression], Expression]) -> _Choice:
+        return _Choice(self.test, around(self.then), around(self.otherwise))
+
+
+def simplify_conditions(relation: Relation) -> Relation:
+    """The rule."""
+    if not any(map(_may_hide, walk.nodes(relation))):
+        return relation
+    indexed, changed = _Indexed(relation), {}
+    for node in walk.nodes(relation):
+        if (type(node) is tree.Filter or type(node) is tree.Join) and node.condition is not None:
+            condition = _simplified(node.condition, indexed)
+            if condition is not node.condition:
+                changed[id(node)] = node, condition
+    if not changed:
+        return relation
+
+    def change(node: Any) -> Any:
+        if id(node) not in changed:
+            return None
+        return walk.transformed(replace(node, condition=changed[id(node)][1]), change)
+
+    return walk.transformed(relation, change)
+
+
+def _may_hide(node: Any) -> bool:
+    kind = type(node)
+    if kind is tree.Call:
+        return node.proc in (_BOOLEQ, _BOOLNE)
+    return kind in _HIDING or (kind is tree.BoolOp and node.op == "not")
+
+
+def _simplified(condition: Expression, indexed: _Indexed) -> Expression:
+    """The condition itself, if none of its parts changes."""
+    parts = walk.conjuncts(condition)
+    made: list[Expression] = []
+    is_changed = False
+    for part in parts:
+        simple = list(_optional(_plain(part), (), made))
+        if (len(simple) == 1 and simple[0] is part) or walk.has(part, LazyColumn) or indexed.has_part_of(part):
+            made.append(part)
+        else:
+            made += simple
+            is_changed = True
+    return (walk.conjunction(made) or _TRUE) if is_changed else condition
+
+
+# ---------------------------------------------------------------- booleans and constants
+
+
+def _plain(condition: Expression) -> Expression:
+    """A condition without what is superfluous for any values of the parameters; itself if it has nothing such."""
+    yield_point()
+    match condition:
+        case tree.BoolOp(op="not", args=(arg,)):
+            opposite = negated(_without_boolean(arg))
+            return condition if opposite == condition else _plain(opposite)
+        case tree.BoolOp(op=op, args=args):
+            simple = tuple(map(_plain, args))
+            # Within an expression, AND goes on behind a NULL and stops at false.
+            if not any(map(is_not, args, simple)) or (op == "and" and not all(map(is_discreet, simple[1:]))):
+                return condition
+            return replace(condition, args=simple)
+        case tree.BooleanTest(arg=arg, test="true" | "false" as test, negated=False) if is_computed(arg):
+            return _unless_guarding(arg if test == "true" else tree.BoolOp("not", (arg,)), condition)
+        case (
+            tree.Coalesce(args=(arg, tree.Const(value=False)))
+            | tree.Case(whens=((arg, tree.Const(value=True)),), otherwise=tree.Const(value=False) | None, subject=None)
+        ):
+            return _unless_guarding(arg, condition)
+    if (inner := _without_boolean(condition)) is not condition:
+        return _plain(inner)
+    choice = _choice(condition)
+    known = None if choice is None else constant_of(choice.test)
+    if choice is None or known is None:
+        return condition
+    return _branch(choice.then if known.value else choice.otherwise)
+
+
+def _branch(condition: Expression) -> Expression:
+    """One side of a choice. An optional filter that is off compares its column with itself."""
+    comparison = as_comparison(condition)
+    if comparison is not None and comparison.strategy not in (LESS, GREATER):
+        left, right = (without_relabel(without_key(side)[0]) for side in (comparison.left, comparison.right))
+        if isinstance(left, tree.ColumnRef) and left == right and comparison.left.type == comparison.right.type:
+            return tree.NullTest(left, negated=True)
+    return _plain(condition)
+
+
+def _without_boolean(condition: Expression) -> Expression:
+    """`x` for `x = true`, and NOT `x` for `x = false`. An index answers such a comparison of a column as it is."""
+    sides = _with_boolean(condition)
+    if sides is None or not isinstance(sides[1], tree.Const) or sides[1].value is None:
+        return condition
+    value = _without_boolean(sides[0])
+    return value if sides[1].value is sides[2] else tree.BoolOp("not", (value,))
+
+
+def _with_boolean(condition: Expression) -> tuple[Expression, Expression, bool] | None:
+    """A computed boolean, the given one that it is compared with, and whether the operator is `=`."""
+    if type(condition) is tree.Call and condition.proc in (_BOOLEQ, _BOOLNE):
+        for value, given in (condition.args, condition.args[::-1]):
+            if is_computed(value) and _is_given(given) and not _is_given(value):
+                return value, given, condition.proc == _BOOLEQ
+    return None
+
+
+def _unless_guarding(inner: Expression, whole: Expression) -> Expression:
+    """PostgreSQL does not take `whole` apart, so one part of an AND in it may keep another from failing."""
+    simple = _plain(inner)
+    parts = walk.conjuncts(simple)
+    return simple if len(parts) == 1 or all(map(is_discreet, parts)) else whole
+
+
+# ---------------------------------------------------------------- choices
+
+
+def _choice(condition: Expression) -> _Choice | None:
+    """The choice that a condition makes, or that one of its operands does."""
+    if type(condition) is tree.Call:
+        if condition.proc >= FIRST_USER_OID or condition.spread:
+            return None
+        operands = condition.args
+    elif type(condition) is tree.ScalarArrayOp:
+        operands = (condition.left, condition.array)
+    else:
+        return _own_choice(condition)
+    for place, operand in enumerate(operands):
+        found = _operand_choice(operand)
+        # An index takes a value that no row decides as it is. A subquery must not be copied.
+        if found is not None and walk.references(operand) and not walk.has(condition, tree.Subquery):
+            return found.within(partial(_with_operand, condition, place))
+    return None
+
+
+def _with_operand(condition: tree.Call | tree.ScalarArrayOp, place: int, value: Expression) -> Expression:
+    if isinstance(condition, tree.Call):
+        return replace(condition, args=(*condition.args[:place], value, *condition.args[place + 1 :]))
+    return replace(condition, array=value) if place else replace(condition, left=value)
+
+
+def _operand_choice(value: Expression) -> _Choice | None:
+    """The choice that a value makes, also under casts."""
+    match value:
+        case tree.ColumnRef() | tree.Param() | tree.Const():
+            return None
+        case tree.Relabel(arg=arg) | tree.CollationKey(arg=arg):
+            found = _operand_choice(arg)
+            return None if found is None else found.within(lambda inner: replace(value, arg=inner))
+        case tree.Call(args=(arg,), volatile="i") if value.proc < FIRST_USER_OID:
+            found = _operand_choice(arg)
+            return None if found is None else found.within(lambda inner: replace(value, args=(inner,)))
+    return _own_choice(value)
+
+
+def _own_choice(value: Expression) -> _Choice | None:
+    match value:
+        case tree.Coalesce(args=args) if 1 < len(args) <= _ARMS_MAX and _is_given(args[0]):
+            rest = replace(value, args=args[1:]) if len(args) > 2 else args[1]
+            return _Choice(tree.NullTest(args[0], negated=True), args[0], rest)
+        case tree.Case(whens=whens, subject=None) if len(whens) <= _ARMS_MAX and _is_given(whens[0][0]):
+            last = value.otherwise or tree.Const(None, value.type, value.typmod)
+            return _Choice(*whens[0], replace(value, whens=whens[1:]) if len(whens) > 1 else last)
+    return None
+
+
+def _is_given(value: Expression) -> bool:
+    """Whether constants and parameters alone decide it."""
+    return not any(
+        isinstance(node, tree.ColumnRef | tree.Subquery | tree.DomainCast | LazyColumn)
+        or (isinstance(node, tree.Call) and node.volatile != "i")
+        or getattr(node, "proc", 0) >= FIRST_USER_OID
+        for node in walk.nodes(value)
+    )
+
+
+def _boolean_choice(condition: Expression) -> _Choice | None:
+    """`(a = 1) = $1` as a choice. It has that comparison twice, so nothing else may be in there."""
+    sides = _with_boolean(condition)
+    if sides is None or not is_discreet(sides[0]) or walk.has(sides[0], tree.Subquery):
+        return None
+    value, given, is_equal = sides
+    then, otherwise = (value, negated(value)) if is_equal else (negated(value), value)
+    if not may_narrow(then) and not may_narrow(otherwise):
+        return None
+    return _Choice(given, then, tree.Case(((tree.NullTest(given, negated=True), otherwise),), None, oids.BOOL))
+
+
+# ---------------------------------------------------------------- optional filters
+
+
+def _optional(
+    condition: Expression, unless: tuple[Expression, ...], before: list[Expression], depth: int = 0
+) -> Iterator[Expression]:
+    """Conditions that are all true where this one is, or one of `unless`. `before` are the conditions to its left."""
+    parts, staying = walk.conjuncts(condition), []
+    for part in parts:
+        arms = arms_of(part)
+        choice = (_choice(arms[-1]) or _boolean_choice(arms[-1])) if depth < _CHOICES_MAX else None
+        if choice is None or not all(map(_is_given, arms[:-1])):
+            staying.append(part)
+            continue
+        # A scan evaluates the test before any condition. So it has to repeat those that would have spared it.
+        may_fail = walk.has((*arms[:-1], choice.test), tree.Call, tree.IoCast, tree.LengthCoercion, tree.ArrayCast)
+        sparing = [_fails(one) for one in (*before, *staying) if _is_given(one)] if may_fail else []
+        yield from _either(unless, staying)
+        before, staying = [*before, *staying], []
+        yield from _sides(choice, (*unless, *sparing, *arms[:-1]), before, depth + 1)
+    yield from _either(unless, staying)
+
+
+def _sides(
+    choice: _Choice, unless: tuple[Expression, ...], before: list[Expression], depth: int
+) -> Iterator[Expression]:
+    then, otherwise = _branch(choice.then), _branch(choice.otherwise)
+    match otherwise:
+        case tree.NullTest(arg=tree.ColumnRef(column=column), negated=True) if rejects_null(then, {column}):
+            yield from _either(unless, [otherwise])  # it holds on both sides, and so needs no plan of its own
+            otherwise = _TRUE
+    yield from _optional(then, (*unless, _fails(choice.test)), before, depth)
+    yield from _optional(otherwise, (*unless, choice.test), before, depth)
+
+
+def _fails(test: Expression) -> Expression:
+    """`test` IS NOT TRUE."""
+    if isinstance(test, tree.NullTest) and not test.row:
+        return negated(test)
+    return tree.BooleanTest(test, "true", negated=True)
+
+
+def _either(unless: tuple[Expression, ...], conditions: list[Expression]) -> Iterator[Expression]:
+    """The conditions as one optional filter, so that an index can answer them together."""
+    if not unless:
+        yield from conditions
+    elif (condition := walk.conjunction([one for one in conditions if not _is_true(one)])) is not None:
+        yield tree.BoolOp("or", (*unless, condition))
+
+
+def _is_true(condition: Expression) -> bool:
+    return isinstance(condition, tree.Const) and condition.value is True
+
+
+# ---------------------------------------------------------------- indexes over such conditions
+
+
+class _Indexed:
+    """The keys and predicates of a relation's indexes that the rule would change. They are found only as they are."""
+
+    def __init__(self, relation: Relation) -> None:
+        self._relation = relation
+
+    def has_part_of(self, condition: Expression) -> bool:
+        """Whether a part of a condition may be one of them."""
+        return any(_form(node) in self._forms for node in walk.nodes(condition)) if self._forms else False
+
+    @cached_property
+    def _forms(self) -> set[tuple[object, ...]]:
+        tables = {node.table.id: node.table for node in walk.nodes(self._relation) if isinstance(node, tree.Scan)}
+        found: set[tuple[object, ...]] = set()
+        for table in tables.values():
+            predicates = {index.predicate for index in table.indexes}
+            for text in texts_of(table):
+                for part in walk.conjuncts(stored(table, text)):
+                    is_chosen = walk.has(part, tree.Case, tree.Coalesce)
+                    is_flag = text not in predicates and part.type == oids.BOOL
+                    if is_flag or is_chosen or _plain(part) is not part:
+                        found.update(map(_form, (part, *arms_of(part))))
+        return found
+
+
+def _form(value: Any) -> tuple[object, ...]:
+    """An expression without its columns and values. A view renames the first, and a template takes out the second."""
+    nodes = (node for node in walk.nodes(value) if not isinstance(node, _LEAVES))
+    return tuple((type(node), getattr(node, "proc", None), getattr(node, "op", None)) for node in nodes)
