@@ -63,8 +63,9 @@ class Call(KeepsFacts):
     typmod: int = -1
     retset: bool = False
     volatile: str = "i"
-    strict: bool = True
-    name: str = ""
+    strict: bool = field(default=True, compare=False)
+    name: str = field(default="", compare=False)
+    """Both follow from `proc`. An index's call of a user's function lacks them, and has to equal a query's."""
     columns: tuple[tuple[str, int, int], ...] = ()
     """The column definition list of a function returning record: (name, type, typmod)."""
     spread: bool = False

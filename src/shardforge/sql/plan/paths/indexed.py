@@ -7,6 +7,7 @@ tree over the same columns.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import fields, is_dataclass
 from functools import lru_cache
 from typing import Any
 
@@ -121,8 +122,8 @@ def _assumed(given: Any, wanted: Any) -> set[int] | None:
             return _assumed(given.elements, wanted.elements + wanted.elements[-1:] * missing)
     if isinstance(given, tuple) and isinstance(wanted, tuple) and len(given) == len(wanted):
         pairs = list(zip(given, wanted, strict=True))
-    elif type(given) is type(wanted) and (names := walk.field_names(type(given))) is not None:
-        pairs = [(getattr(given, name), getattr(wanted, name)) for name in names if name != "variant"]
+    elif type(given) is type(wanted) and is_dataclass(given):
+        pairs = [(getattr(given, one.name), getattr(wanted, one.name)) for one in fields(given) if one.compare]
     else:
         return set() if given == wanted else None
     found: set[int] = set()

@@ -37,11 +37,11 @@ def cheap_conditions_first(relation: Relation, catalog: CatalogSnapshot) -> Rela
     conditions = walk.conjuncts(relation.condition) if isinstance(relation, tree.Filter | tree.Join) else []
     if len(conditions) < 2:
         return relation
-    conditions.sort(key=lambda condition: _cost(condition, catalog))
+    conditions.sort(key=lambda condition: evaluation_cost(condition, catalog))
     return replace(relation, condition=walk.conjunction(conditions))
 
 
-def _cost(condition: tree.Expression, catalog: CatalogSnapshot) -> float:
+def evaluation_cost(condition: tree.Expression, catalog: CatalogSnapshot) -> float:
     """The cost for one row. What is constant costs nothing, because PostgreSQL computes it while it plans."""
     cost = 0.0
     constants: set[int] = set()
