@@ -9,6 +9,8 @@ CREATE INDEX ON post (at);
 CREATE INDEX ON post (title);
 CREATE INDEX drafts ON post (at) WHERE state IN ('draft', 'held');
 CREATE INDEX ON post (state);
+CREATE FUNCTION is_by(author int, wanted int) RETURNS bool RETURN author = wanted;
+CREATE FUNCTION posts_of(int) RETURNS SETOF post LANGUAGE sql STABLE AS 'SELECT * FROM post WHERE tenant = $1';
 CREATE TABLE note (tenant int, id int, tags int[], PRIMARY KEY (tenant, id));
 INSERT INTO note SELECT n % 2, n, ARRAY[n % 37] FROM generate_series(1, 1600) n;
 CREATE INDEX ON note USING gin (tags);

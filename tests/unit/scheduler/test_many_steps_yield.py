@@ -11,7 +11,8 @@ from tests.yields import Counting, loops_without_yield
 pytestmark = pytest.mark.interpreted
 
 STEPS = 256
-TWICE = "CREATE FUNCTION f(i int) RETURNS int LANGUAGE sql AS 'SELECT CASE i WHEN 0 THEN 1 ELSE f(i-1) + f(i-1) END'"
+TWICE = """CREATE FUNCTION f(i int) RETURNS int STRICT LANGUAGE sql AS
+    'SELECT CASE i WHEN 0 THEN 1 ELSE f(i-1) + f(i-1) END'"""
 DOUBLED = "".join(f", c{n + 1} AS (SELECT * FROM c{n} UNION ALL SELECT * FROM c{n})" for n in range(8))
 
 CASES = {

@@ -106,6 +106,9 @@ class BindEnvironment:
     needs: Needs = field(default_factory=Needs)
     secured: list[int] = field(default_factory=list)
     """The tables whose policies are being bound."""
+    last_column: int = 0
+    last_cte: int = 0
+    """The numbers that are taken already, where the result will become a part of another statement."""
 
     def for_definition(self, meanings: Meanings | None = None) -> BindEnvironment:
         """A copy that binds a view, a rule, a policy or a body only to learn what its names mean.

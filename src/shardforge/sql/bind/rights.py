@@ -75,6 +75,12 @@ class Needs:
         if not self._off:
             self._others[Need("n", oid, "U", role=self.role)] = None
 
+    def include(self, other: Needs) -> None:
+        """What another statement needs, which has become a part of this one."""
+        for key, columns in other._relations.items():
+            self._relations.setdefault(key, set()).update(columns)
+        self._others.update(other._others)
+
     @contextmanager
     def none(self) -> Iterator[None]:
         """Note no needs inside the block."""

@@ -55,8 +55,8 @@ class Shared:
         self.catalog = env.catalog
         self.session_path = env.search_path
         """The path that the statement began with. That of `env` is a view's while the view is bound."""
-        self._next_column = 0
-        self._next_cte = 0
+        self._next_column = env.last_column
+        self._next_cte = env.last_cte
         self.sites: dict[int, tuple[ColumnRef, int]] = {}
         """Each ColumnRef with its location, by id(). Keeping the node keeps its id valid."""
         self.untyped: dict[int, tuple[Param, int]] = {}

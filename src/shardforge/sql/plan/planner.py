@@ -21,8 +21,15 @@ from shardforge.sql.plan.explain import explain_lines
 from shardforge.sql.plan.partition_scans import Reading, readings_in
 from shardforge.sql.plan.rules import RULES
 
-SWITCHES: Final = frozenset((*PATHS, *(rule.name for rule in RULES if not rule.needed)))
+INLINE_FUNCTIONS: Final = "inline_functions"
+"""This rule has to bind, and changes which rights and locks are needed. So it comes before `plan`, in `routines`."""
+SWITCHES: Final = frozenset((*PATHS, INLINE_FUNCTIONS, *(rule.name for rule in RULES if not rule.needed)))
 """The rules and paths that a session can switch off."""
+
+
+def switched_off(off: str) -> frozenset[str]:
+    """The rules and paths that a value of `shardforge.planner_off` names."""
+    return SWITCHES if off == "all" else frozenset(off.split(","))
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,8 +68,7 @@ def plan(
     Only the plan of an outline may have scans that are still `spread`. `readings` then gets the places of these.
     """
     bound, failure, given = with_constants(bound)
-    switched = SWITCHES if off == "all" else frozenset(off.split(","))
-    builder = Builder(catalog, bound, ChangePlanner(catalog, replica=replica, changed=changed), switched)
+    builder = Builder(catalog, bound, ChangePlanner(catalog, replica=replica, changed=changed), switched_off(off))
     root = builder.query(bound) if isinstance(bound, tree.Query) else builder.change(bound)
     builder.estimates.finish()
     if readings is not None:

@@ -22,7 +22,6 @@ from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.procedures import ProcedureCall, bind_procedure
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
-from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import Routine, Trigger
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, RoutineIndex, outputs
@@ -31,14 +30,15 @@ from shardforge.sql.catalog.typenames import has_stored_types, name_types
 from shardforge.sql.execute.dml.triggers import Event
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.spilling.held_rows import HeldRows, batches_of, let_go, mapped
+from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.routines import Use
 from shardforge.sql.parse import checked, parse
 from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.routines.aggregates import fold
 from shardforge.sql.routines.assignment import field_rules, in_domain, put
-from shardforge.sql.routines.compilation import Types, compiled, read
+from shardforge.sql.routines.compilation import Types, compiled_for, read
 from shardforge.sql.routines.conversion import Given, as_row, converted
-from shardforge.sql.routines.fragments import meaning_of, truth_of
+from shardforge.sql.routines.fragments import Value, meaning_of, truth_of
 from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.host import Host
 from shardforge.sql.routines.provided import OPEN_QUERY, PROVIDED, require_query
@@ -178,8 +178,31 @@ class Routines:
 
     def call(self, use: Use, values: Sequence[Any]) -> Any:
         """The value of a function, for an expression."""
-        self._host.context()  # it is brought up to date
-        return wait_here(self._called(use, values))
+        host, routine = self._host, self._routine(use.oid)
+        context = host.context()  # it is brought up to date
+        if routine.language == "sql" and host.settings.audit is None and not _differs(routine):
+            body = self._body(routine, use)
+            if body.expression is not None and body.expression.is_pure:
+                return self._computed(body, body.expression, context.eval, values)
+        return wait_here(self._called(routine, use, values))
+
+    def _computed(self, body: Compiled, plan: Value, evaluation: EvalContext, values: Sequence[Any]) -> Any:
+        """The value of a body that only computes. It needs no statement, and a frame only to be named in an error."""
+        try:
+            if plan.needs and self._host.access is not None:
+                self._host.access.check(plan.needs)
+            return plan.function(values, Given(evaluation, values))
+        except RecursionError:
+            raise too_deep() from None
+        except DatabaseError as error:
+            frame = Frame(body, self._host, evaluation, tuple(values))
+            frame.line = 1
+            self._frames.append(frame)
+            try:
+                self.locate(error)
+            finally:
+                self._frames.pop()
+            raise
 
     def call_lazily(self, use: Use, argument: Callable[[int], Any]) -> Any:
         """`call` for a function that is not strict; a body of one expression computes the arguments that it needs."""
@@ -190,7 +213,7 @@ class Routines:
         if plan.needs and self._host.access is not None:
             self._host.access.check(plan.needs)
         try:
-            return plan.function((), Given(self._host.context().eval, arguments))
+            return plan.function(arguments if plan.is_pure else (), Given(self._host.context().eval, arguments))
         except RecursionError:
             raise too_deep() from None
 
@@ -221,8 +244,7 @@ class Routines:
         for rule in self._field_rules[1]:
             rule((), Given(host.context().eval, (row,)))
 
-    async def _called(self, use: Use, values: Sequence[Any]) -> Any:
-        routine = self._routine(use.oid)
+    async def _called(self, routine: Routine, use: Use, values: Sequence[Any]) -> Any:
         if routine.aggregate is not None:
             rows, types = values
             return fold(self._host.context().eval, self._host.catalog, routine, use._replace(arg_types=types), rows)
@@ -436,13 +458,8 @@ class Routines:
 
 
 def _compiled_for(routine: Routine, use: Use, environment: BindEnvironment) -> Compiled:
-    body = compiled(routine, use.arg_types, use.result_type, environment)
-    # PostgreSQL binds a body in standard SQL when it is created, so no call changes its collations.
-    if not routine.standard_body and any(map(collatable, use.arg_types)):
-        body.collation = use.collation
-    if body.language == "sql":
-        body.fields = use.columns or body.fields
-        body.expression = as_expression(body, environment)
+    body = compiled_for(routine, use, environment)
+    body.expression = as_expression(body, environment)
     return body
 
 

@@ -25,6 +25,7 @@ from shardforge.sql.catalog.routine_parts import Parameter
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import declared_name, routine_name
+from shardforge.sql.functions.routines import Use
 from shardforge.sql.parse import parse, parse_type_name
 from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.parse.lexemes import words
@@ -200,6 +201,17 @@ def compiled(routine: Routine, arg_types: Sequence[int], result: int, environmen
         if twice := [name for name in named if named.count(name) > 1]:
             raise QueryError(f'parameter name "{twice[0]}" used more than once', "42P13")
         read(body, source, names, Types(environment, variables), environment.settings)
+    return body
+
+
+def compiled_for(routine: Routine, use: Use, environment: BindEnvironment) -> Compiled:
+    """The routine for one call, with that call's collation and column definition list."""
+    body = compiled(routine, use.arg_types, use.result_type, environment)
+    # PostgreSQL binds a body in standard SQL when it is created, so no call changes its collations.
+    if not routine.standard_body and any(map(collatable, use.arg_types)):
+        body.collation = use.collation
+    if body.language == "sql":
+        body.fields = use.columns or body.fields
     return body
 
 

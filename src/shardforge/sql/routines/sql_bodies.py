@@ -1,8 +1,8 @@
 """Functions in SQL: their results, and those whose body is one expression.
 
 PostgreSQL puts such an expression in place of the call, so an argument is computed only where the body needs it:
-`pick(n = 0, 0, 10 / n)` does not divide by zero. Here the call stays in the plan, so that indexes over it are found,
-and the expression gets arguments that are computed at their first use.
+`pick(n = 0, 0, 10 / n)` does not divide by zero. Where `inlining` has left a call, as one that an index has, the
+expression gets arguments that are computed at their first use.
 Source: PostgreSQL 15, src/backend/executor/functions.c; inline_function of optimizer/util/clauses.c.
 """
 
@@ -19,8 +19,11 @@ from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.execute.expressions.dependence import Dependence, dependence
+from shardforge.sql.execute.generated.expressions import function_of_parameters
 from shardforge.sql.execute.spilling.held_rows import let_go, mapped
 from shardforge.sql.functions.json import record as json_record
+from shardforge.sql.plan.constants import fails_when_planned
 from shardforge.sql.routines.assignment import record_of
 from shardforge.sql.routines.conversion import as_row, cast, converted
 from shardforge.sql.routines.fragments import ONLY_COUNTED, Rows, Value, rows_of
@@ -83,25 +86,41 @@ def _whole_row(frame: Frame, row: Sequence[Any]) -> Any:
     return as_row(value, body.fields, frame.context)
 
 
-def as_expression(body: Compiled, environment: BindEnvironment) -> Value | None:
-    """A body that is one expression, ready to be evaluated over `Arguments`; None for any other."""
+def result_expression(body: Compiled, environment: BindEnvironment) -> tree.Expression | None:
+    """The result of a body that is one expression, over the parameters of a call; None for any other body."""
     if body.language != "sql" or body.fields or body.checked or body.result in (oids.RECORD, oids.VOID):
         return None
     bound = only_expression(body, environment)
-    if bound is None or body.routine is None:
+    if bound is None or not uses_only_inputs(body, bound):
         return None
-    if any(isinstance(node, tree.Param) and node.index >= len(inputs(body.routine)) for node in walk.nodes(bound)):
+    try:
+        check_columns(body, (tree.OutputColumn(tree.ColumnId(0), "", bound.type),))
+        return cast(Scope(Shared(environment)), bound, body.result, -1)
+    except QueryError:  # the call of the function tells what is wrong
+        return None
+
+
+def uses_only_inputs(body: Compiled, bound: object) -> bool:
+    """Whether a call gives each parameter that a bound body has."""
+    count = 0 if body.routine is None else len(inputs(body.routine))
+    return all(node.index < count for node in walk.nodes(bound) if isinstance(node, tree.Param))
+
+
+def as_expression(body: Compiled, environment: BindEnvironment) -> Value | None:
+    """A body that is one expression, ready to be evaluated over `Arguments`; None for any other."""
+    bound = result_expression(body, environment)
+    if bound is None or body.routine is None:
         return None
     calls = [node for node in walk.nodes(bound) if isinstance(node, tree.Call)]
     # A function that is not volatile keeps its caller's snapshot for those that it calls; a volatile one takes its own.
     if any(call.proc == body.routine.id or (call.proc >= FIRST_USER_OID and call.volatile != "i") for call in calls):
         return None
+    is_pure = dependence(bound) is not Dependence.ROW and not fails_when_planned((bound,))
     try:
-        check_columns(body, (tree.OutputColumn(tree.ColumnId(0), "", bound.type),))
-        function = compile_expression(cast(Scope(Shared(environment)), bound, body.result, -1), {})
+        function = function_of_parameters(bound) if is_pure else compile_expression(bound, {})
     except QueryError:  # the call of the function tells what is wrong
         return None
-    return Value(function, body.result, {}, environment.needs.listed())
+    return Value(function, body.result, {}, environment.needs.listed(), None, is_pure)
 
 
 class Arguments(Sequence[Any]):

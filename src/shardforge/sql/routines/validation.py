@@ -18,7 +18,7 @@ from shardforge.sql.bind.expressions.polymorphic import TYPES as POLYMORPHIC
 from shardforge.sql.bind.tree import Expression, OutputColumn, Query
 from shardforge.sql.catalog.descriptors import Routine, Table, View
 from shardforge.sql.catalog.routines import inputs, outputs
-from shardforge.sql.parse import Node, checked, parse
+from shardforge.sql.parse import Node, Statement, checked, parse
 from shardforge.sql.routines.compilation import compiled
 from shardforge.sql.routines.extra_checks import Notice, extra_check
 from shardforge.sql.routines.frame import Compiled
@@ -148,14 +148,9 @@ def inlined(routine: Routine, environment: BindEnvironment) -> Expression | None
 
 def only_expression(body: Compiled, environment: BindEnvironment) -> Expression | None:
     """The expression that is the whole body of a plain function in SQL, over its parameters; else None."""
-    routine = body.routine
-    if routine is None or routine.returns_set or routine.security_definer or routine.settings:
-        return None
-    if len(body.statements) != 1:
-        return None
-    statement = parse(body.statements[0].text)[0]
-    query = statement.node.get("SelectStmt", {})
-    if len(query.get("targetList", ())) != 1 or query.keys() - {"targetList", "limitOption", "op"}:
+    statement = None if body.returns_set else _only_select(body)
+    query = {} if statement is None else statement.node["SelectStmt"]
+    if statement is None or len(query.get("targetList", ())) != 1 or query.keys() - {"targetList", "limitOption", "op"}:
         return None
     _declare(body, body.statements[0], environment)
     try:
@@ -164,6 +159,28 @@ def only_expression(body: Compiled, environment: BindEnvironment) -> Expression 
     except QueryError:  # the call of the function tells what is wrong
         return None
     return None if found is None else found.expression
+
+
+def only_query(body: Compiled, environment: BindEnvironment) -> Query | None:
+    """The SELECT that is the whole body of a plain function in SQL, over its parameters; else None."""
+    statement = _only_select(body)
+    if statement is None or "intoClause" in statement.node["SelectStmt"]:
+        return None
+    _declare(body, body.statements[0], environment)
+    try:
+        bound = bind_statement(marked(checked(statement).node, body.statements[0].definition), environment)
+    except QueryError:  # the call of the function tells what is wrong
+        return None
+    assert isinstance(bound, Query), "it is a SELECT"
+    return bound
+
+
+def _only_select(body: Compiled) -> Statement | None:
+    routine = body.routine
+    if routine is None or routine.security_definer or routine.settings or len(body.statements) != 1:
+        return None
+    statement = parse(body.statements[0].text)[0]
+    return statement if "SelectStmt" in statement.node else None
 
 
 def _declare(body: Compiled, fragment: Fragment, environment: BindEnvironment) -> None:

@@ -97,7 +97,7 @@ NOTHING = [
     "random() < 0.5",
     "a = random()",
     "repeat(s, 3) = 'xxx'",
-    "CASE a WHEN 1 THEN true END",
+    "CASE a WHEN 1 THEN a > 0 END",
     "tableoid = 7",
     "s ~ 'x' AND a = 1",
     "s LIKE ANY (ARRAY['x%', 'y%'])",

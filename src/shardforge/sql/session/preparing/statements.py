@@ -23,6 +23,8 @@ from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.statements import LONG_TEXT, parse_query
 from shardforge.sql.plan import plan
 from shardforge.sql.plan.partition_scans import Reading, numbered, spread_scans, with_partitions_read
+from shardforge.sql.plan.planner import INLINE_FUNCTIONS, switched_off
+from shardforge.sql.routines.inlining import calls_sql, inline_functions
 from shardforge.sql.session.plan_cache.outline import Outline
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.tables_used import reads_rows, tables_used
@@ -142,7 +144,11 @@ def planned(
 ) -> Prepared:
     """Plan and compile a bound statement."""
     catalog = _recording(environment)
-    needs, parts = environment.needs.listed(), list(walk.nodes(bound))
+    parts = list(walk.nodes(bound))
+    if calls_sql(parts, catalog) and INLINE_FUNCTIONS not in switched_off(settings.planner_off):
+        bound = inline_functions(bound, environment)
+        parts = list(walk.nodes(bound))
+    needs = environment.needs.listed()
     changed: dict[int, Kept] = {change.table.id: {} for change in changes_of_partitioned(parts)}
     make = partial(plan, catalog=catalog, replica=settings.replica, off=settings.planner_off)
     outline = None

@@ -39,7 +39,7 @@ from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
 from shardforge.sql.plan.rebinding import NotRebindableError
 from shardforge.sql.session.plan_cache.dependencies import MAP_OF, Dependencies
-from shardforge.sql.session.plan_cache.tenants.mentions import enums_in, mentions
+from shardforge.sql.session.plan_cache.tenants.mentions import enums_in, may_ask_for_oid, mentions
 from shardforge.sql.session.plan_cache.tenants.shapes import Shape, shape_of
 from shardforge.sql.statistics.differences import are_alike, outdates_plans
 from shardforge.sql.stored.references import Kind, references
@@ -145,6 +145,8 @@ class Pattern:
         if self._name:
             if getattr(descriptor, "schema_id", None) == self._schema:
                 raise NotRebindableError
+            if isinstance(descriptor, Routine) and descriptor.language == "sql" and may_ask_for_oid(descriptor.source):
+                raise NotRebindableError  # its body may be a part of the plan
             if isinstance(descriptor, Table | View | Routine):
                 fixed += [oid for kind, oid in references(descriptor) if kind is Kind.NAMED]
             for value in _values_in(msgspec.to_builtins(descriptor)):

@@ -39,8 +39,13 @@ def mentions(text: str, schema: str) -> bool:
 
 def may_name_objects(text: str) -> bool:
     """Whether a text could qualify a name with any schema, or could ask for an oid."""
+    return "." in text or "&" in text or may_ask_for_oid(text)
+
+
+def may_ask_for_oid(text: str) -> bool:
+    """Whether a text has a word with which a name becomes an oid."""
     lowered = text.lower()
-    return any(sign in lowered for sign in (".", "&", *_BY_NUMBER))
+    return any(word in lowered for word in _BY_NUMBER)
 
 
 def without_qualifier(text: str, catalog: CatalogSnapshot) -> tuple[str, tuple[str, ...]]:

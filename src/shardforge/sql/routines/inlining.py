@@ -1,0 +1,306 @@
+"""The rule `inline_functions`: the body of a function in SQL takes the place of its call, so that indexes answer it.
+
+    SELECT * FROM t WHERE belongs(owner, 7)   ->   SELECT * FROM t WHERE owner = 7
+    SELECT * FROM items() WHERE id = 7        ->   SELECT * FROM (SELECT * FROM item) items WHERE id = 7
+
+A body is bound as its call would bind it: for the current user, by the session's search path, and with the collation
+of its arguments. The statement's catalog records those look-ups, and the statement takes over the body's needs.
+So its plan ends with the function's definition, and its rights, locks and audit lines cover the body's tables.
+
+Invariant: a call whose body has anything wrong stays. It tells that when it is made, and not before.
+Source: PostgreSQL 15, inline_function and inline_set_returning_function (src/backend/optimizer/util/clauses.c).
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import each
+from shardforge.sql.bind import BindEnvironment, tree, walk
+from shardforge.sql.bind.partitions import with_partitions
+from shardforge.sql.bind.scope import Scope, Shared
+from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Routine
+from shardforge.sql.catalog.privileges import access_of
+from shardforge.sql.catalog.routines import STORED_ROUTINE
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.functions.routines import Use
+from shardforge.sql.plan.constants import fails_when_planned
+from shardforge.sql.plan.logical import ColumnIds, is_computed
+from shardforge.sql.plan.paths.indexed import texts_of
+from shardforge.sql.plan.rules.cheap_first import evaluation_cost
+from shardforge.sql.routines.compilation import compiled_for
+from shardforge.sql.routines.conversion import cast
+from shardforge.sql.routines.frame import Compiled
+from shardforge.sql.routines.sql_bodies import result_expression, uses_only_inputs
+from shardforge.sql.routines.validation import check_columns, only_query, returns_whole_row
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import is_row_type
+
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
+NODES_MAX: Final = 5_000
+"""The nodes that may take the place of a statement's calls. Functions that call others twice double at each level."""
+_COPIED_COST_MAX: Final = 10.0
+"""An argument that costs more operators is not computed twice."""
+_STORED_CALL: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_")
+_PASSING_NULL: Final = (
+    *(tree.Param, tree.Const, tree.Relabel, tree.IoCast),
+    *(tree.LengthCoercion, tree.CollationKey, tree.FieldSelect),
+)
+_FORBIDDEN: Final = (tree.LockRows, tree.Insert, tree.Update, tree.Delete, tree.Merge)
+"""The call of a function that is not volatile refuses these."""
+_WRITTEN: Final = ("source", "assignments", "returning_expressions", "merged", "changes")
+"""The fields of a change that its text has given. The others come from its table, and may run without a session."""
+
+
+class _Body(NamedTuple):
+    """The expression of a scalar function, how often it uses each parameter, and where it was bound."""
+
+    expression: Expression
+    uses: Counter[int]
+    environment: BindEnvironment
+
+
+class _TooLargeError(Exception):
+    """The bodies of a statement have more than `NODES_MAX` nodes."""
+
+
+def calls_sql(parts: Sequence[object], catalog: CatalogSnapshot) -> bool:
+    """Whether one of a statement's nodes calls a function in SQL."""
+    calls = (part for part in each(parts) if type(part) is tree.Call and part.proc >= FIRST_USER_OID)
+    return any(_plain_routine(call, catalog) is not None for call in calls)
+
+
+def inline_functions(bound: tree.BoundStatement, environment: BindEnvironment) -> tree.BoundStatement:
+    """The rule. It adds what the bodies need to the `environment` of the statement."""
+    inlining = _Inlining(bound, environment)
+    try:
+        made: tree.BoundStatement = inlining.within(bound, frozenset())
+    except (_TooLargeError, RecursionError):  # all calls stay, because equal expressions have to remain equal
+        return bound
+    for own in inlining.taken.values():
+        environment.needs.include(own.needs)
+    return made
+
+
+def _plain_routine(call: tree.Call, catalog: CatalogSnapshot) -> Routine | None:
+    """The function of a call, if that is in SQL and runs with its caller's role and settings."""
+    known = catalog.routines.get(call.proc)
+    routine = None if known is None else known.routine
+    if routine is None or routine.language != "sql" or routine.kind != "f":
+        return None
+    return None if routine.security_definer or routine.settings else routine
+
+
+class _Inlining:
+    """The rule for one statement."""
+
+    def __init__(self, bound: tree.BoundStatement, environment: BindEnvironment) -> None:
+        self._environment, self._catalog = environment, environment.catalog
+        self._last_column = self._last_cte = self._nodes = 0
+        self._indexed: set[int] = set()
+        """The functions that the indexes of the statement's tables call. An index is found only by that call."""
+        self._bodies: dict[Use, _Body | None] = {}
+        self._subqueries: list[tuple[tree.FunctionScan, tree.Relation]] = []
+        self.taken: dict[int, BindEnvironment] = {}
+        """The environments of the bodies that have taken the place of a call, by their id()."""
+        self._note(bound)
+
+    def _note(self, bound: object) -> None:
+        """Learn the numbers and the indexes of the statement, or of a query that joins it."""
+        self._last_column = max(self._last_column, ColumnIds(bound).take())
+        for node in walk.nodes(bound):
+            if isinstance(node, tree.Cte):
+                self._last_cte = max(self._last_cte, node.name)
+            elif isinstance(node, tree.Scan):
+                for table in each(list(with_partitions(self._catalog, node.table))):
+                    self._indexed.update(int(oid) for text in texts_of(table) for oid in _STORED_CALL.findall(text))
+
+    def within(self, value: Any, inside: frozenset[int]) -> Any:
+        """Any part of a tree after the rule. `inside` has the functions from whose bodies it comes."""
+
+        def change(node: Any) -> Any:
+            if type(node) is tree.Call:
+                return self._call(self._with_arguments(node, inside), inside) if node.proc >= FIRST_USER_OID else None
+            if type(node) is tree.FunctionScan:
+                return self._scan(node, inside)
+            if type(node) is tree.Subquery and node.test is not None:
+                return replace(node, query=self.within(node.query, inside), test=self._test(node, inside))
+            if isinstance(node, tree.Change):
+                names = [name for name in _WRITTEN if hasattr(node, name)]
+                written: dict[str, Any] = {name: self.within(getattr(node, name), inside) for name in names}
+                return replace(node, **written)
+            return node if type(node) is tree.ListedRows else None
+
+        return walk.transformed(value, change)
+
+    def _test(self, subquery: tree.Subquery, inside: frozenset[int]) -> Expression | None:
+        """The test of ANY or ALL. Its operators stay, because the planner takes each for the comparison of a column."""
+        outputs = {output.column for output in subquery.query.outputs}
+        return walk.transformed(
+            subquery.test, lambda node: self.within(node, inside) if outputs.isdisjoint(walk.references(node)) else None
+        )
+
+    def _with_arguments(self, call: tree.Call, inside: frozenset[int]) -> tree.Call:
+        return replace(call, args=self.within(call.args, inside))
+
+    def _routine(self, call: tree.Call, inside: frozenset[int]) -> Routine | None:
+        """The function of a call, unless something keeps any body from taking its place."""
+        routine = None if call.proc in inside else _plain_routine(call, self._catalog)
+        if routine is None or walk.has_set(call.args) or any(arg.type == oids.RECORD for arg in call.args):
+            return None
+        if "\\" in routine.source and not routine.standard_body:  # no plan's key has standard_conforming_strings
+            return None
+        # PostgreSQL computes constant arguments first, so they fail even if the body does not get to them.
+        return None if any(map(is_computed, call.args)) and fails_when_planned(call.args) else routine
+
+    def _compiled(self, routine: Routine, call: tree.Call) -> tuple[Compiled, BindEnvironment] | None:
+        outer = self._environment
+        own = BindEnvironment(outer.catalog, outer.search_path, outer.settings)
+        own.last_column, own.last_cte = self._last_column, self._last_cte
+        try:
+            return compiled_for(routine, _use(call), own), own
+        except QueryError:
+            return None
+
+    def _is_allowed(self, body: BindEnvironment) -> bool:
+        """Whether the user has the rights that a body needs. If not, only a call that is made may fail."""
+        needs = body.needs.listed()
+        access = access_of(self._catalog, body.settings.acting_role(self._catalog)) if needs else None
+        try:
+            if access is not None:
+                access.check(needs)
+        except QueryError:
+            return False
+        return True
+
+    def _take(self, made: object, body: BindEnvironment) -> None:
+        self.taken[id(body)] = body
+        self._nodes += sum(1 for _ in walk.nodes(made))
+        if self._nodes > NODES_MAX:
+            raise _TooLargeError
+
+    # ---- scalar functions ------------------------------------------------------------------------
+
+    def _call(self, call: tree.Call, inside: frozenset[int]) -> Expression:
+        if call.retset or call.proc in self._indexed:
+            return call
+        routine = self._routine(call, inside)
+        body = None if routine is None else self._body(routine, call)
+        if body is None or not all(self._may_copy(arg) for at, arg in enumerate(call.args) if body.uses[at] > 1):
+            return call
+        made = _with_values(body.expression, call.args)
+        self._take(made, body.environment)
+        inlined: Expression = self.within(made, inside | {call.proc})
+        return inlined
+
+    def _body(self, routine: Routine, call: tree.Call) -> _Body | None:
+        use = _use(call)
+        if use not in self._bodies:
+            self._bodies[use] = self._bound_body(routine, call)
+        return self._bodies[use]
+
+    def _bound_body(self, routine: Routine, call: tree.Call) -> _Body | None:
+        compiled = self._compiled(routine, call)
+        expression = None if compiled is None else result_expression(*compiled)
+        if compiled is None or expression is None or not self._is_allowed(compiled[1]):
+            return None
+        parts = list(walk.nodes(expression))
+        uses = Counter(part.index for part in parts if isinstance(part, tree.Param))
+        # The letters of volatility are in the order of the alphabet: immutable, stable, volatile.
+        if any(isinstance(part, tree.Call) and part.volatile > routine.volatility for part in parts):
+            return None
+        if routine.strict and (len(uses) < len(call.args) or not all(map(_passes_null, parts))):
+            return None
+        return _Body(expression, uses, compiled[1])
+
+    def _may_copy(self, argument: Expression) -> bool:
+        if walk.is_volatile(argument) or walk.has(argument, tree.Subquery):
+            return False
+        return evaluation_cost(argument, self._catalog) <= _COPIED_COST_MAX
+
+    # ---- functions in FROM -----------------------------------------------------------------------
+
+    def _scan(self, scan: tree.FunctionScan, inside: frozenset[int]) -> tree.Relation:
+        """The binder copies a subquery for each of its uses, and it runs once as long as the copies are equal."""
+        made = next((made for known, made in self._subqueries if known == scan), None)
+        if made is None:
+            functions = tuple(
+                self._with_arguments(one, inside) if isinstance(one, tree.Call) else self.within(one, inside)
+                for one in scan.functions
+            )
+            made = replace(scan, functions=functions)
+            if len(functions) == 1 and scan.ordinality is None and isinstance(call := functions[0], tree.Call):
+                made = self._subquery(call, scan.columns[0], inside) or made
+            self._subqueries.append((scan, made))
+        return made
+
+    def _subquery(self, call: tree.Call, columns: Sequence[ColumnId], inside: frozenset[int]) -> tree.Relation | None:
+        if not call.retset or call.strict or call.volatile == "v" or call.type == oids.VOID:
+            return None
+        if walk.is_volatile(call.args) or walk.has(call.args, tree.Subquery):
+            return None
+        routine = self._routine(call, inside)
+        compiled = None if routine is None else self._compiled(routine, call)
+        query = None if compiled is None else only_query(*compiled)
+        if compiled is None or query is None or walk.has(query, *_FORBIDDEN):
+            return None
+        body, own = compiled
+        values = _results(body, query, own) if uses_only_inputs(body, query) else None
+        if values is None or len(values) != len(columns) or not self._is_allowed(own):
+            return None
+        made = _with_values(tree.Project(query.root, tuple(zip(columns, values, strict=True))), call.args)
+        self._note(made)
+        self._take(made, own)
+        inlined: tree.Relation = self.within(made, inside | {call.proc})
+        return inlined
+
+
+def _use(call: tree.Call) -> Use:
+    return Use(call.proc, tuple(arg.type for arg in call.args), call.type, call.collation, call.columns)
+
+
+def _passes_null(node: Any) -> bool:
+    """Whether a node is NULL as soon as any value below it is."""
+    if isinstance(node, tree.Call | tree.CollatedCall):
+        return node.strict
+    return isinstance(node, _PASSING_NULL) or (isinstance(node, tree.BoolOp) and node.op == "not")
+
+
+def _with_values(body: Any, arguments: Sequence[Expression]) -> Any:
+    """A body with the arguments in the place of its parameters. A field of a whole row becomes that column."""
+
+    def change(node: Any) -> Any:
+        match node:
+            case tree.Param(index=index):
+                return arguments[index]
+            case tree.FieldSelect(arg=tree.Param(index=index), offset=offset):
+                row = arguments[index]
+                if isinstance(row, tree.RowExpr) and row.whole and row.args[offset].type == node.type:
+                    return row.args[offset]
+        return None
+
+    return walk.transformed(body, change)
+
+
+def _results(body: Compiled, query: tree.Query, environment: BindEnvironment) -> list[Expression] | None:
+    """The outputs of a body's query as the columns of its result; None if they need more than an assignment cast."""
+    if body.checked or returns_whole_row(body, query.outputs) or (body.result == oids.RECORD and not body.fields):
+        return None
+    wanted = [(type_oid, typmod) for _, type_oid, typmod in body.fields] or [(body.result, -1)]
+    scope, values = Scope(Shared(environment)), []
+    try:
+        check_columns(body, query.outputs)
+        for output, (type_oid, typmod) in zip(query.outputs, wanted, strict=True):
+            if output.type == oids.RECORD or (is_row_type(output.type) and output.type != type_oid):
+                return None
+            values.append(cast(scope, tree.ColumnRef(output.column, output.type, output.typmod), type_oid, typmod))
+    except QueryError:
+        return None
+    return values
