@@ -38,6 +38,9 @@ SAMPLE_SECONDS: Final = 10.0
 SAMPLES: Final = 3
 GROWTH: Final = 1.5
 """A search is due when the memory in use has grown by this factor, in each of the last samples."""
+PLAN_BLOCKS: Final = 800
+PLAN_BYTES: Final = 64 << 10
+"""What a cached plan of three tables takes. The growth that new plans explain is no garbage, and does not count."""
 WORK_SECONDS_A_BLOCK: Final = 0.0005
 """It is also due after some hundred times the work that it costs, so that large work cannot put it off for ever."""
 
@@ -110,11 +113,19 @@ class Use(NamedTuple):
     resident: int
     worked: float
     """The processor time of the event loop so far."""
+    plans: int = 0
+    """The cached plans."""
 
     @classmethod
-    def now(cls) -> Use:
+    def now(cls, plans: int) -> Use:
         """Measure it."""
-        return cls(sys.getallocatedblocks(), resident_bytes(), time.thread_time())
+        return cls(sys.getallocatedblocks(), resident_bytes(), time.thread_time(), plans)
+
+    def has_outgrown(self, least: Use) -> bool:
+        """Whether the memory has grown by `GROWTH`, beside that of new plans."""
+        plans = self.plans - least.plans
+        blocks, resident = self.blocks - plans * PLAN_BLOCKS, self.resident - plans * PLAN_BYTES
+        return blocks > GROWTH * least.blocks or resident > GROWTH * least.resident
 
 
 class Searches:
@@ -129,25 +140,26 @@ class Searches:
         """Take a sample. `busy`: statements or transactions hold much memory, which explains any growth."""
         least = self._least = Use._make(map(min, self._least, use))
         self._samples.append(use)
-        has_grown = all(
-            one.blocks > GROWTH * least.blocks or one.resident > GROWTH * least.resident for one in self._samples
-        )
+        has_grown = all(one.has_outgrown(least) for one in self._samples)
         return (has_grown and not busy) or use.worked - least.worked > WORK_SECONDS_A_BLOCK * least.blocks
 
 
-def frozen_garbage_job(roots: Iterable[object], is_busy: Callable[[], bool]) -> Job:
-    """The job that searches whenever it is due. The modules, the tasks and `roots` should reach most that lives."""
-    searches = Searches(Use.now())
+def frozen_garbage_job(roots: Iterable[object], is_busy: Callable[[], bool], plans: Callable[[], int] = int) -> Job:
+    """The job that searches whenever it is due. The modules, the tasks and `roots` should reach most that lives.
+
+    `plans` counts the process's cached plans.
+    """
+    searches = Searches(Use.now(plans()))
 
     async def wait() -> None:
         await unpatched.sleep(in_step(time.time_ns() // 1000, SAMPLE_SECONDS))
 
     async def search_if_due() -> None:
         nonlocal searches
-        if searches.is_due(Use.now(), busy=is_busy()):
+        if searches.is_due(Use.now(plans()), busy=is_busy()):
             began = time.monotonic()
             freed = await run_preemptible(free_frozen_cycles, [sys.modules, *roots, *asyncio.all_tasks()])
             log.debug("a search of %.1f s has freed %d frozen objects", time.monotonic() - began, freed)
-            searches = Searches(Use.now())
+            searches = Searches(Use.now(plans()))
 
     return Job("frozen garbage", Lifetime.PROCESS, search_if_due, wait, backoff=(SAMPLE_SECONDS, 300.0))

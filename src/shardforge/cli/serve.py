@@ -111,7 +111,7 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     budget = node.lifecycle.budget
     metering.use(metering.Meter(budget, resident_bytes))
     _ = node.jobs.start(trimming_job(budget.limit, partial(is_busy, budget)), tasks)
-    _ = node.jobs.start(frozen_garbage_job([node], partial(is_busy, budget)), tasks)
+    _ = node.jobs.start(frozen_garbage_job([node], partial(is_busy, budget), partial(_plans, node)), tasks)
     if node.machine is None:
         host, port = node.address
         shown = "127.0.0.1" if is_wildcard(host) else host
@@ -132,3 +132,7 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     if node.machine is None:
         typer.echo(f"Node {node.id} has left the cluster. Its data directory is not needed any more.")
     return True
+
+
+def _plans(node: Node) -> int:
+    return sum(instance.plans.count() for instance in node.sessions.instances)

@@ -90,6 +90,13 @@ def test_growth_counts_from_the_least_that_was_in_use():
     assert answers([9000, 1000] + [1600] * SAMPLES)[-1]
 
 
+@pytest.mark.parametrize(("garbage", "is_due"), [(0, False), (600, True)])
+def test_growth_that_new_plans_explain_brings_no_search(garbage: int, is_due: bool):
+    searches = Searches(Use(1000, 1000, 0.0, plans=5))
+    warm = Use(1000 + 20 * collector.PLAN_BLOCKS + garbage, 1000 + 20 * collector.PLAN_BYTES, 0.0, plans=25)
+    assert [searches.is_due(warm, busy=False) for _ in range(SAMPLES)][-1] is is_due
+
+
 def test_large_work_puts_a_search_off_but_not_for_ever():
     assert not any(answers([1000] + [9000] * 20, busy=True))
     searches = Searches(Use(1000, 7, 50.0))

@@ -34,6 +34,10 @@ class Recent(Generic[T]):
         self._values: OrderedDict[Any, T] = OrderedDict()
         self._evicted: set[int] = set()
 
+    def count(self) -> int:
+        """How many values it keeps."""
+        return len(self._values)
+
     def get(self, key: object) -> T | None:
         """The value, now the most recently used."""
         found = self._values.get(key)
@@ -75,6 +79,10 @@ class PlanCache:
         self._shapes: Recent[tuple[StoredRelation, Shape | None]] = Recent(self.copies_max)
         self.under_way: dict[object, Signal] = {}
         """The keys whose plans are being made."""
+
+    def count(self) -> int:
+        """How many statements have a plan of their own."""
+        return self.plans.count() + self.forms.count()
 
     def shape_of(self, relation: StoredRelation, schema: str) -> Shape | None:
         """The shape of a relation, which is worked out once for each of its descriptors."""
