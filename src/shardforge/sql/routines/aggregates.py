@@ -5,9 +5,9 @@ Source: PostgreSQL 15, src/backend/executor/nodeAgg.c (advance_transition_functi
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple, TypeAlias
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
@@ -17,7 +17,7 @@ from shardforge.sql.bind.expressions.polymorphic import enforce
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import Call, Collated, Param
 from shardforge.sql.catalog.collations import collatable
-from shardforge.sql.catalog.descriptors import Routine
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Routine
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.expressions import Function, compile_expression
@@ -25,6 +25,18 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.routines import Use
 from shardforge.sql.routines.conversion import Given
 from shardforge.sql.types.registry import input_function
+
+Computing: TypeAlias = Callable[[Sequence[Any]], Any]
+"""The result of a function, by the values of its arguments."""
+
+
+class Caller(NamedTuple):
+    """The session that computes an aggregate."""
+
+    evaluation: EvalContext
+    catalog: CatalogSnapshot
+    computing: Callable[[Use], Computing | None]
+    """Finds a user's function that only computes. It changes nothing, so it is looked up once for all rows."""
 
 
 def row_of(catalog: CatalogSnapshot, oid: int) -> pgdata.ProcRow:
@@ -43,8 +55,8 @@ def _call(row: pgdata.ProcRow, types: Sequence[int], result: int) -> Call:
 class _Step:
     """One of the functions that an aggregate is made of, for arguments of these types and of one collation."""
 
-    def __init__(self, call: Call, collation: str, catalog: CatalogSnapshot, evaluation: EvalContext) -> None:
-        shared = Shared(BindEnvironment(catalog))
+    def __init__(self, call: Call, collation: str, caller: Caller) -> None:
+        shared = Shared(BindEnvironment(caller.catalog))
         shared.by_language = bool(collation)
         for arg in call.args:
             shared.meet_type(arg.type)
@@ -53,27 +65,31 @@ class _Step:
                 Collated(arg, collation, arg.type, explicit=False) if collatable(arg.type) else arg for arg in call.args
             )
             call = replace(call, args=tuple(args))
-        self._function: Function = compile_expression(ordered(call, shared), {})
-        self._evaluation = evaluation
+        made = ordered(call, shared)
+        self._function: Function = compile_expression(made, {})
+        self._evaluation, self._strict = caller.evaluation, call.strict
+        self._computing: Computing | None = None
+        if call.proc >= FIRST_USER_OID and all(isinstance(arg, Param) for arg in made.args):
+            use = Use(call.proc, tuple(arg.type for arg in made.args), call.type, made.collation)
+            self._computing = caller.computing(use)
 
     def __call__(self, *values: Any) -> Any:
-        given = Given(self._evaluation, values)
-        return self._function((), given)
+        if self._computing is None:
+            return self._function((), Given(self._evaluation, values))
+        return None if self._strict and None in values else self._computing(values)
 
 
-def fold(
-    evaluation: EvalContext, catalog: CatalogSnapshot, routine: Routine, use: Use, rows: Sequence[Sequence[Any]]
-) -> Any:
+def fold(caller: Caller, routine: Routine, use: Use, rows: Sequence[Sequence[Any]]) -> Any:
     """The aggregate's value over some rows. Its functions compare texts by the collation of its arguments."""
     aggregate, types = routine.aggregate, use.arg_types
     assert aggregate is not None, "asked of aggregates"
     declared = [parameter.type_oid for parameter in inputs(routine)]
     _, state_type = enforce(types, declared, aggregate.state_type)
-    transition = row_of(catalog, aggregate.transition)
-    step = _Step(_call(transition, (state_type, *types), state_type), use.collation, catalog, evaluation)
+    transition = row_of(caller.catalog, aggregate.transition)
+    step = _Step(_call(transition, (state_type, *types), state_type), use.collation, caller)
     state: Any = None
     if aggregate.initial is not None:
-        state = input_function(state_type, evaluation.settings)(aggregate.initial)
+        state = input_function(state_type, caller.evaluation.settings)(aggregate.initial)
     begun = aggregate.initial is not None or not transition.proisstrict
     for values in rows:
         if transition.proisstrict and None in values:
@@ -86,6 +102,6 @@ def fold(
     if not aggregate.final:
         return state
     extra = types if aggregate.final_extra else ()
-    call = _call(row_of(catalog, aggregate.final), (state_type, *extra), use.result_type)
-    final = _Step(call, use.collation, catalog, evaluation)
+    call = _call(row_of(caller.catalog, aggregate.final), (state_type, *extra), use.result_type)
+    final = _Step(call, use.collation, caller)
     return final(state, *(None for _ in extra))

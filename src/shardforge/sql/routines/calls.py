@@ -34,7 +34,7 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.routines import Use
 from shardforge.sql.parse import checked, parse
 from shardforge.sql.parse.backslashes import with_escapes
-from shardforge.sql.routines.aggregates import fold
+from shardforge.sql.routines.aggregates import Caller, Computing, fold
 from shardforge.sql.routines.assignment import field_rules, in_domain, put
 from shardforge.sql.routines.compilation import Types, compiled_for, read
 from shardforge.sql.routines.conversion import Given, as_row, converted
@@ -44,7 +44,7 @@ from shardforge.sql.routines.host import Host
 from shardforge.sql.routines.provided import OPEN_QUERY, PROVIDED, require_query
 from shardforge.sql.routines.python import PYTHON, Interpreter, as_result
 from shardforge.sql.routines.raising import where
-from shardforge.sql.routines.sql_bodies import Arguments, as_expression, run_sql
+from shardforge.sql.routines.sql_bodies import Arguments, compile_as_expression, run_sql
 from shardforge.sql.routines.statements import Returned, block, output_row
 from shardforge.sql.routines.syntax import Fragment, Target
 from shardforge.sql.routines.triggers import begin, result_of, trigger_body
@@ -178,20 +178,26 @@ class Routines:
 
     def call(self, use: Use, values: Sequence[Any]) -> Any:
         """The value of a function, for an expression."""
-        host, routine = self._host, self._routine(use.oid)
-        context = host.context()  # it is brought up to date
-        if routine.language == "sql" and host.settings.audit is None and not _differs(routine):
-            body = self._body(routine, use)
-            if body.expression is not None and body.expression.is_pure:
-                return self._computed(body, body.expression, context.eval, values)
-        return wait_here(self._called(routine, use, values))
+        self._host.context()  # it is brought up to date
+        function = self._computing(use)
+        return wait_here(self._called(use, values)) if function is None else function(values)
+
+    def _computing(self, use: Use) -> Computing | None:
+        """A function in SQL that only computes, ready for any values. The audit log needs the ordinary call."""
+        routine = self._routine(use.oid)
+        if routine.language != "sql" or self._host.settings.audit is not None or _differs(routine):
+            return None
+        body = self._body(routine, use)
+        if body.expression is None or not body.only_computes:
+            return None
+        return partial(self._computed, body, body.expression, self._host.context().eval)
 
     def _computed(self, body: Compiled, plan: Value, evaluation: EvalContext, values: Sequence[Any]) -> Any:
         """The value of a body that only computes. It needs no statement, and a frame only to be named in an error."""
         try:
-            if plan.needs and self._host.access is not None:
+            if plan.needs and self._host.access is not None:  # a name may need its schema
                 self._host.access.check(plan.needs)
-            return plan.function(values, Given(evaluation, values))
+            return plan.function((), Given(evaluation, values))
         except RecursionError:
             raise too_deep() from None
         except DatabaseError as error:
@@ -213,7 +219,7 @@ class Routines:
         if plan.needs and self._host.access is not None:
             self._host.access.check(plan.needs)
         try:
-            return plan.function(arguments if plan.is_pure else (), Given(self._host.context().eval, arguments))
+            return plan.function((), Given(self._host.context().eval, arguments))
         except RecursionError:
             raise too_deep() from None
 
@@ -244,10 +250,12 @@ class Routines:
         for rule in self._field_rules[1]:
             rule((), Given(host.context().eval, (row,)))
 
-    async def _called(self, routine: Routine, use: Use, values: Sequence[Any]) -> Any:
+    async def _called(self, use: Use, values: Sequence[Any]) -> Any:
+        routine = self._routine(use.oid)
         if routine.aggregate is not None:
             rows, types = values
-            return fold(self._host.context().eval, self._host.catalog, routine, use._replace(arg_types=types), rows)
+            caller = Caller(self._host.context().eval, self._host.catalog, self._computing)
+            return fold(caller, routine, use._replace(arg_types=types), rows)
         if routine.result_type == oids.TRIGGER:
             raise QueryError("trigger functions can only be called as triggers", "0A000")
         view = BodyView(self._host.transaction(), stable=routine.volatility != "v")
@@ -459,7 +467,7 @@ class Routines:
 
 def _compiled_for(routine: Routine, use: Use, environment: BindEnvironment) -> Compiled:
     body = compiled_for(routine, use, environment)
-    body.expression = as_expression(body, environment)
+    compile_as_expression(body, environment)
     return body
 
 

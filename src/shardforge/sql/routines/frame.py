@@ -60,6 +60,8 @@ class Compiled:
     """The variables that are declared with a name that is in use around them."""
     expression: Value | None = None
     """The body of a function in SQL, if that is one expression."""
+    only_computes: bool = False
+    """Whether that expression reads nothing, changes nothing and calls no routine, so that it needs no statement."""
     fitting: Any = None
     """The columns of the last statement, once they have been found to make the result."""
     definition: Routine | None = None

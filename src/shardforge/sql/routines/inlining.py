@@ -54,7 +54,7 @@ _PASSING_NULL: Final = (
     *(tree.LengthCoercion, tree.CollationKey, tree.FieldSelect),
 )
 _FORBIDDEN: Final = (tree.LockRows, tree.Insert, tree.Update, tree.Delete, tree.Merge)
-"""The call of a function that is not volatile refuses these."""
+"""The call decides whether a function that is not volatile may lock or change rows."""
 _WRITTEN: Final = ("source", "assignments", "returning_expressions", "merged", "changes")
 """The fields of a change that its text has given. The others come from its table, and may run without a session."""
 

@@ -20,7 +20,6 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.expressions.dependence import Dependence, dependence
-from shardforge.sql.execute.generated.expressions import function_of_parameters
 from shardforge.sql.execute.spilling.held_rows import let_go, mapped
 from shardforge.sql.functions.json import record as json_record
 from shardforge.sql.plan.constants import fails_when_planned
@@ -106,21 +105,21 @@ def uses_only_inputs(body: Compiled, bound: object) -> bool:
     return all(node.index < count for node in walk.nodes(bound) if isinstance(node, tree.Param))
 
 
-def as_expression(body: Compiled, environment: BindEnvironment) -> Value | None:
-    """A body that is one expression, ready to be evaluated over `Arguments`; None for any other."""
+def compile_as_expression(body: Compiled, environment: BindEnvironment) -> None:
+    """Give a body that is one expression its `expression`, which is evaluated over the arguments of a call."""
     bound = result_expression(body, environment)
     if bound is None or body.routine is None:
-        return None
+        return
     calls = [node for node in walk.nodes(bound) if isinstance(node, tree.Call)]
     # A function that is not volatile keeps its caller's snapshot for those that it calls; a volatile one takes its own.
     if any(call.proc == body.routine.id or (call.proc >= FIRST_USER_OID and call.volatile != "i") for call in calls):
-        return None
-    is_pure = dependence(bound) is not Dependence.ROW and not fails_when_planned((bound,))
+        return
     try:
-        function = function_of_parameters(bound) if is_pure else compile_expression(bound, {})
+        function = compile_expression(bound, {})
     except QueryError:  # the call of the function tells what is wrong
-        return None
-    return Value(function, body.result, {}, environment.needs.listed(), None, is_pure)
+        return
+    body.expression = Value(function, body.result, {}, environment.needs.listed())
+    body.only_computes = dependence(bound) is not Dependence.ROW and not fails_when_planned((bound,))
 
 
 class Arguments(Sequence[Any]):

@@ -146,6 +146,24 @@ SELECT id, array_agg(u ORDER BY u) FROM item, up_to(id) u WHERE id < 4 GROUP BY 
 ---
 SELECT * FROM down_from(3)
 ---
+CREATE FUNCTION windowed(int) RETURNS SETOF bigint LANGUAGE sql STABLE AS 'SELECT sum(id) OVER (ORDER BY id ROWS $1 PRECEDING) FROM item ORDER BY id OFFSET $1 + 4'
+---
+CREATE FUNCTION grouped(int) RETURNS TABLE (k int, p int, n bigint) LANGUAGE sql STABLE AS 'SELECT $1, percentile_disc($1 / 4.0) WITHIN GROUP (ORDER BY id), count(*) FILTER (WHERE id > $1) FROM item GROUP BY 1'
+---
+CREATE FUNCTION sampled(int) RETURNS SETOF bigint LANGUAGE sql STABLE AS 'SELECT count(*) FROM item TABLESAMPLE BERNOULLI ($1)'
+---
+CREATE FUNCTION joined(int) RETURNS SETOF int LANGUAGE sql STABLE AS 'SELECT b.id FROM item a FULL JOIN (SELECT id, $1 AS k FROM item) b ON a.id = b.id + $1 WHERE b.k IS NULL OR b.id NOT IN (SELECT id + $1 FROM item) EXCEPT SELECT $1'
+---
+SELECT n, w FROM generate_series(1, 3) n, windowed(n) w ORDER BY 1, 2
+---
+SELECT i, g.* FROM generate_series(1, 3) i, grouped(i) g ORDER BY 1, 2
+---
+SELECT * FROM grouped(2) ORDER BY 1
+---
+SELECT n, s FROM generate_series(0, 100, 100) n, sampled(n) s ORDER BY 1
+---
+SELECT n, j FROM generate_series(1, 3) n LEFT JOIN joined(n) j ON true ORDER BY 1, 2
+---
 SELECT * FROM pairs() AS (id bigint, price numeric(3, 0)) WHERE id = 3
 ---
 SELECT * FROM pairs() AS (id int)

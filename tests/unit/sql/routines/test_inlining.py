@@ -103,7 +103,7 @@ async def test_a_tenant_reads_its_own_tables_through_a_common_function(node: Nod
         """SET check_function_bodies = off;
         CREATE FUNCTION notes() RETURNS TABLE (id int, body text) LANGUAGE sql STABLE AS 'TABLE note';
         CREATE FUNCTION of_one() RETURNS TABLE (id int, body text) LANGUAGE sql STABLE AS 'TABLE one.note';
-        CREATE FUNCTION number() RETURNS bigint LANGUAGE sql AS $$SELECT CAST('note' AS regclass)::bigint$$""",
+        CREATE FUNCTION number() RETURNS float8 LANGUAGE sql AS $$SELECT CAST('note' AS regclass)::bigint$$""",
     )
     tenants = {name: session_of(node) for name in ("one", "two", "three")}
     for name, tenant in tenants.items():
