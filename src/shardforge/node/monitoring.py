@@ -15,12 +15,14 @@ from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Tasks
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.siblings import Siblings
+from shardforge.sql.session.cluster.statements import begin_minute
 from shardforge.telemetry.counters import SAMPLE_SECONDS
 
 if TYPE_CHECKING:
     from shardforge.node.node import Node
     from shardforge.server.web.site import Site
 
+_MINUTE_NS: Final = 60 * 10**9
 AUTO_OFFSET: Final = 3000
 PORT_MAX: Final = 65535
 
@@ -79,6 +81,7 @@ class Monitoring:
         moment = int(now // SAMPLE_SECONDS) + 1
         await self._node.clock.sleep(moment * SAMPLE_SECONDS - now + 0.01)
         self._node.telemetry.sample(moment)
+        await begin_minute(self._node.telemetry.statements, self._node.clock.monotonic_ns() // _MINUTE_NS)
 
     async def stop(self) -> None:
         """Close everything."""

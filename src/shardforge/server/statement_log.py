@@ -14,6 +14,7 @@ from shardforge.server.statement_texts import counted_as
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.session import Session
+from shardforge.telemetry import ways
 from shardforge.telemetry.counters import Telemetry
 from shardforge.telemetry.statement_metrics import Identity
 from shardforge.telemetry.statement_tallies import Tally
@@ -48,7 +49,7 @@ class StatementLog:
         tally = (prepared if prepared.origin is None else prepared.origin).tally
         if tally is None or tally.dropped or tally.user != settings.user_oid:
             tally = run_to_end(self._tally, session, prepared)
-        tally.count(seconds, tag)
+        tally.count(seconds, tag, session.take_keys_read())
         if self.record_span is not None:
             end_ns = self._clock.wall_us() * 1000
             self.record_span(kind, run_to_end(redacted, session.query), end_ns - int(seconds * 1e9), end_ns, "")
@@ -62,6 +63,8 @@ class StatementLog:
         query_id, text = counted_as(counted.text, planned=counted.executable is not None)
         identity = Identity(settings.user_oid, session.database, query_id)
         tally = self.telemetry.statements.tally(identity, text, settings.search_path)
+        way = ways.ORDINARY if counted.executable is None else counted.executable.way
+        tally.by_key = way in (ways.READ_BY_KEY, ways.ONE_ROW) and counted.kind != "insert"
         planned = counted.origin or counted
         if planned.miss:
             tally.misses[planned.miss] = tally.misses.get(planned.miss, 0) + 1
@@ -74,6 +77,7 @@ class StatementLog:
         """Count a statement that failed, and write down why."""
         self.telemetry.statement_failed(kind, error.sqlstate)
         session.count_failure(error)
+        session.take_keys_read()  # or the next statement would get them
         if session.state == "active":
             session.worked(max(self._clock.wall_us() - session.state_us, 0))
         if self.record_span is not None:

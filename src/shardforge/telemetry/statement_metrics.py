@@ -37,6 +37,27 @@ class StatementMetrics(NamedTuple):
         return float(max(0.0, self.squares / self.calls - mean * mean) ** 0.5)
 
 
+class Work(NamedTuple):
+    """What the runs of one statement have done in some time."""
+
+    calls: int = 0
+    rows: int = 0
+    keys: int = 0
+    """The keys of tables and indexes that they have read."""
+    seconds: float = 0.0
+
+    @property
+    def keys_per_row(self) -> float:
+        """A call without rows counts as one row, because it has an answer too."""
+        return self.keys / max(self.rows, self.calls)
+
+    def plus(self, other: Work) -> Work:
+        """The work of both."""
+        return Work(
+            self.calls + other.calls, self.rows + other.rows, self.keys + other.keys, self.seconds + other.seconds
+        )
+
+
 class Counted(NamedTuple):
     """The metrics of one process, or of all."""
 

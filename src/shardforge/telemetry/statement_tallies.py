@@ -1,16 +1,34 @@
 """A process's running counts by statement, of which pg_stat_statements shows the sums over all processes.
 
 A plan remembers its `Tally`, so a statement that ran before costs a few additions and no look-up.
+Statements know nothing of time windows. Once a minute each tally notes its counts, and a window subtracts such a mark.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from shardforge.telemetry.statement_metrics import Identity, StatementMetrics
+from shardforge.telemetry.statement_metrics import Identity, StatementMetrics, Work
 
 STATEMENTS_MAX: Final = 5000
 _KEPT_SHARE: Final = 0.95
+WINDOW_MINUTES_MAX: Final = 60
+_EXACT_MINUTES: Final = 5
+_STEP_MINUTES: Final = 10
+"""A window of more than `_EXACT_MINUTES` begins at a multiple of this, so that a tally keeps at most 13 marks."""
+_NO_MARK: Final = (0, 0, 0, 0, 0.0)
+
+
+def _start_of(window: int, minute: int) -> int:
+    """The minute with which a window of some minutes begins, if it ends in `minute`."""
+    start = minute - window
+    return start if window <= _EXACT_MINUTES else start - start % _STEP_MINUTES
+
+
+def _may_start(first: int, last: int, minute: int) -> bool:
+    """Whether a window that ends in `minute` or later can begin in one of the minutes from `first` to `last`."""
+    step = last - last % _STEP_MINUTES
+    return last >= minute - _EXACT_MINUTES or step >= max(first, _start_of(WINDOW_MINUTES_MAX, minute))
 
 
 class Tally:
@@ -25,17 +43,22 @@ class Tally:
         """Whether the table has let go of it: plans then look again."""
         self.calls = 0
         self.rows = 0
+        self.keys = 0
+        self.by_key = False
+        """Whether it finds its one row by a key. The fast paths do not count that key, so each row stands for one."""
         self.total = 0.0
         self.squares = 0.0
         self.least = 0.0
         self.most = 0.0
         self.misses: dict[str, int] = {}
         """How often it was planned, by the reason."""
+        self.marks: list[tuple[int, int, int, int, float]] = []
+        """Each has a minute, and the fields of `Work` as they were when it began. It holds until the next mark."""
         self._tag = ""
         self._tag_rows = 0
 
-    def count(self, seconds: float, tag: str) -> None:
-        """The statement has ended with this command tag."""
+    def count(self, seconds: float, tag: str, keys: int) -> None:
+        """The statement has read this number of keys, and has ended with this command tag."""
         if tag != self._tag:
             last = tag.rpartition(" ")[2]
             self._tag, self._tag_rows = tag, int(last) if last.isdecimal() else 0
@@ -45,6 +68,7 @@ class Tally:
             self.most = seconds
         self.calls += 1
         self.rows += self._tag_rows
+        self.keys += keys
         self.total += seconds
         self.squares += seconds * seconds
 
@@ -52,6 +76,26 @@ class Tally:
         """The count as of now."""
         times = self.total, self.squares, self.least, self.most
         return StatementMetrics(self.identity, self.text, self.search_path, self.calls, self.rows, *times)
+
+    def mark(self, minute: int) -> None:
+        """A minute begins. Note the counts if they have changed, and drop the marks that no window needs."""
+        marks = self.marks
+        if self.calls != (marks[-1] if marks else _NO_MARK)[1]:
+            marks.append((minute, self.calls, self.rows, self._keys(), self.total))
+            for place in range(len(marks) - 2, -1, -1):
+                if not _may_start(marks[place][0], marks[place + 1][0] - 1, minute):
+                    del marks[place]
+
+    def work(self, window: int, minute: int) -> Work:
+        """The work in `minute` and the `window` of minutes before it. With a window of 0, all its work."""
+        before, start = _NO_MARK, _start_of(window, minute)
+        for mark in self.marks:
+            if window and mark[0] <= start:
+                before = mark
+        return Work(self.calls - before[1], self.rows - before[2], self._keys() - before[3], self.total - before[4])
+
+    def _keys(self) -> int:
+        return max(self.keys, self.rows) if self.by_key else self.keys
 
 
 class StatementTable:
@@ -62,6 +106,8 @@ class StatementTable:
         self.evictions = 0
         self.reset_us = 0
         """When all were last dropped on request, in microseconds since 1970."""
+        self.minute = 0
+        """The present minute, by the monotonic clock."""
 
     def tally(self, identity: Identity, text: str, search_path: str) -> Tally:
         """The tally of a statement, a new one at its first run."""

@@ -94,6 +94,14 @@ def test_an_operator_sees_a_lost_node_and_cancels_a_slow_statement(cluster, port
         costly.get_by_role("button", name="Plan").click()
         expect(costly.locator(".advice")).to_contain_text(f'CREATE INDEX ON "{MARKUP}" (tag)')
 
+        page.locator("[name=minutes]").select_option(label="The last 5 minutes")
+        page.locator("[name=order]").select_option(label="Keys read for each row")
+        page.get_by_label("Filter").fill(f"{MARKUP} nothing")
+        expect(page.locator("#statements .note")).to_have_text("No statement matches.")
+        page.get_by_label("Filter").fill(f"{MARKUP} select")
+        expect(page.locator("#statements .row").first).to_contain_text(re.compile("tag = .* keys read for each row"))
+        photograph(page, "statements")
+
         slow = threads.submit(other.execute, f"SELECT pg_sleep(100), '{MARKUP}'")
         running = page.locator("#sessions .row", has_text="pg_sleep")
         expect(running).to_contain_text(MARKUP)

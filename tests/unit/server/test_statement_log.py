@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import logging
+from random import Random
 
 import asyncpg
 import pytest
 
 from shardforge.telemetry import statement_tallies
-from shardforge.telemetry.statement_metrics import Identity
-from shardforge.telemetry.statement_tallies import StatementTable
+from shardforge.telemetry.statement_metrics import Identity, Work
+from shardforge.telemetry.statement_tallies import StatementTable, Tally
 from tests.pairs import pair
 
 FIGURES = "SELECT query, calls, rows FROM pg_stat_statements WHERE query LIKE $1 ORDER BY 1"
@@ -53,11 +54,25 @@ def test_rare_statements_make_room(monkeypatch):
     table = StatementTable()
     frequent = table.tally(Identity("u", "d", 0), "", "")
     for number in range(1, 200):
-        frequent.count(0.1, "SELECT 1")
-        frequent.count(0.3, "SELECT 3")
-        table.tally(Identity("u", "d", number), "", "").count(0.1, "BEGIN")
+        frequent.count(0.1, "SELECT 1", 0)
+        frequent.count(0.3, "SELECT 3", 0)
+        table.tally(Identity("u", "d", number), "", "").count(0.1, "BEGIN", 0)
     assert (len(table.tallies), frequent.dropped, table.evictions) == (40, False, 80)
     assert (frequent.metrics().rows, frequent.metrics().deviation) == (4 * 199, pytest.approx(0.1))
+
+
+@pytest.mark.parametrize("busy", [1.0, 0.5, 0.05])
+def test_a_window_has_the_work_of_its_minutes_from_few_marks(busy):
+    dice, tally, runs = Random(busy), Tally(Identity("u", "d", 1), "", ""), {}
+    for minute in range(3, 300):
+        tally.mark(minute)
+        if dice.random() < busy:
+            runs[minute] = dice.randrange(100)
+            tally.count(0.5, "SELECT 2", runs[minute])
+        for window, start in {0: 0, 1: minute - 1, 5: minute - 5, 60: (minute - 60) // 10 * 10}.items():
+            keys = [count for at, count in runs.items() if at >= start]
+            assert tally.work(window, minute) == Work(len(keys), 2 * len(keys), sum(keys), len(keys) / 2)
+        assert len(tally.marks) <= 13
 
 
 @pytest.mark.parametrize(("level", "count"), [("none", 0), ("ddl", 1), ("mod", 3), ("all", 4)])

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from unittest.mock import PropertyMock, patch
+from urllib.parse import urlencode
 
 import aiohttp
 import asyncpg
@@ -13,7 +15,9 @@ import pytest
 from shardforge.config.sections import AUTO_PORT
 from shardforge.server.web import site
 from shardforge.server.web.rates import quantile, series
+from shardforge.sql.session.cluster.statements import begin_minute
 from shardforge.telemetry.counters import LATENCY_BOUNDS, Sample
+from shardforge.versions import OLDEST, VersionGate
 from tests.inprocess import MEMORY
 from tests.pairs import pair
 from tests.three_nodes import until
@@ -29,6 +33,11 @@ class Tab:
         method, headers = "GET" if body is None else "POST", {"Authorization": f"Bearer {self.token}", **headers}
         async with self.http.request(method, path, json=body, headers=headers) as response:
             return response.status, await (response.json() if path.startswith("/api/") else response.text())
+
+    async def statements(self, **chosen):
+        """The calls of each, and the keys that it has read for each row."""
+        _, answer = await self.ask(f"/api/statements?{urlencode(chosen)}")
+        return [(one["text"], one["calls"], one["keys_per_row"]) for one in answer]
 
     async def log_in(self, user, password=""):
         status, answer = await self.ask("/api/login", {"user": user, "password": password})
@@ -79,6 +88,45 @@ async def test_a_role_sees_and_cancels_only_what_it_may_in_sql():
         assert await tab.ask("/api/signal", signal) == (200, {"done": True})
         with pytest.raises(asyncpg.QueryCanceledError):
             await waiting
+
+
+async def test_statements_of_all_nodes_are_filtered_windowed_and_ordered_by_their_keys():
+    scan, by_key = "SELECT a FROM item ORDER BY b OFFSET $1", "SELECT b FROM item WHERE a = $1"
+    async with console() as (both, tab):
+        here, there = await both.connect_to_leader(), await both.connect()
+        await here.execute("CREATE TABLE item (a int PRIMARY KEY, b int)")
+        await here.execute("INSERT INTO item SELECT g, g / 2 FROM generate_series(0, 99) g")
+        await here.execute("CREATE FUNCTION items() RETURNS int8 LANGUAGE sql RETURN (SELECT sum(b) FROM item)")
+        with pytest.raises(asyncpg.DivisionByZeroError):
+            await here.execute("SELECT 1 / (99 - a) FROM item")
+        for connection in (here, there):
+            await connection.fetch(by_key, 7)
+            await connection.fetch(scan, 98)
+        await here.execute("SELECT items()")
+        await tab.log_in("shardforge")
+        found = await tab.statements(words="ITEM select", order="keys")
+        assert found[:3] == [("SELECT items()", 1, 100), (scan, 2, 50), (by_key, 2, 1)]
+        assert await tab.statements(words="item.*") == await tab.statements(words="item nothing") == []
+
+        later = both.other.clock.monotonic_ns() // (60 * 10**9) + 100
+        for node in (both.node, both.other):
+            await begin_minute(node.telemetry.statements, later)
+            await begin_minute(node.telemetry.statements, later + 2)
+        await here.fetch(scan, 100)
+        assert await tab.statements(words="item", minutes=1) == [(scan, 1, 100)]
+        assert (scan, 3, 75) in await tab.statements(words="item", minutes=5)
+        for wrong in ("minutes=61", "minutes=x", "order=x", "other=1", "words=" + "x" * 201):
+            assert (await tab.ask(f"/api/statements?{wrong}"))[1]["sqlstate"] == "22023"
+
+
+async def test_keys_and_windows_wait_for_the_clusters_version():
+    async with console() as (both, tab):
+        await (await both.connect_to_leader()).execute("SELECT 1 AS early")
+        await tab.log_in("shardforge")
+        with patch.object(VersionGate, "version", PropertyMock(return_value=OLDEST), create=True):
+            assert await tab.statements(words="early") == [("SELECT $1 AS early", 1, None)]
+            for choice in ("minutes=5", "order=keys"):
+                assert (await tab.ask(f"/api/statements?{choice}"))[1]["sqlstate"] == "55000"
 
 
 async def test_a_token_ends_with_its_password_its_role_or_a_logout():

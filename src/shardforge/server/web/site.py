@@ -18,6 +18,7 @@ from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.server.authentication import origin_of
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.listener import Choice, Listener
+from shardforge.server.web.ranking import Selection
 from shardforge.server.web.views import Signal, Views
 from shardforge.server.web.visitors import Credentials, Visitor, Visitors
 from shardforge.sql.session.process import Origin
@@ -86,7 +87,8 @@ class Site:
                 web.post("/api/logout", self._log_out),
                 web.post("/api/plan", self._plan),
                 web.post("/api/signal", self._signal),
-                web.get("/api/{view:overview|rates|statements|sessions|backups}", self._view),
+                web.get("/api/statements", self._statements),
+                web.get("/api/{view:overview|rates|sessions|backups}", self._view),
             ]
         )
         quiet = logging.getLogger("shardforge.http")
@@ -198,6 +200,14 @@ class Site:
     async def _view(self, request: web.Request) -> web.Response:
         view = getattr(self._views, request.match_info["view"])
         return _json(await view(await self._visitor(request)))
+
+    async def _statements(self, request: web.Request) -> web.Response:
+        visitor = await self._visitor(request)
+        try:
+            chosen = msgspec.convert(dict(request.query), Selection, strict=False)
+        except msgspec.ValidationError as error:
+            raise QueryError(f"the request cannot be read: {error}", "22023") from None
+        return _json(await self._views.statements(visitor, chosen))
 
     async def _plan(self, request: web.Request) -> web.Response:
         visitor = await self._visitor(request)

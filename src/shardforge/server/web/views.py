@@ -18,21 +18,22 @@ from shardforge.scheduler.yielding import preemptible, run_preemptible
 from shardforge.server.calls import Call
 from shardforge.server.grpc.gateway import Cluster
 from shardforge.server.sessions import Sessions
+from shardforge.server.web.ranking import Selection, ranked
 from shardforge.server.web.rates import Series, series
 from shardforge.server.web.visitors import Visitor
 from shardforge.sql.catalog.typenames import visible_types
 from shardforge.sql.session.cluster.activity import SAMPLES
-from shardforge.sql.session.cluster.statements import Statements
+from shardforge.sql.session.cluster.statements import WORK_SINCE, Statements
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import Settings
-from shardforge.telemetry.statement_metrics import Identity, StatementMetrics
+from shardforge.telemetry.statement_metrics import Identity, StatementMetrics, Work
 from shardforge.txn.store import Store
+from shardforge.versions import too_early
 
 T = TypeVar("T")
 Json = dict[str, Any]
 
-STATEMENTS_SHOWN: Final = 20
 TEXT_SHOWN: Final = 4000
 WORK_SECONDS_MAX: Final = 15.0
 _HINT: Final = "Hint: "
@@ -65,23 +66,28 @@ class Views:
         """The last hour."""
         return await run_preemptible(series, await SAMPLES.ask_all(visitor.instance, None))
 
-    async def statements(self, visitor: Visitor) -> list[Json]:
-        """The statements that have taken the most time."""
-        watched = await self._as(visitor, _watched_statements)
-        misses = await Statements(visitor.instance).misses()
-        total = sum(one.total for one in watched) or 1.0
+    async def statements(self, visitor: Visitor, chosen: Selection) -> list[Json]:
+        """The costliest of the chosen statements."""
+        watched, statements = await self._as(visitor, _watched_statements), Statements(visitor.instance)
+        works, misses = await statements.work(chosen.minutes), await statements.misses()
+        has_keys = works is not None
+        if works is None:
+            if chosen.minutes or chosen.order == "keys":
+                raise too_early("time windows and the order by keys", WORK_SINCE)
+            works = {one.identity: Work(one.calls, one.rows, 0, one.total) for one in watched}
         return [
             {
                 "identity": [*one.identity[:2], str(one.identity.query_id)],
                 "text": one.text[:TEXT_SHOWN],
-                "calls": one.calls,
-                "rows": one.rows,
-                "total_ms": 1000 * one.total,
-                "mean_ms": 1000 * one.total / one.calls,
-                "share": one.total / total,
+                "calls": work.calls,
+                "rows": work.rows,
+                "keys_per_row": work.keys_per_row if has_keys else None,
+                "total_ms": 1000 * work.seconds,
+                "mean_ms": 1000 * work.seconds / work.calls,
+                "share": share,
                 "planned": dict(misses.get(one.identity, {})),
             }
-            for one in sorted(watched, key=lambda one: -one.total)[:STATEMENTS_SHOWN]
+            for one, work, share in await run_preemptible(ranked, watched, works, chosen)
         ]
 
     async def plan(self, visitor: Visitor, which: Identity) -> Json:

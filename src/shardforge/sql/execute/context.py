@@ -93,6 +93,7 @@ class ExecContext:
         "coordinator",
         "deferral",
         "eval",
+        "keys_read",
         "large",
         "newest",
         "outer",
@@ -123,6 +124,8 @@ class ExecContext:
         self.work_memory = work_memory
         self.large = large
         self.usage: Usage = Usage() if session is None else session.instance.usage
+        self.keys_read = 0
+        """The keys that scans have read since the session last took this count, those of routines too."""
         self.spill: Spill = SpillSpace() if session is None else CountedSpace(session.instance.spill, session.counts)
         self.budget: Budget = Budget() if session is None else session.instance.budget
         self.transaction: Transaction | None = None
@@ -389,6 +392,7 @@ class Run:
     def see(self, rows: int) -> None:
         """Count rows that were read of a table. Raises ManyRowsError, OverBudgetError."""
         self.seen += rows
+        self.exec.keys_read += rows
         if self.seen > self.budget:
             raise OverBudgetError
         if self.seen > self.seen_max:

@@ -250,6 +250,15 @@ class SessionState(Process):
         known.catalog = self.catalog_functions(names)
         return context
 
+    def take_keys_read(self) -> int:
+        """The number of keys that its scans have read since the last call."""
+        context = self._context
+        if context is None:
+            return 0
+        keys = context.keys_read
+        context.keys_read = 0
+        return keys
+
     def key_at_cursor(self, cursor: str, table: int, place: int, name: str) -> object:
         """A part of the key of the row that a cursor stands on, for WHERE CURRENT OF. Raises: 34000, 24000."""
         found = self.cursors.get(cursor)

@@ -5,18 +5,25 @@ import { $, counted, duration, element, setText, showRows } from "./page.js";
 
 const SESSIONS_SHOWN = 200;
 
+export const selection = () => new URLSearchParams(new FormData($("#selection")));
+
 export function showStatements(statements) {
-  setText($("#statements .note"), statements.length ? "" : "No statement has run that this role may see.");
+  const chosen = selection();
+  const isNarrowed = chosen.get("words").trim() || chosen.get("minutes") !== "0";
+  const none = isNarrowed ? "No statement matches." : "No statement has run that this role may see.";
+  setText($("#statements .note"), statements.length ? "" : none);
   showRows($("#statements .rows"), statements, (one) => JSON.stringify(one.identity), newStatement, (row, one) => {
     const [user, database] = one.identity;
     const mean = `${duration(one.mean_ms / 1000)} each`;
-    const facts = [counted(one.calls, "call"), mean, counted(one.rows, "row"), `${user} in ${database}`];
+    const facts = [counted(one.calls, "call"), mean, counted(one.rows, "row")];
+    if (one.keys_per_row) facts.push(`${counted(Number(one.keys_per_row.toPrecision(3)), "key")} read for each row`);
+    facts.push(`${user} in ${database}`);
     const planned = Object.entries(one.planned).map(([reason, times]) => `${reason} ${times}`);
     if (planned.length) facts.push(`plans made: ${planned.join(", ")}`);
     setText($(".quiet", row), facts.join(" · "));
     setText($(".total", row), duration(one.total_ms / 1000));
     $("meter", row).value = one.share;
-    $("meter", row).title = `${Math.round(one.share * 100)} % of all time`;
+    $("meter", row).title = `${Math.round(one.share * 100)} % of the time of all statements`;
   });
 }
 

@@ -1,6 +1,6 @@
 // The login, and the loops that keep each part of the page up to date.
 
-import { showSessions, showStatements } from "./activity.js";
+import { selection, showSessions, showStatements } from "./activity.js";
 import { ask, token } from "./api.js";
 import { showRates } from "./charts.js";
 import { showBackups, showHealth, showOverview } from "./cluster.js";
@@ -12,15 +12,21 @@ const LOOPS = [
   [["sessions", showSessions, 1], ["statements", showStatements, 4], ["rates", showRates, 5], ["backups", showBackups, 5]],
 ];
 const ROUND_MS = 1000;
+const TYPING_MS = 250;
 
 function leave() {
   token.forget();
   location.reload(); // nothing that one role saw stays for the next
 }
 
+const pathOf = (view) => (view === "statements" ? `${view}?${selection()}` : view);
+
+// An answer is dropped if the user has chosen something else meanwhile.
 async function refresh(view, show) {
+  const path = pathOf(view);
   try {
-    show(await ask(view));
+    const answer = await ask(path);
+    if (path === pathOf(view)) show(answer);
   } catch (error) {
     if (error.status === 401) leave();
     else if (view === "overview") showHealth("unavailable", error.message);
@@ -54,5 +60,11 @@ $("#login").onsubmit = async (event) => {
     setText($("#login-error"), error.message);
   }
 };
+let typing;
+$("#selection").oninput = () => {
+  clearTimeout(typing);
+  typing = setTimeout(refresh, TYPING_MS, "statements", showStatements);
+};
+$("#selection").onsubmit = (event) => event.preventDefault();
 $("#logout").onclick = () => ask("logout", {}).finally(leave);
 open();

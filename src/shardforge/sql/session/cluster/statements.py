@@ -8,10 +8,13 @@ from typing import Final
 
 from shardforge.rpc.calls import NOTHING
 from shardforge.rpc.questions import Question
-from shardforge.scheduler.yielding import each
+from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.session.instance import Instance
-from shardforge.telemetry.statement_metrics import Counted, Identity, StatementMetrics, summed
-from shardforge.telemetry.statement_tallies import Tally
+from shardforge.telemetry.statement_metrics import Counted, Identity, StatementMetrics, Work, summed
+from shardforge.telemetry.statement_tallies import StatementTable, Tally
+from shardforge.versions import ClusterVersion
+
+WORK_SINCE: Final = ClusterVersion.V0_6
 
 
 class Statements:
@@ -35,9 +38,33 @@ class Statements:
                 sums.setdefault(identity, Counter()).update(misses)
         return sums
 
+    async def work(self, window: int) -> dict[Identity, Work] | None:
+        """The work of the statements that ran in the last `window` minutes, or ever. None: not all nodes count it."""
+        membership = self._instance.membership
+        if membership is not None and not membership.calls.are_understood(_WORK.method):
+            return None
+        sums: dict[Identity, Work] = {}
+        for process in await _WORK.ask_all(self._instance, window):
+            for identity, work in each(process):
+                sums[identity] = work.plus(sums.get(identity, Work()))
+        return sums
+
     async def reset(self, which: Identity) -> None:
         """Forget the statements that agree with `which` wherever that is not empty."""
         await _RESET.ask_all(self._instance, which)
+
+
+async def begin_minute(table: StatementTable, minute: int) -> None:
+    """Have a process's tallies note their counts, if the minute is a new one."""
+    if minute > table.minute:
+        table.minute = minute
+        if table.tallies:
+            await run_preemptible(_mark, list(table.tallies.values()), minute)
+
+
+def _mark(tallies: list[Tally], minute: int) -> None:
+    for tally in each(tallies):
+        tally.mark(minute)
 
 
 def _hidden(one: StatementMetrics) -> StatementMetrics:
@@ -61,6 +88,11 @@ async def _misses(instance: Instance, _: None) -> list[tuple[Identity, dict[str,
     return [(identity, tally.misses) for identity, tally in _tallies(instance) if tally.misses]
 
 
+async def _work(instance: Instance, window: int) -> list[tuple[Identity, Work]]:
+    minute = instance.telemetry.statements.minute
+    return [(identity, work) for identity, tally in _tallies(instance) if (work := tally.work(window, minute)).calls]
+
+
 async def _reset(instance: Instance, which: Identity) -> bool:
     table = instance.telemetry.statements
     for identity, tally in _tallies(instance):
@@ -75,4 +107,5 @@ async def _reset(instance: Instance, which: Identity) -> bool:
 _COUNTED: Final = Question("statements", NOTHING, Counted, _counted)
 _RESET: Final = Question("reset_statements", Identity, bool, _reset)
 _MISSES: Final = Question("plan_misses", NOTHING, list[tuple[Identity, dict[str, int]]], _misses)
-QUESTIONS: Final = (_COUNTED, _MISSES, _RESET)
+_WORK: Final = Question("statement_work", int, list[tuple[Identity, Work]], _work, since=WORK_SINCE)
+QUESTIONS: Final = (_COUNTED, _MISSES, _RESET, _WORK)

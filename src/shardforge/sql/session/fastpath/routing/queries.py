@@ -46,7 +46,9 @@ def route_query(
         return None
     backoff = route.backoff_at(shard.node)
     request = request_for(session, prepared, backoff, params, context.eval) if backoff.may_try() else None
-    return None if request is None else RoutedQuery(session, prepared, shard, backoff, RunQuery(prefix, request))
+    if request is None:
+        return None
+    return RoutedQuery(session, prepared, context, shard, backoff, RunQuery(prefix, request))
 
 
 def prefers_copy(session: SessionState, shard: Shard, key: bytes) -> bool:
@@ -67,9 +69,16 @@ class RoutedQuery(ParkedCall):
     """A query that its leader answers. Outside a transaction it holds no table lock."""
 
     def __init__(
-        self, session: SessionState, prepared: Prepared, shard: Shard, backoff: Backoff, call: RunQuery
+        self,
+        session: SessionState,
+        prepared: Prepared,
+        context: ExecContext,
+        shard: Shard,
+        backoff: Backoff,
+        call: RunQuery,
     ) -> None:
         super().__init__(session, prepared, ways.ROUTED_QUERY)
+        self._context = context
         self._shard = shard
         self._backoff = backoff
         self._call = call
@@ -94,6 +103,7 @@ class RoutedQuery(ParkedCall):
             return None
         rows = self._prepared.route().decode_rows(found.rows)
         for oid, scans, rows_read in found.counts:
+            self._context.keys_read += rows_read
             counts = session.instance.usage.of(oid)
             counts.scans += scans
             counts.rows_read += rows_read
