@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from datetime import datetime, timedelta
+from ipaddress import ip_interface
 from typing import NamedTuple
 
 RANKS = 30
@@ -31,12 +32,17 @@ TYPES = {
     "j": "jsonb",
     "l": "int4[]",
     "p": "point",
+    "h": "inet",
+    "w": "numrange",
+    "m": "nummultirange",
 }
 """`id` is unique in every table, `k` in most. `r` refers to ids. `g` is the shard key, and is never NULL."""
 NUMBERS = ("int2", "int4", "int8", "numeric")
 TEXTS = ("text", "varchar")
 TIMES = ("date", "timestamp", "timestamptz")
-ORDERED = tuple(name for name, type_ in TYPES.items() if type_ not in ("jsonb", "int4[]", "point"))
+EXTENTS = ("inet", "numrange", "nummultirange")
+"""The types whose values contain and overlap each other."""
+ORDERED = tuple(name for name, type_ in TYPES.items() if type_ not in ("jsonb", "int4[]", "point", *EXTENTS))
 """The columns that are compared, sorted and grouped."""
 WORDS = sorted(["", "a%", "a_c", "a\\", "é", "Ab", "AB", *(a + b for a in ("a", "ab", "b") for b in ("", *"abcyzé"))])
 _FIRST_DAY = datetime.fromisoformat("2024-03-26")  # Europe changes its clocks five days later
@@ -70,6 +76,23 @@ def family(type_: str) -> tuple[str, ...]:
     return next((types for types in (NUMBERS, TEXTS, TIMES) if type_ in types), (type_,))
 
 
+def _address(rank: int) -> str:
+    """Hosts and networks of both families. Most networks have bits beyond their masks."""
+    host_bits = (0, 0, 2, 0, 4, 5, 8, 0, 1, 24, 32)[rank % 11]
+    if rank % 7 == 6:
+        return f"2001:db8::{rank * 3 % 256:x}/{128 - host_bits}"
+    return f"10.0.{rank // 16 % 256}.{rank * 3 % 256}/{32 - host_bits}"
+
+
+def _range(rank: int) -> str:
+    """Mostly short ranges with any bounds. Some are long, unbounded or empty."""
+    if rank % 13 == 5:
+        return "empty"
+    low, high = rank, rank + (1, 2, 0.5, 3, 1, 40, 0)[rank % 7]
+    opening, closing = "[]" if low == high else ("[)", "[]", "(]", "()")[rank % 4]
+    return f"{opening}{'' if rank % 11 == 8 else low},{'' if rank % 5 == 3 else high}{closing}"
+
+
 def text_of(type_: str, rank: int) -> str:
     """The value of a rank, as a client sends it."""
     word = WORDS[rank % len(WORDS)]
@@ -93,6 +116,14 @@ def text_of(type_: str, rank: int) -> str:
             return f"{{{','.join(str(number) for number in (rank, rank % 4, 7)[: rank % 4])}}}"
         case "point":
             return f"({rank % 6},{rank // 3})"
+        case "inet":
+            return _address(rank)
+        case "cidr":
+            return str(ip_interface(_address(rank)).network)
+        case "numrange":
+            return _range(rank)
+        case "nummultirange":
+            return f"{{{','.join(_range(rank + 6 * step) for step in range((rank + 1) % 4))}}}"
     return str(rank)
 
 

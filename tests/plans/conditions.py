@@ -6,11 +6,14 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from tests.combinations.schemas import Dice
-from tests.plans.columns import COMPUTED, NUMBERS, ORDERED, PLAIN, TEXTS, TYPES, Operand, family
+from tests.plans.columns import COMPUTED, EXTENTS, NUMBERS, ORDERED, PLAIN, TEXTS, TYPES, Operand, family
+from tests.plans.functions import ARGUMENT_TYPES
 from tests.plans.schemas import Index, Key, Schema, Table
 from tests.plans.slots import Slot, Slots
 
 _RANGES = ("<", "<=", ">", ">=")
+_OF_NETWORKS = ("<<", "<<=", ">>", ">>=", "&&")
+_OF_RANGES = ("&&", "&&", "@>", "@>", "<@", "<@", "<<", ">>", "&<", "&>", "-|-")
 
 
 class Source(NamedTuple):
@@ -23,6 +26,12 @@ class Source(NamedTuple):
     columns: tuple[str, ...] = tuple(TYPES)
     keyed: bool = True
     """Whether `id` tells its rows apart."""
+    stored: bool = False
+    """Whether it is `table` itself, with its primary key and its `ctid`."""
+
+    @property
+    def is_whole(self) -> bool:
+        return len(self.columns) == len(TYPES)
 
 
 class Conditions:
@@ -64,8 +73,15 @@ class Conditions:
     def some(self, source: Source, depth: int = 0) -> str:
         """A condition on one relation."""
         dice = self._dice
-        kind = dice.choices(["index", "test", "or", "not", "common"], [50, 30, *([0] * 3 if depth > 1 else [14, 3, 3])])
-        match kind[0]:
+        kinds = {"index": 50, "test": 30, "extent": 3, "ctid": 2}
+        kinds |= {} if depth > 1 else {"or": 14, "not": 5, "common": 3, "disguised": 10}
+        match dice.choices(list(kinds), list(kinds.values()))[0]:
+            case "extent" if source.is_whole:
+                return self._containment(source, PLAIN[dice.choice("hwm")])
+            case "ctid" if source.stored and depth < 2:
+                return self._by_ctid(source)
+            case "disguised":
+                return self._disguised(source, depth + 1)
             case "index" if index := self._index(source):
                 return self._by_index(source, index)
             case "or":
@@ -76,6 +92,56 @@ class Conditions:
                 common = self._equality(source, self.operand(source))
                 return f"({common} AND {self.some(source, 2)} OR {self.some(source, 2)} AND {common})"
         return self._test(source, self.operand(source))
+
+    def _disguised(self, source: Source, depth: int) -> str:
+        """A condition inside an expression that a planner may simplify. The forms differ where it is NULL."""
+        dice, one, other = self._dice, f"({self.some(source, depth)})", f"({self.some(source, 2)})"
+        flag = dice.choice(["true", "false", "NULL::bool", self._slots.mark(Slot("bool", source.table, "f", nulls=20))])
+        known = dice.choice([flag, f"{self.value(source, PLAIN['a'], nulls=20)} > 1"])
+        return dice.choice(
+            [
+                f"({one} {dice.choice(['=', '=', '<>'])} {dice.choice(['true', 'true', 'false', flag])})",
+                f"({flag} {dice.choice(['=', '<>', 'IS DISTINCT FROM', 'IS NOT DISTINCT FROM'])} {one})",
+                f"({one} IS {dice.maybe(40, 'NOT ')}{dice.choice(['TRUE', 'TRUE', 'FALSE', 'UNKNOWN'])})",
+                f"NOT (NOT {one} {dice.choice(['AND', 'OR'])} {dice.choice([flag, f'NOT {other}'])})",
+                f"({one} {dice.choice(['AND', 'OR'])} {known})",
+                f"coalesce({', '.join(dice.sample([one, dice.choice([flag, other]), flag], dice.randint(2, 3)))})",
+                f"CASE WHEN {known} THEN {one}{dice.maybe(75, f' ELSE {dice.choice([flag, other])}')} END",
+                f"CASE WHEN {one} THEN {dice.choice(['true', flag])}{dice.maybe(75, ' ELSE false')} END",
+                f"CASE {flag} WHEN true THEN {one} WHEN false THEN {other} END",
+                f"nullif({one}, {flag})",
+            ]
+        )
+
+    def _by_ctid(self, source: Source) -> str:
+        """The servers have different ctids, so a subquery finds them. In PostgreSQL, those of partitions repeat."""
+        dice, alias = self._dice, source.alias
+        inner = source._replace(alias=f"{alias}c")
+        rest = f"FROM {source.table.name} {inner.alias} WHERE {self.some(inner, 2)}"
+        first, negation = f"{rest} ORDER BY id LIMIT {dice.choice([1, 5, 40])}", dice.maybe(15, "NOT ")
+        if source.table.layout in ("partitions", "inheritance"):
+            return f"({alias}.tableoid, {alias}.ctid) {negation}IN (SELECT tableoid, ctid {first})"
+        return dice.choice(
+            [
+                f"{alias}.ctid = ANY (ARRAY(SELECT ctid {first}))",
+                f"{alias}.ctid = ANY (ARRAY(SELECT unnest(ARRAY[ctid, NULL, ctid]) FROM (SELECT ctid {first}) c))",
+                f"{alias}.ctid {negation}IN (SELECT ctid {dice.choice([rest, first])})",
+                f"{alias}.ctid = (SELECT ctid {rest} ORDER BY id LIMIT 1)",
+            ]
+        )
+
+    def _containment(self, source: Source, operand: Operand) -> str:
+        """A test of a network, a range or a multirange, which may stand on either side."""
+        dice, name = self._dice, operand.of(source.alias)
+        types = ["inet", "cidr"] if operand.type == "inet" else ["numrange", "numrange", "nummultirange", "numeric"]
+        type_ = dice.choice(types)
+        value = self._slots.mark(Slot(type_, source.table, operand.column))
+        if type_ == "numeric":
+            return dice.choice([f"{name} @> ({value})::numeric", f"({value})::numeric <@ {name}"])
+        operator = dice.choice(_OF_NETWORKS if operand.type == "inet" else _OF_RANGES)
+        if dice.chance(8):
+            return f"{name} {operator} ANY ({self.value(source, operand, 'array')})"
+        return f"{name} {operator} {value}" if dice.chance(75) else f"{value} {operator} {name}"
 
     def _by_index(self, source: Source, index: Index) -> str:
         dice, keys = self._dice, index.keys
@@ -99,6 +165,8 @@ class Conditions:
             return self._slots.mark(Slot(type_, source.table, operand.column, form))
 
         name = operand.of(source.alias)
+        if operand.type in EXTENTS:
+            return self._dice.choices([self._containment, self._equality], [9, 1])[0](source, operand)
         if operand.type == "point":
             return f"{name} <@ box({slot('point', 'low')}, {slot('point', 'high')})"
         if operand.type == "jsonb":
@@ -122,11 +190,22 @@ class Conditions:
             f"({name} = {one} OR {name} IS NULL)": 3,
             f"({optional} IS NULL OR {name} = {optional})": 7,
             f"{name} IS NOT DISTINCT FROM {optional}": 2,
+            f"{name} = coalesce({optional}, {dice.choice([name, name, one])})": 4,
+            f"CASE WHEN {optional} IS NULL THEN true ELSE {name} = {optional} END": 2,
+            f"{name} = CASE WHEN {optional} IS NULL THEN {name} ELSE {optional} END": 1,
         }
+        if operand.type in ARGUMENT_TYPES:
+            forms |= {
+                f"same({name}, {one})": 4,
+                f"same({optional}, {name})": 2,
+                f"either({name}, {optional}) = {one}": 2,
+            }
         return dice.choices(list(forms), list(forms.values()))[0]
 
     def _range(self, source: Source, operand: Operand) -> str:
         dice, name = self._dice, operand.of(source.alias)
+        if operand.type in EXTENTS and dice.chance(80):
+            return self._containment(source, operand)
         if operand.type in TEXTS and dice.chance(50):
             pattern = self._slots.mark(Slot("text", source.table, operand.column, "pattern"))
             prefix = f"starts_with({name}, {self.value(source, operand)})"
@@ -140,6 +219,8 @@ class Conditions:
             f"({below} OR {name} = {low})",
             f"{above} AND {name} > {high}",
         ]
+        if operand.type in ARGUMENT_TYPES:
+            rare += [f"upto({name}, {high})", f"NOT upto({name}, {self.value(source, operand, nulls=30)})"]
         return dice.choice(rare if dice.chance(20) else forms)
 
     def _pair(self, source: Source, operands: Sequence[Operand]) -> str:
@@ -187,6 +268,15 @@ class Conditions:
 
     def between(self, left: Source, right: Source, operator: str = "=") -> str:
         return f" {operator} ".join(self._dice.sample(self.partners(left, right), 2))
+
+    def overlap(self, left: Source, right: Source) -> str:
+        """A condition between the networks or ranges of two whole relations."""
+        dice = self._dice
+        if dice.chance(50):
+            return f"{left.alias}.h {dice.choice(_OF_NETWORKS)} {right.alias}.h"
+        if dice.chance(25):
+            return f"{left.alias}.n <@ {right.alias}.{dice.choice('wm')}"
+        return f"{left.alias}.{dice.choice('wwm')} {dice.choice(_OF_RANGES)} {right.alias}.{dice.choice('wwm')}"
 
     def order(self, source: Source) -> list[Key]:
         """The keys of an order: an index's, forwards or backwards and at times with a flaw, or any."""

@@ -79,7 +79,7 @@ class Queries:
 
     def _stored(self, budget: int) -> Source:
         table = self._table(budget)
-        return Source(self._alias(), table, len(table.rows))
+        return Source(self._alias(), table, len(table.rows), stored=True)
 
     def _with_query(self) -> str:
         dice, name = self._dice, f"w{len(self._named)}"
@@ -101,15 +101,20 @@ class Queries:
         if named and dice.chance(55):
             source, alias = dice.choice(named), self._alias()
             return f"{source.alias} {alias}", source._replace(alias=alias)
-        if scope.depth < _DEPTH_MAX and dice.chance(18):
-            select = self._select(scope.inside())
+        if scope.depth < _DEPTH_MAX and dice.chance(24):
+            select = self._select(scope.inside()) if dice.chance(65) else self._fenced(scope.inside())
             return f"({select.text}) {select.source.alias}", select.source
         source = self._stored(scope.budget)
-        if dice.chance(4):
+        if dice.chance(84):
+            return f"{source.table.name} {source.alias}", source
+        source = source._replace(stored=False)
+        if dice.chance(20):
             one, other = (self._slots.mark(Slot("int4", source.table, "id")) for _ in range(2))
             made = [f"(VALUES ({one}), ({other}), (1))", f"unnest(ARRAY[{one}, {other}, 2])", "generate_series(0, 5)"]
             return f"{dice.choice(made)} {source.alias} (id)", source._replace(rows=6, columns=("id",), keyed=False)
-        return f"{source.table.name}{dice.maybe(12, '_view')} {source.alias}", source
+        number = self._conditions.value(source, PLAIN["r"], nulls=20)
+        ending = dice.choice(["view", "view", "view", "rows()", f"of({number})"])
+        return f"{source.table.name}_{ending} {source.alias}", source
 
     def _body(self, scope: Scope) -> Body:
         dice = self._dice
@@ -131,6 +136,12 @@ class Queries:
         kind = dice.choices(["JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN", "CROSS JOIN"], [45, 35, 7, 7, 6])[0]
         if kind in ("JOIN", "LEFT JOIN") and self._may_nest(body, scope) and dice.chance(15):
             inside = scope.inside(body.rows, [left])
+            if dice.chance(25):
+                right = self._stored(min(inside.budget, _JOINED_MAX // max(body.rows, 1)))._replace(stored=False)
+                call = f"{right.table.name}_of({left.alias}.{conditions.column(left, NUMBERS)}) {right.alias}"
+                on = conditions.some(right) if dice.chance(40) else "true"
+                rows = body.rows * max(right.rows // 4, 1)
+                return Body(f"{body.text} {kind} {call} ON {on}", [*body.sources, right], rows)
             select = self._select(inside._replace(budget=min(inside.budget, _JOINED_MAX * 2 // max(body.rows, 1))))
             on = conditions.some(select.source) if dice.chance(20) else "true"
             text = f"{body.text} {kind} LATERAL ({select.text}) {select.source.alias} ON {on}"
@@ -168,6 +179,8 @@ class Queries:
         dice, between = self._dice, self._conditions.between
         if hashable:  # PostgreSQL cannot hash a date beside a timestamp
             return " = ".join(f"{side.alias}.{self._conditions.column(side, NUMBERS)}" for side in (left, right))
+        if left.is_whole and right.is_whole and dice.chance(12):
+            return self._conditions.overlap(left, right)
         if dice.chance(78):
             return between(left, right)
         one, other = between(left, right), between(left, right)
@@ -180,9 +193,13 @@ class Queries:
 
     def _condition(self, body: Body, scope: Scope) -> str:
         dice, source = self._dice, self._dice.choice(body.sources)
-        if scope.depth < _DEPTH_MAX and dice.chance(20):
-            test = self._subquery_test(source, body, scope)
-            return f"({test} OR {self._conditions.some(source)})" if dice.chance(12) else test
+        if scope.depth < _DEPTH_MAX and dice.chance(24):
+            if self._may_nest(body, scope) and dice.chance(35):
+                test = self._nested_test([source], scope.budget // max(body.rows, 1), dice.choice([1, 2, 2, 2, 3]))
+            else:
+                test = self._subquery_test(source, body, scope)
+            either = " OR ".join(dice.sample([test, self._conditions.some(source)], 2))
+            return f"{dice.maybe(15, 'NOT ')}({either})" if dice.chance(22) else test
         if len(body.sources) > 1 and dice.chance(10):
             return f"({self._conditions.some(source)} OR {self._conditions.some(dice.choice(body.sources))})"
         return self._conditions.some(source)
@@ -214,9 +231,31 @@ class Queries:
         }
         return dice.choices(list(forms), list(forms.values()))[0]
 
+    def _nested_test(self, outer: list[Source], budget: int, levels: int) -> str:
+        """EXISTS or IN with more of them inside. Each level may refer to any of the `outer` ones, its parent last."""
+        dice, conditions, inner = self._dice, self._conditions, self._stored(budget)
+        is_in = dice.chance(30)
+        tests = [conditions.between(outer[-1], inner)] * dice.chance(25 if is_in else 90)
+        if len(outer) > 1 and dice.chance(45):
+            far = dice.choice(outer[:-1])
+            tests.append(conditions.between(far, dice.choice([inner, inner, outer[-1]]), dice.choice("===<")))
+        tests += [conditions.some(dice.choice([inner, inner, inner, *outer]), 1)] * dice.chance(45)
+        rest = 4 * budget // max(inner.rows, 1)  # the other tests keep most rows from the next level
+        if levels > 1 and rest >= len(self._schema.tables[-1].rows):
+            deeper = self._nested_test([*outer, inner], rest, levels - 1)
+            tests.append(f"({conditions.some(inner, 2)} OR {deeper})" if dice.chance(15) else deeper)
+        body = f"FROM {inner.table.name} {inner.alias} WHERE {' AND '.join(tests) or 'true'}"
+        if is_in:
+            ours, theirs = conditions.partners(outer[-1], inner)
+            return f"{ours} {dice.maybe(25, 'NOT ')}IN (SELECT {theirs} {body})"
+        return f"{dice.maybe(35, 'NOT ')}EXISTS (SELECT 1 {body}{dice.maybe(30, ' LIMIT 1')})"
+
     def _subquery_value(self, body: Body, scope: Scope) -> str:
         """A number."""
         dice = self._dice
+        if dice.chance(20):
+            source, table = dice.choice(body.sources), self._table(scope.budget // max(body.rows, 1))
+            return f"{table.name}_value({source.alias}.{self._conditions.column(source, NUMBERS)})"
         inner = self._body(scope.inside(body.rows, [dice.choice(body.sources)] * dice.chance(85)))
         source = inner.sources[0]
         value = f"{source.alias}.{self._conditions.column(source, NUMBERS)}"
@@ -230,7 +269,28 @@ class Queries:
     def _select(self, scope: Scope) -> Select:
         """A query. One of its columns at least is a number, so that it can be joined with anything."""
         kinds = [self._plain, self._grouped, self._totals, self._distinct, self._windowed, self._combined]
-        return self._dice.choices(kinds, [56, 13, 8, 8, 6, 9])[0](scope)
+        return self._dice.choices([*kinds, self._grouped_by_key], [50, 12, 7, 7, 9, 8, 7])[0](scope)
+
+    def _fenced(self, scope: Scope) -> Select:
+        """A query without LIMIT, into which a planner may move some of the conditions above it, but not all."""
+        dice, body = self._dice, self._body(scope)
+        outputs, main = self._outputs(body, 4), body.sources[0]
+        keys = dice.some(list(outputs.values()), 2)
+        match dice.choice(["distinct", "window", "set"]):
+            case "distinct":
+                others = [value + dice.maybe(40, " DESC") for value in outputs.values() if value not in keys]
+                rest = f"{body.text} ORDER BY {', '.join([*keys, *others])}"
+                return self._made(outputs, rest, body, start=f"DISTINCT ON ({', '.join(keys)}) ")
+            case "window":
+                for name in dice.some(["b", "k"], 2):
+                    partition = dice.maybe(90, f"PARTITION BY {', '.join(dice.some(keys, 2))} ")
+                    outputs[name] = self._window_call(body, partition)[0]
+                return self._made(outputs, body.text, body)
+        number = f"{main.alias}.{self._conditions.column(main, NUMBERS)}"
+        sets = [f"generate_series(1, {number}::int8 % 3)", f"unnest(ARRAY[{number}, 1])"]
+        sets += [f"unnest({main.alias}.l)"] * ("l" in main.columns)
+        outputs |= {name: dice.choice(sets) for name in dice.some(["s", "a"], 2)}
+        return self._made(outputs, body.text, body._replace(rows=body.rows * 2))
 
     def _outputs(self, body: Body, most: int) -> dict[str, str]:
         dice, main = self._dice, body.sources[0]
@@ -271,7 +331,10 @@ class Queries:
         keyed = len(body.sources) == 1 and main.keyed and "id" in outputs
         if dice.chance(15):  # an outer join above must make NULL of these too
             number = next(iter(outputs.values()))
-            outputs["a"] = dice.choice(["1", f"coalesce({number}, 1)", f"{number} + 1", f"({number} IS NULL)::int"])
+            values = ["1", f"coalesce({number}, 1)", f"{number} + 1", f"({number} IS NULL)::int"]
+            outputs["a"] = dice.choice([*values, f"either({number}, 1)", f"either(1, {number})"])
+        if dice.chance(8):  # here a condition's NULL differs from false
+            outputs["f"] = f"({self._condition(body, scope)})"
         if self._may_nest(body, scope) and dice.chance(14):
             outputs["b"] = self._subquery_value(body, scope)
         if "l" in main.columns and dice.chance(2):
@@ -325,6 +388,26 @@ class Queries:
         select = self._made(keys | self._aggregates(body, list(keys)), rest, body)
         return self._sorted_by_all(select, 25 if scope.depth else 60, len(keys) * dice.chance(80))
 
+    def _grouped_by_key(self, scope: Scope) -> Select:
+        """Groups by a primary key, with columns that depend on it. An outer join may have made the key NULL."""
+        dice, body = self._dice, self._body(scope)
+        candidates = [source for source in body.sources if source.stored and source.table.key]
+        if not candidates:
+            return self._made(self._outputs(body, 3), body.text, body)
+        source = dice.choice(candidates)
+        outputs = {name: f"{source.alias}.{name}" for name in ("id", *dice.some(list(TYPES), 4))}
+        keys = [f"{source.alias}.{name}" for name in source.table.key]
+        keys += [value for name, value in outputs.items() if name in ORDERED and dice.chance(30)]
+        if dice.chance(30):
+            other = dice.choice(body.sources)
+            keys.append(f"{other.alias}.{self._conditions.column(other)}")
+        keys = dice.sample(keys, len(keys))
+        having = dice.maybe(25, f" HAVING count(*) > 1 OR {self._conditions.some(source._replace(stored=False), 2)}")
+        rest = f"{body.text} GROUP BY {', '.join(keys)}{having}"
+        select = self._made(outputs | self._aggregates(body, list(outputs)), rest, body)
+        order = [*["count(*) DESC"] * dice.chance(40), *keys]
+        return self._sorted(select, order) if dice.chance(25 if scope.depth else 60) else select
+
     def _distinct(self, scope: Scope) -> Select:
         dice, body = self._dice, self._body(scope)
         outputs = self._outputs(body, 2)
@@ -333,17 +416,36 @@ class Queries:
         select = self._made(outputs, body.text, body, start=f"DISTINCT ON ({next(iter(outputs.values()))}) ")
         return self._sorted_by_all(select, 100, 1)
 
+    def _window_call(self, body: Body, partition: str) -> tuple[str, list[str]]:
+        """A number, and the keys of its window's order if that is total."""
+        dice, source = self._dice, body.sources[0]
+        number = f"{source.alias}.{self._conditions.column(source, NUMBERS)}"
+        keys = [key.operand.of(source.alias) + key.direction() for key in self._conditions.order(source)]
+        calls = ["rank()", "dense_rank()", "count(*)", f"sum({number})"]
+        frames = ["RANGE BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING", "GROUPS BETWEEN 1 PRECEDING AND 1 FOLLOWING"]
+        if is_total := all(one.keyed for one in body.sources) and dice.chance(65):
+            keys = [*keys * dice.chance(70), *(f"{one.alias}.id" for one in body.sources)]
+            calls += ["row_number()"] * 3 + [
+                f"lag({number})",
+                f"lead({number}, 2)",
+                f"last_value({number})",
+                "ntile(4)",
+            ]
+            frames += ["ROWS 2 PRECEDING", "ROWS BETWEEN 1 FOLLOWING AND 3 FOLLOWING"]
+        frame = dice.maybe(30, f" {dice.choice(frames)}")
+        return f"{dice.choice(calls)} OVER ({partition}ORDER BY {', '.join(keys)}{frame})", keys * is_total
+
     def _windowed(self, scope: Scope) -> Select:
         dice, body = self._dice, self._body(scope)
-        outputs, source = self._outputs(body, 3), body.sources[0]
-        keys = [key.operand.of(source.alias) + key.direction() for key in self._conditions.order(source)]
-        calls = ["rank()", "dense_rank()", "count(*)", f"sum({next(iter(outputs.values()))})"]
-        if all(one.keyed for one in body.sources) and dice.chance(60):
-            keys += [f"{one.alias}.id" for one in body.sources]
-            calls = ["row_number()", "row_number()", f"lag({source.alias}.id)"]
-        partition = dice.maybe(75, f"PARTITION BY {dice.choice(list(outputs.values()))} ")
-        outputs["b"] = f"{dice.choice(calls)} OVER ({partition}ORDER BY {', '.join(keys)})"
-        return self._sorted_by_all(self._made(outputs, body.text, body), 30)
+        outputs = self._outputs(body, 3)
+        partition = [dice.choice(list(outputs.values()))] * dice.chance(55)
+        outputs["b"], keys = self._window_call(body, "".join(f"PARTITION BY {key} " for key in partition))
+        if dice.chance(15):
+            outputs["k"] = dice.choice(["count(*) OVER ()", self._window_call(body, "")[0]])
+        select = self._made(outputs, body.text, body)
+        if keys and dice.chance(65):  # the window's own order, in which a LIMIT needs only the first rows
+            return self._sorted(select, [*partition, *keys])
+        return self._sorted_by_all(select, 30)
 
     def _combined(self, scope: Scope) -> Select:
         dice, inside = self._dice, scope._replace(depth=max(scope.depth, 1))
@@ -361,7 +463,7 @@ class Queries:
         return self._sorted_by_all(self._made(outputs, rest, one._replace(rows=one.rows + other.rows)), 40)
 
     def _nearest(self) -> Select:
-        tables = [t for t in self._schema.tables if any(index.method == "gist" for index in t.indexes)]
+        tables = [t for t in self._schema.tables if any(index.keys[0].operand.type == "point" for index in t.indexes)]
         table = self._dice.choice(tables or self._schema.tables)
         source = Source(self._alias(), table, len(table.rows))
         where = self._dice.maybe(40, f" WHERE {self._conditions.some(source)}")

@@ -1,4 +1,4 @@
-"""Random tables with skewed rows, and random indexes, views and policies on them.
+"""Random tables with skewed rows, and random indexes, views, functions and policies on them.
 
 A schema has a few favourite columns. Its indexes and its queries prefer them, so that the two often meet.
 """
@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from tests.combinations.schemas import Dice
 from tests.plans.columns import COMPUTED, ORDERED, PLAIN, RANKS, TYPES, Operand, constant
+from tests.plans.functions import scalar_functions, table_functions
 
 ROLE = "tenant"
 LARGE_EVERY = 5
@@ -38,9 +39,11 @@ class Index(NamedTuple):
     unique: bool = False
     predicate: str = ""
     about: str = "id"
+    operator_class: str = ""
 
     def definition(self, table: str) -> str:
         keys = ", ".join(key.operand.of("") + key.direction() for key in self.keys)
+        keys += f" {self.operator_class}" * bool(self.operator_class)
         where = f" WHERE {self.predicate.replace('@', '')}" if self.predicate else ""
         return f"CREATE {'UNIQUE ' * self.unique}INDEX ON {table} USING {self.method} ({keys}){where}"
 
@@ -76,6 +79,7 @@ class Schema:
         secured = dice.chance(25)
         self.settings = [f"SET timezone = '{dice.choice(['UTC', 'Europe/Berlin'])}'"]
         self._statements = [pair for table in self.tables for pair in self._definition(table, secured=secured)]
+        self._statements += [(text, "") for text in scalar_functions(dice)]
         self.role = ROLE if secured else "NONE"
 
     def definition(self, *, sharded: bool) -> list[str]:
@@ -118,6 +122,8 @@ class Schema:
         if dice.chance(16):
             column, method = dice.choice([("j", "gin"), ("j", "gin"), ("l", "gin"), ("p", "gist"), ("p", "gist")])
             index = Index((Key(PLAIN[column]),), method)
+        elif dice.chance(20):
+            index = self._index_of_extents()
         else:
             names = dice.some([*self.favourites, "r", dice.choice(ORDERED)], 3)
             operands = dict.fromkeys(dice.choice(COMPUTED) if dice.chance(12) else PLAIN[name] for name in names)
@@ -126,6 +132,16 @@ class Schema:
             about = dice.choice(self.favourites)
             return index._replace(predicate=self._predicate(about), about=about)
         return index
+
+    def _index_of_extents(self) -> Index:
+        dice = self._dice
+        column = dice.choice("hhhwwm")
+        if dice.chance(50 if column == "h" else 10):
+            names = [*[dice.choice(self.favourites)] * dice.chance(30), column]
+            return Index(tuple(self._key(PLAIN[name]) for name in names))
+        if column != "m" and dice.chance(15):
+            return Index((Key(PLAIN[column]),), "spgist")
+        return Index((Key(PLAIN[column]),), "gist", operator_class="inet_ops" * (column == "h"))
 
     def _unique_index(self, rows: list[Row]) -> Index:
         dice = self._dice
@@ -161,10 +177,12 @@ class Schema:
             yield from ((text, "") for text in self._partitions(create, table))
         else:
             yield create, options.get(table.layout, "")
-        yield from ((text, "") for text in self._contents(table))
+        # PostgreSQL 15's GiST misses some multiranges that `<@` should find, so only ShardForge gets that index.
+        yield from (("", text) if "USING gist (m)" in text else (text, "") for text in self._contents(table))
         where = dice.maybe(50, f" WHERE {self._visible()}")
         barrier = dice.maybe(20, " WITH (security_barrier)")
         yield f"CREATE VIEW {name}_view{barrier} AS SELECT * FROM {name}{where}", ""
+        yield from ((text, "") for text in table_functions(dice, name))
         if secured:
             yield f"GRANT ALL ON {name}, {name}_view TO {ROLE}", ""
         if secured and dice.chance(70):
