@@ -22,6 +22,11 @@ from tests.e2e.servers import ServerProcess, free_port
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 MARKUP = "<script>window.broken=1</script><img src=x onerror=broken=1>"
+SHOW_EQUAL_ROWS = """async () => {
+  const { element, showRows } = await import("./static/page.js"), list = element("div");
+  for (const round of [1, 2, 3]) showRows(list, ["same", "same"], String, () => element("p"), () => {});
+  return list.children.length;
+}"""
 
 pytestmark = [pytest.mark.e2e, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
 
@@ -112,6 +117,7 @@ def test_an_operator_sees_a_lost_node_and_cancels_a_slow_statement(cluster, port
         with pytest.raises(psycopg.errors.QueryCanceled):
             slow.result(60)
     assert (faults, requested, page.evaluate("window.broken")) == ([], {f"127.0.0.1:{port}"}, None)
+    assert page.evaluate(SHOW_EQUAL_ROWS) == 2
     assert page.locator("main script, main img").count() == 0
     page.get_by_role("button", name="Log out").click()
     expect(page.get_by_label("Password")).to_be_visible()

@@ -25,7 +25,7 @@ export function showRows(list, items, keyOf, create, update) {
     update(row, item);
     if (list.children[place] !== row) list.insertBefore(row, list.children[place] ?? null);
   });
-  before.forEach((row) => row.remove());
+  while (list.children.length > items.length) list.lastElementChild.remove();
 }
 
 export function duration(seconds) {
