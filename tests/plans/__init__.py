@@ -1,1 +1,4 @@
-"""Random queries over random indexes and skewed data. No plan may change their answers: see `compare`."""
+"""Random queries over random indexes and skewed data. No plan may change their answers: see `compare`.
+
+`cliffs` compares the work of plans.
+"""

@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import groupby
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import psycopg
 from psycopg import sql
@@ -35,7 +35,7 @@ from tests.large_ways import GATEWAYS, compared
 from tests.plans.kinds import KINDS, kinds_in
 from tests.plans.queries import Queries
 from tests.plans.schemas import ROLE, Schema
-from tests.plans.slots import Filled, Slots
+from tests.plans.slots import UNKNOWN, Filled, Slots
 
 SEEDS_PER_SCHEMA = 60
 QUERIES_PER_SEED = 3
@@ -77,6 +77,13 @@ class Trial:
         return [begin, *self.writes, *self.queries, rollback] if self.writes else self.queries
 
 
+def _oid_of(type_: str) -> int:
+    if type_ == UNKNOWN:
+        return 0
+    known = psycopg.postgres.types[type_.removesuffix("[]")]
+    return known.array_oid if type_.endswith("[]") else known.oid
+
+
 class Server:
     """A connection to a server of the comparison, whose schema `planned` it replaces."""
 
@@ -98,6 +105,13 @@ class Server:
         """Run a statement that must not fail."""
         self._connection.execute(statement.encode())
 
+    def rows(self, query: str) -> list[tuple[Any, ...]]:
+        """The values of a query that must not fail."""
+        return self._connection.execute(query.encode()).fetchall()
+
+    def number(self, query: str) -> int:
+        return int(self.rows(query)[0][0])
+
     def create(self, schema: Schema) -> None:
         self.run("RESET ROLE; DROP SCHEMA IF EXISTS planned CASCADE")
         self.run("CREATE SCHEMA planned; GRANT ALL ON SCHEMA planned TO PUBLIC")
@@ -106,9 +120,9 @@ class Server:
         self.run(f"SET ROLE {schema.role}")
 
     def answer(self, step: Filled, *, ordered: bool) -> Answer:
-        link, types = self._connection.pgconn, psycopg.postgres.types
+        link = self._connection.pgconn
         if step.types:
-            oids = [types[name[:-2]].array_oid if name.endswith("[]") else types[name].oid for name in step.types]
+            oids = [_oid_of(name) for name in step.types]
             values = [None if value is None else value.encode() for value in step.values]
             result = link.exec_params(step.text.encode(), values, oids)
         else:

@@ -9,6 +9,8 @@ from tests.combinations.schemas import Dice
 from tests.plans.columns import NUMBERS, RANKS, TEXTS, TIMES, quoted, text_of
 from tests.plans.schemas import Row, Table
 
+UNKNOWN = "unknown"
+"""The type of a parameter that the server has to infer."""
 _MARK = re.compile(r"«(\d+)»")
 
 

@@ -150,6 +150,7 @@ SEARCHES = {
         "tests.plans.compare --count 50000",
         "KEPT_PLAN_SEEDS=100 pytest -q -n auto tests/sim/test_kept_plans.py",
     ],
+    "cliffs": ["tests.plans.cliffs.search --count 6000"],
     "fuzz": ["HYPOTHESIS_PROFILE=soak pytest -q -n auto tests/property tests/e2e/clients/test_wire_fuzz.py"],
 }
 """The long runs that disturb no real cluster, as modules with their variables and arguments."""
