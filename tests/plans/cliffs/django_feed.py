@@ -126,7 +126,7 @@ FILTERS: dict[str, Callable[[int], Any]] = {
     "IN in EXISTS": lambda n: Q(Exists(_variants(pk__in=_in_warehouse(n).values("variant")))),
     "NOT EXISTS in EXISTS": lambda n: Q(Exists(_variants(~_stocked(quantity=0), sku__in=[f"sku-{n}", "sku-1"]))),
     "EXISTS under OR, without an index": lambda n: Q(
-        Q(rating=3) | Exists(Stock.objects.filter(quantity=OuterRef("pk"))), pk__lt=n
+        Q(rating=3) | Exists(Product.objects.filter(name=OuterRef("slug"))), pk__lt=n
     ),
     "a scalar subquery": lambda n: Q(brand=Subquery(Product.objects.filter(slug=slug(n)).values("brand")[:1])),
     "Coalesce": lambda n: Q(brand=Coalesce(Value(n), F("brand"), output_field=_number())),
