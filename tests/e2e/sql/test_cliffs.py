@@ -66,6 +66,8 @@ def test_the_search_notices_a_path_that_is_switched_off_and_passes_good_plans(ju
     assert judge.verdict(Probe(BY_INDEX))[:2] == ("sound", (Reading(2, 2), Reading(2, 2)))
     for whole in (Probe(Filled("DELETE FROM t WHERE b = 7")), Probe(Filled("SELECT total()"), setup=(TOTAL,))):
         assert judge.verdict(whole)[:2] == ("sound", (Reading(100, 100), Reading(400, 400)))
+    again = Filled("SELECT count(*) FROM t x WHERE id < 11 AND EXISTS (SELECT FROM t WHERE b < -x.id OFFSET 0)")
+    assert judge.verdict(Probe(again)).readings[-1].ours >= 10 * 400, "kept rows count too"
     assert judge.verdict(Probe(Filled("SELECT version()"))).outcome == "difference"
 
     def write(parts: Parts) -> Probe:

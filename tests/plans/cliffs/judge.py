@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
@@ -16,6 +17,9 @@ KEYS_MIN = 200
 TIMES_MAX = 10
 _KEYS_ENOUGH = 20_000
 """A cliff of this many keys in the small data is not tried on the large, where it may take sixteen times as long."""
+_KEPT = ("Materialize", "CTE Scan")
+"""The nodes that give the same rows again and again. A loop over these is as bad as one over a table."""
+_KEPT_ROWS = re.compile(r"(?:Materialize|CTE Scan).*actual time=\S+ rows=(\d+) loops=(\d+)")
 _TABLE_SCANS = ("Seq Scan", "Index Scan", "Index Only Scan", "Bitmap Index Scan", "Bitmap Heap Scan", "Tid Scan")
 _ROWS = ("Actual Rows", "Rows Removed by Filter", "Rows Removed by Index Recheck")
 _NO_INDEXES = "; ".join(f"SET LOCAL enable_{kind}scan = {kind == 'seq'}" for kind in ("seq", "index", "bitmap"))
@@ -42,7 +46,10 @@ def is_cliff(readings: Sequence[Reading]) -> bool:
 
 def rows_read(node: dict[str, Any]) -> int:
     """The rows and entries that the scans of a plan have read, by PostgreSQL's EXPLAIN ANALYZE."""
-    own = sum(node.get(name, 0) for name in _ROWS) * node["Actual Loops"] if node["Node Type"] in _TABLE_SCANS else 0
+    rounds = node["Actual Loops"] if node["Node Type"] in _TABLE_SCANS else 0
+    if node["Node Type"] in _KEPT:
+        rounds = max(node["Actual Loops"] - 1, 0)
+    own = rounds * sum(node.get(name, 0) for name in _ROWS)
     return int(own) + sum(map(rows_read, node.get("Plans", ())))
 
 
@@ -96,9 +103,7 @@ class Judge:
     def plans(self, probe: Probe, size: str) -> Iterator[str]:
         """The lines of both servers' EXPLAIN ANALYZE."""
         for name, server in (("PostgreSQL", self.postgres), ("ShardForge", self.shardforge)):
-            with _transaction(server, probe, size):
-                plan = server.answer(probe.query._replace(text=f"EXPLAIN ANALYZE {probe.query.text}"), ordered=True)
-            yield from (f"{name}:", *(line.decode() for line in plan.rows))
+            yield from (f"{name}:", *_plan(server, probe, size))
 
     def _unanswered(self, probe: Probe, size: str, wanted: Answer, found: Answer) -> Verdict:
         failing = self.shardforge if found.status.startswith("ERROR") else self.postgres
@@ -110,12 +115,19 @@ class Judge:
         return Verdict("difference", note=f"in the {size} data: {sides} {message}")
 
     def _ours(self, probe: Probe, size: str) -> tuple[Answer, int]:
-        """The statement itself is counted, because EXPLAIN takes neither its cached plan nor its fast path."""
+        """The statement itself is counted, because EXPLAIN takes neither its cached plan nor its fast path.
+
+        Only EXPLAIN shows the rows that are kept and read again. It is asked unless there are few to keep.
+        """
         server = self.shardforge
         before = server.number(_OUR_COUNTER)
         with _transaction(server, probe, size):
             answer = server.answer(probe.query, ordered=probe.ordered)
-        return answer, server.number(_OUR_COUNTER) - before
+        keys = server.number(_OUR_COUNTER) - before
+        if keys > KEYS_MIN:
+            kept = _KEPT_ROWS.findall("\n".join(_plan(server, probe, size)))
+            keys += sum(int(rows) * (int(loops) - 1) for rows, loops in kept)
+        return answer, keys
 
     def _theirs(self, probe: Probe, size: str) -> tuple[Answer, int]:
         """EXPLAIN shows nothing of a function's body, and rounds the rows of each loop. The counters make up for it."""
@@ -126,9 +138,14 @@ class Judge:
             if answer.status.startswith("ERROR"):
                 return answer, 0
             counted = server.number(_THEIR_COUNTER) - before
-        with _transaction(server, probe, size):
-            plan = server.answer(query._replace(text=f"EXPLAIN (ANALYZE, FORMAT JSON) {query.text}"), ordered=True)
-        return answer, max(counted, rows_read(json.loads(plan.rows[0])[0]["Plan"]))
+        (plan,) = _plan(server, probe, size, "JSON")
+        return answer, max(counted, rows_read(json.loads(plan)[0]["Plan"]))
+
+
+def _plan(server: Server, probe: Probe, size: str, form: str = "TEXT") -> list[str]:
+    query = probe.query._replace(text=f"EXPLAIN (ANALYZE, FORMAT {form}) {probe.query.text}")
+    with _transaction(server, probe, size):
+        return [line.decode() for line in server.answer(query, ordered=True).rows]
 
 
 @contextmanager
