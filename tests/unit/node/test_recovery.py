@@ -317,6 +317,15 @@ def test_a_start_notices_a_shard_without_its_log_and_its_data_files(tmp_path: Pa
 
 
 @pytest.mark.slow
+def test_a_shard_whose_log_has_only_its_mark_left_is_read(tmp_path: Path) -> None:
+    asyncio.run(write(tmp_path, b"row"))
+    for segment in folder_of(tmp_path, 2).glob("wal/*.log"):
+        segment.unlink()
+    assert asyncio.run(read_only_shards(tmp_path)) == {2: "the last commits, as its files are gone"}
+    assert asyncio.run(read(tmp_path)) == [b"row", b"row"]
+
+
+@pytest.mark.slow
 def test_a_child_without_the_folder_of_its_log_is_read(tmp_path: Path) -> None:
     asyncio.run(write(tmp_path, b"row"))
     shard = asyncio.run(split(tmp_path))

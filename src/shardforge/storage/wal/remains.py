@@ -54,11 +54,7 @@ class SalvagedLog:
         """Whether the end cannot be read: nobody knows how many entries there were."""
         self._after = after
         self._last = after
-        paths = segments_in(files, folder)
-        try:
-            mark = unpack_mark(files.read(folder / MARK_NAME, 0, MARK_SIZE))
-        except OSError:
-            mark = None
+        paths, mark = segments_in(files, folder), _mark_in(files, folder)
         for sequence, path in paths.items():
             self.cut_off = False  # what follows tells what is missing
             try:
@@ -116,6 +112,13 @@ class SalvagedLog:
         self._last = min(self._last, max(index - 1, self._after))
 
 
+def _mark_in(files: Files, folder: Path) -> Mark | None:
+    try:
+        return unpack_mark(files.read(folder / MARK_NAME, 0, MARK_SIZE))
+    except OSError:
+        return None
+
+
 def _payloads(data: bytes, at: int, end: int) -> list[bytes]:
     """The payloads of damaged records, as long as their frames tell where the next one begins."""
     found = []
@@ -130,7 +133,8 @@ def rewrite_log(
     files: Files, folder: Path, base: tuple[int, int], hard: HardState, entries: Sequence[tuple[int, int, bytes]]
 ) -> None:
     """Let the log be these entries, which follow the one at `base`; other segments count no more. Raises OSError."""
-    sequence = max(segments_in(files, folder), default=0) + 1
+    mark = _mark_in(files, folder)  # it may name a segment that is gone, and must not be taken to speak of the new one
+    sequence = max([0 if mark is None else mark.sequence, *segments_in(files, folder)]) + 1
     data = bytearray(pack_header(Header(sequence, 0, 0)))
     position = pack_position(*base)
     changes = [(START, position), (HARD, pack_hard(*hard)), (BASE, position)]
