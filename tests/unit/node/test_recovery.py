@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import shutil
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from typer.testing import CliRunner, Result
@@ -314,6 +316,17 @@ def test_a_start_notices_a_shard_without_its_log_and_its_data_files(tmp_path: Pa
     for _ in range(2):
         lost = asyncio.run(read_only_shards(tmp_path))
         assert lost == {shard: "all commits, as its files are gone"}
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+def test_a_loss_is_not_forgotten_if_the_disk_has_no_room_for_its_note(tmp_path: Path) -> None:
+    asyncio.run(write(tmp_path, b"row"))
+    lose_files(tmp_path, 2, "data", "wal")
+    full = OSError(errno.ENOSPC, "No space left on device")
+    with patch.object(DiskFiles, "keep_files", side_effect=full), pytest.raises(StorageError, match="No space"):
+        asyncio.run(read(tmp_path))
+    assert asyncio.run(read_only_shards(tmp_path)) == {2: "all commits, as its files are gone"}
 
 
 @pytest.mark.slow

@@ -25,7 +25,7 @@ from shardforge.shard.disk.split import Division, begin
 from shardforge.shard.log.log import MemoryLog, ShardLog
 from shardforge.shard.repair.catalog_copy import NAME as COPY_NAME
 from shardforge.shard.repair.catalog_copy import index_of, write_copy
-from shardforge.shard.repair.salvage import open_salvaged
+from shardforge.shard.repair.salvage import Loss, open_salvaged
 from shardforge.shard.state.command import KeyValue, applied_of
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage.checks import Check
@@ -341,14 +341,16 @@ class DiskFiles(ShardFiles):
         if self._directory.identity.members != (node,):
             return self.open()
         path, _ = self._directory.engine_folder(self._shard)
-        remains = open_salvaged(self._directory, path, shard, node, self._engines, wall_us, self.kept is not None)
-        _, _, damage, commits, writes = remains
-        if damage or (commits and shard.id != META_SHARD):
-            self.keep_files(ReadOnly(damage or f"its log lost {commits}", commits, writes))
-        engine = remains.engine
+        kept = self.kept is not None
+        engine, log = open_salvaged(self._directory, path, shard, node, self._engines, wall_us, kept, self._note_loss)
         if self._engines.folder_of(engine).name != DATA:  # it was rebuilt
             self._move_in(engine)
-        return engine, remains.log
+        return engine, log
+
+    def _note_loss(self, loss: Loss) -> None:
+        damage, commits, writes = loss
+        if damage or (commits and self._shard != META_SHARD):
+            self.keep_files(ReadOnly(damage or f"its log lost {commits}", commits, writes))
 
     @property
     def alone(self) -> bool:

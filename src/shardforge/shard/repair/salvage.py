@@ -15,7 +15,8 @@ were found are kept in `damaged/`.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -62,16 +63,14 @@ AHEAD_US: Final = 60_000_000
 """The catalog's log also bounds the timestamps that were given: none was further ahead of the timeline."""
 
 
-class SalvagedReplica(NamedTuple):
-    """A salvaged replica, and what it has lost."""
+class Loss(NamedTuple):
+    """What a salvaged replica has lost."""
 
-    engine: Engine
-    log: ShardLog
     damage: str
     """Why rows are missing; "": none are."""
     commits: str
     """A description of the missing commits."""
-    writes: Sequence[KeyValue]
+    writes: Sequence[KeyValue] = ()
     """Some of what they wrote, as far as it can be told."""
 
 
@@ -83,18 +82,56 @@ def open_salvaged(
     engines: Engines,
     wall_us: int,
     kept: bool,
-) -> SalvagedReplica:
+    note: Callable[[Loss], None],
+) -> tuple[Engine, ShardLog]:
     """Open a shard that no other node has; `path` is its engine's folder. `kept`: rewrite no file of it. Blocks.
 
+    `note` is called before the log is mended, because no later start could tell the loss from the files.
     Raises: DamageError when nothing can be had of it.
     """
     wal = directory.shard(shard.id).wal
     had_log = has_segments(directory.files, wal)
     log = _whole_log(directory.files, wal) if had_log else None
     is_log_gone = not had_log or (log is not None and not log.last_index)  # an earlier attempt has made an empty one
-    writes: list[KeyValue] = []
-    damage = commits = ""
+    engine, loss = _salvage_engine(directory, path, shard, node, engines, wall_us, kept, log, is_log_gone)
+    applied = applied_of(engine)
+    if log is not None and not log.base_index <= max(applied.index, FIRST) <= log.last_index:
+        log.close()  # some of it is missing
+        log = None
     window: list[Command] = []
+    if log is not None:
+        note(loss)
+    else:
+        directory.keep_damaged(shard.id, wal, "The log could not be read")
+        base = applied if applied.index else Applied(FIRST, FIRST)
+        lost, writes, rewrite = _salvage_log(directory.files, wal, engine, base)
+        if is_log_gone:
+            lost = f"{'the last' if applied.index else 'all'} commits, as its files are gone"
+        note(Loss(loss.damage, ", and ".join(filter(None, (loss.commits, lost))), writes))
+        rewrite()
+        log = RaftLog.open(wal, directory.files)
+        what = f"It lost {lost}" if lost else "Nothing is lost, as the data files have its commits"
+        directory.repaired.append(f"shard {shard.id}: the log was damaged. {what}")
+        if shard.id == META_SHARD:
+            window.append(Window(WINDOW_ANCHOR, Timestamp(_timestamp_at(engine, wall_us) + AHEAD_US)))
+    found(engine, log, (node,))
+    go_on_alone(engine, log, node, window)
+    return engine, log
+
+
+def _salvage_engine(
+    directory: DataDirectory,
+    path: Path,
+    shard: ShardDescriptor,
+    node: NodeId,
+    engines: Engines,
+    wall_us: int,
+    kept: bool,
+    log: ShardLog | None,
+    is_log_gone: bool,
+) -> tuple[Engine, Loss]:
+    """An engine with what is left of the data files, and what it lacks."""
+    damage = commits = ""
     engine, said = _whole_engine(path, shard, engines, kept)
     if engine is None and log is not None and log.base_index <= FIRST <= log.last_index and shard.epoch == 1:
         directory.keep_damaged(shard.id, path, "Its engine could not be opened")
@@ -126,24 +163,7 @@ def open_salvaged(
             damage = "its log and its data files are gone"
         elif shard.epoch > 1:
             damage, commits = "its data files are gone", "the commits before its last split or merge"
-    applied = applied_of(engine)
-    if log is not None and not log.base_index <= max(applied.index, FIRST) <= log.last_index:
-        log.close()  # some of it is missing
-        log = None
-    if log is None:
-        directory.keep_damaged(shard.id, wal, "The log could not be read")
-        lost, writes = _salvage_log(directory.files, wal, engine, applied if applied.index else Applied(FIRST, FIRST))
-        if is_log_gone:
-            lost = f"{'the last' if applied.index else 'all'} commits, as its files are gone"
-        commits = ", and ".join(filter(None, (commits, lost)))
-        log = RaftLog.open(wal, directory.files)
-        what = f"It lost {lost}" if lost else "Nothing is lost, as the data files have its commits"
-        directory.repaired.append(f"shard {shard.id}: the log was damaged. {what}")
-        if shard.id == META_SHARD:
-            window.append(Window(WINDOW_ANCHOR, Timestamp(_timestamp_at(engine, wall_us) + AHEAD_US)))
-    found(engine, log, (node,))
-    go_on_alone(engine, log, node, window)
-    return SalvagedReplica(engine, log, damage, commits, writes)
+    return engine, Loss(damage, commits)
 
 
 def _timestamp_at(meta: Engine, wall_us: int) -> int:
@@ -261,8 +281,13 @@ def _has_own_records(engine: Engine, shard: ShardDescriptor) -> bool:
     return True
 
 
-def _salvage_log(files: Files, folder: Path, engine: Engine, applied: Applied) -> tuple[str, list[KeyValue]]:
-    """Make a log of what one still has after the engine's last entry; which commits are lost, and what they wrote."""
+def _salvage_log(
+    files: Files, folder: Path, engine: Engine, applied: Applied
+) -> tuple[str, list[KeyValue], Callable[[], None]]:
+    """Read what a log still has after the engine's last entry.
+
+    Return which commits are lost, what they wrote, and the call that makes a log of the rest.
+    """
     remains = SalvagedLog(files, folder, applied.index)
     entries: list[Entry] = []
     missing, term = 0, applied.term
@@ -271,15 +296,15 @@ def _salvage_log(files: Files, folder: Path, engine: Engine, applied: Applied) -
         missing += not data
         entries.append((index, term, data or NORMAL))
     torn = drop_torn_files(engine, entries) if missing else 0
-    hard = remains.hard
-    rewrite_log(files, folder, (applied.index, applied.term), hard._replace(term=max(hard.term, term)), entries)
+    hard = remains.hard._replace(term=max(remains.hard.term, term))
+    rewrite = partial(rewrite_log, files, folder, (applied.index, applied.term), hard, entries)
     lost = f"{missing} of the last {len(entries)} entries, with their commits" if missing else ""
     if torn:
         lost += f", and {torn} files of loaded rows"
     if remains.cut_off:
         lost += f"{', and ' if lost else ''}the last commits, as its end cannot be read"
     writes = [write for payload in remains.damaged for write in _writes_in(payload, applied.index)]
-    return lost, writes[:WRITES_KEPT] if lost else []
+    return lost, writes[:WRITES_KEPT] if lost else [], rewrite
 
 
 def drop_torn_files(engine: Engine, entries: list[Entry]) -> int:
