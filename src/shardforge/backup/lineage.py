@@ -52,9 +52,15 @@ def with_lineage(backup: Backup, listed: Sequence[Backup]) -> Backup:
     if backup.overlaps is not None or not backup.full or backup.beside or backup.lineage.began:
         return backup
     spanned = (one for one in listed if backup.since <= one.until < backup.until)
-    if any(one.until > backup.since or one.cluster not in ("", backup.cluster) for one in spanned):
-        return replace(backup, lineage=Lineage(backup.until))
-    return backup
+    return replace(backup, lineage=Lineage(backup.until)) if any(_replaces(backup, one) for one in spanned) else backup
+
+
+def _replaces(full: Backup, earlier: Backup) -> bool:
+    """Whether a full backup is of another history than one that it spans."""
+    if full.cluster and earlier.cluster not in ("", full.cluster):
+        return True
+    # The cluster's own backup is overlapped too, if it was still under way at the moment of the full one.
+    return earlier.until > full.since and earlier.time_us + earlier.seconds * 1e6 < full.time_us
 
 
 def remembers(backup: Backup, until: Timestamp) -> bool:

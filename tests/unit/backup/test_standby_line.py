@@ -64,6 +64,17 @@ def test_a_take_over_of_release_050_shows_by_the_backups_that_it_replaces(since:
     assert with_lineage(full, [backup(0, 10, "one"), backup(10, 20, "one"), full]).first == first
 
 
+def test_a_full_backup_of_release_050_that_began_during_another_backup_keeps_its_moments() -> None:
+    full, scheduled = replace(backup(0, 30_000_000, "one"), since=10_000_000), backup(10_000_000, 20_000_000, "one")
+    firsts = [with_lineage(full, [replace(scheduled, seconds=seconds), full]).first for seconds in (9.0, 11.0)]
+    assert firsts == [full.until, full.since]
+
+
+def test_a_full_backup_that_names_no_cluster_is_not_of_another_one() -> None:
+    full = replace(backup(0, 30), since=20)
+    assert with_lineage(full, [backup(10, 20, "one"), full]).first == 20
+
+
 def test_a_damaged_backup_takes_away_its_changes_and_the_states_that_need_it() -> None:
     line = [backup(0, 10), backup(10, 20), backup(20, 30), backup(0, 40), backup(40, 50)]
 
