@@ -10,6 +10,7 @@ from itertools import cycle, product
 
 import pytest
 
+from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.paths.indexes import Path
 from shardforge.sql.session.session import Session
 from tests.inprocess import answer, run, run_script, running_node, session_of
@@ -54,13 +55,17 @@ def values(rng: random.Random, count: int, *makers: Callable[[], object]) -> str
     return ", ".join(f"({n}, {n % 2}, {', '.join(map(literal, makers))})" for n in range(count))
 
 
+def _is_tried(access: Access) -> bool:
+    return bool(access.region or access.searches or access.low or access.high)
+
+
 @pytest.fixture(autouse=True)
 def any_index_wins(monkeypatch: pytest.MonkeyPatch) -> None:
     """The tables are so small that a scan would cost less."""
     cost = Path.cost
 
     def biased(path: Path, *, fetches: bool = True) -> float:
-        return cost(path, fetches=fetches) * (1 if path.access.region or path.access.searches else 1e6)
+        return cost(path, fetches=fetches) * (1 if _is_tried(path.access) else 1e6)
 
     monkeypatch.setattr(Path, "cost", biased)
 
@@ -159,6 +164,19 @@ async def test_an_exclusion_constraint_refuses_just_the_ranges_that_overlap(kind
             assert await answer(session, f"INSERT INTO t VALUES ({tenant}, {value})") == expected, value
             if rng.random() < 0.3:
                 await run(session, f"DELETE {meeting}")
+
+
+async def test_a_comparison_of_rows_does_not_take_classes_of_widths_for_the_order_of_ranges(session: Session) -> None:
+    await run_script(
+        session,
+        """CREATE EXTENSION btree_gist; CREATE TABLE t (room int, during int4range);
+        INSERT INTO t VALUES (1, '[0,900)'), (1, '[7,8)'); INSERT INTO t SELECT n, 'empty' FROM generate_series(2, 9) n;
+        CREATE INDEX ON t USING gist (room, during)""",
+    )
+    for sign, found in ((">", 7), ("<", 0)):
+        query = f"SELECT lower(during) FROM t WHERE (room, during) {sign} (1, int4range(5, 20)) AND room + 0 = 1"
+        assert "Index Scan" in str(await run(session, f"EXPLAIN {query}"))
+        assert await run(session, query) == [(found,)]
 
 
 def document(rng: random.Random, depth: int = 3) -> object:

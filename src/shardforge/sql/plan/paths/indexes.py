@@ -283,9 +283,9 @@ class _IndexPaths:
             () if space.kind == "colocated" else zip(term.more, numbers[at + 1 :], parts[at + 1 :], strict=False)
         )
         for (place, value, order), number, part in following:
-            if place != number or part.descending != parts[at].descending or is_shape(part.type_oid):
+            if place != number or part.descending != parts[at].descending or recorded(order) != part.recorded_order:
                 break
-            if recorded(order) != part.recorded_order:
+            if is_shape(part.type_oid) or part.grouped:  # their keys may begin with a class of widths
                 break
             more.append(value)
         of_right = isinstance(term.value, Edge) and term.value.of_right
