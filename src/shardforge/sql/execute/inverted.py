@@ -13,10 +13,10 @@ from shardforge import limits
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.keyspace import IndexSpace, Limit
 from shardforge.sql.execute.context import BATCH_ROWS, Run
 from shardforge.sql.execute.expressions import Function, Layout, compile_expression
-from shardforge.sql.functions.inverted import Question, Some, Term, either, every, term_class
+from shardforge.sql.functions.inverted import Between, Question, Some, Term, either, every, term_class
 from shardforge.sql.plan.accesses import Access, Search
 from shardforge.txn.scan import Scan
 
@@ -135,6 +135,8 @@ class InvertedReader:
         return run.reader.open_scan(self._spans(term), reverse=False)
 
     def _spans(self, term: Any) -> list[Bounds]:
+        if isinstance(term, Between):
+            return self._space.spans((term.column,), Limit(term.start, True), Limit(term.end, False))
         if not term.prefix:
             return self._space.spans((term.column, term.text))
         return self._space.spans_of_prefix((term.column,), term.text)
@@ -159,7 +161,7 @@ async def count_up_to(spans: list[Bounds], run: Run, most: int, kept: list[tuple
 
 def _numbered(question: Question, column: int) -> Question:
     """The question with terms of one column of the index."""
-    if isinstance(question, Term):
+    if isinstance(question, Term | Between):
         return question._replace(column=column)
     if isinstance(question, Some):
         return Some(question.least, tuple(_numbered(part, column) for part in question.parts))

@@ -19,9 +19,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from shardforge.encoding.keys import key_encoder
 from shardforge.encoding.letters import lower
-from shardforge.encoding.storedtypes import element_of
+from shardforge.encoding.storedtypes import element_of, kind_of
 from shardforge.scheduler.yielding import each
 from shardforge.sql.functions.contrib import pg_trgm
+from shardforge.sql.types import oids
 from shardforge.sql.types.contrib.query_int import query_tree
 from shardforge.sql.types.contrib.vector_classes import DISTANCES
 from shardforge.sql.types.textsearch import Both, Word, parse_query
@@ -31,6 +32,11 @@ if TYPE_CHECKING:
 
 TERM_BYTES_MAX: Final = 128
 """Longer terms are kept by a digest."""
+_SHORT_KINDS: Final = frozenset(
+    "bool date enum float4 float8 int2 int4 int8 interval oid time timestamp timetz uuid".split()
+)
+_SHORT_TYPES: Final = (oids.CHAR, oids.CIDR, oids.INET, oids.MACADDR, oids.MACADDR8, oids.NAME)
+"""No key of these kinds and types is longer, so their terms sort as the values do."""
 
 
 class Term(NamedTuple):
@@ -41,6 +47,14 @@ class Term(NamedTuple):
     column: int = 0
 
 
+class Between(NamedTuple):
+    """Any term of one column from `start` up to before `end`. Only classes with one term for a value ask so."""
+
+    start: bytes = b""
+    end: bytes = b"\xff"
+    column: int = 0
+
+
 class Some(NamedTuple):
     """A question that at least `least` of its parts must pass."""
 
@@ -48,7 +62,7 @@ class Some(NamedTuple):
     parts: tuple[Any, ...]
 
 
-Question: TypeAlias = Term | Some | None
+Question: TypeAlias = Term | Between | Some | None
 Ask: TypeAlias = Callable[[Any, Any], Question]
 """(EvalContext, the other operand) -> what is asked."""
 
@@ -56,6 +70,9 @@ Ask: TypeAlias = Callable[[Any, Any], Question]
 def every(parts: Iterable[Question]) -> Question:
     """The conjunction of questions."""
     known = tuple(dict.fromkeys(part for part in parts if part is not None))
+    bounds = [part for part in known if isinstance(part, Between)]
+    if len(bounds) == len(known) and len({part.column for part in bounds}) == 1:
+        return Between(max(part.start for part in bounds), min(part.end for part in bounds), bounds[0].column)
     return None if not known else known[0] if len(known) == 1 else Some(len(known), known)
 
 
@@ -247,13 +264,17 @@ _HSTORE: Final = TermClass(
 
 
 def _single(type_oid: int) -> TermClass:
-    """btree_gin: a value is its own term. Which functions compare it for equality, the planner knows."""
+    """btree_gin: a value is its own term. The planner knows the sign of each function that compares it."""
     encode = key_encoder([(type_oid, False, False)])
 
-    def equal(_context: Any, value: Any) -> Question:
-        return Term(_short(encode((value,))))
-
-    return TermClass(lambda value: (_short(encode((value,))),), {("=", 0): equal, ("=", 1): equal})
+    asks: dict[tuple[str, int], Ask] = {}
+    asks["=", 0] = asks["=", 1] = lambda _context, value: Term(_short(encode((value,))))
+    if kind_of(type_oid) in _SHORT_KINDS or type_oid in _SHORT_TYPES:
+        asks["<", 0] = asks[">", 1] = lambda _context, value: Between(end=encode((value,)))
+        asks["<=", 0] = asks[">=", 1] = lambda _context, value: Between(end=encode((value,)) + b"\0")
+        asks[">", 0] = asks["<", 1] = lambda _context, value: Between(start=encode((value,)) + b"\0")
+        asks[">=", 0] = asks["<=", 1] = lambda _context, value: Between(start=encode((value,)))
+    return TermClass(lambda value: (_short(encode((value,))),), asks)
 
 
 # ---- trigrams ------------------------------------------------------------------------------------

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 from collections.abc import Callable, Sequence
+from functools import partial
 from ipaddress import IPv4Address, IPv6Address
 from itertools import cycle, product
 
@@ -177,6 +178,28 @@ async def test_a_comparison_of_rows_does_not_take_classes_of_widths_for_the_orde
         query = f"SELECT lower(during) FROM t WHERE (room, during) {sign} (1, int4range(5, 20)) AND room + 0 = 1"
         assert "Index Scan" in str(await run(session, f"EXPLAIN {query}"))
         assert await run(session, query) == [(found,)]
+
+
+SCALAR_TYPES = {
+    **{name: BOUNDS[kind] for name, kind in (("int8", "int8"), ("float8", "float"), ("timestamp", "ts"))},
+    "inet": ["0.0.0.0/0", "0.0.0.0", "10.0.0.0/8", "10.0.0.1/8", "10.0.0.1", "::", "::/0", "ffff::1"],
+    "interval": ["-1 year", "0", "24 hours", "1 day", "30 days", "1 month", "1 month 1 second"],
+    "name": ["", "A", "a", "aa", "é", "z" * 63],
+}
+
+
+@pytest.mark.parametrize(("kind", "layout"), cases(list(SCALAR_TYPES), LAYOUTS, quick=[("inet", LAYOUTS[1])]))
+async def test_comparisons_under_btree_gin(session: Session, kind: str, layout: str) -> None:
+    rng = random.Random(kind + layout)
+    make = partial(rng.choice, SCALAR_TYPES[kind])
+    await run_script(
+        session,
+        f"""CREATE EXTENSION btree_gin; CREATE TABLE t (id int, tenant int, v {kind}) WITH ({layout});
+        CREATE TABLE probe (id int, tenant int, v {kind}, w {kind});
+        INSERT INTO t VALUES {values(rng, 40, make)}; INSERT INTO probe VALUES {values(rng, 16, make, make)}""",
+    )
+    conditions = [form.format(sign) for form in ("t.v {} p.v", "p.v {} t.v") for sign in ("<", "<=", ">", ">=")]
+    await compare(session, "gin (id, v)", [*conditions, "t.v BETWEEN p.v AND p.w", "t.v > p.v AND t.v >= p.w"])
 
 
 def document(rng: random.Random, depth: int = 3) -> object:

@@ -214,12 +214,36 @@ async def test_inverted_indexes_answer_lists_paths_and_regular_expressions(sessi
     await check_counts(session, "t", counts, spare=10)
 
 
+@pytest.mark.parametrize("sharding", ["range", "hash"])
+async def test_btree_gin_answers_comparisons(session: Session, sharding: str) -> None:
+    await run_script(
+        session,
+        f"""CREATE EXTENSION btree_gin;
+        CREATE TABLE t (id int PRIMARY KEY, n int, day date, tags int[]) WITH (sharding = '{sharding}');
+        INSERT INTO t SELECT n, nullif(n - 3, 700), date '2020-01-01' + n, ARRAY[n] FROM generate_series(1, {ROWS}) n;
+        CREATE INDEX ON t USING gin (n, day, tags); ANALYZE t""",
+    )
+    counts = {
+        "n < 1": 3,
+        "n <= 1::int8": 4,
+        "1495 < n": 2,
+        "n BETWEEN 698 AND 702": 4,
+        "n > 5 AND n > 800 AND n < 803": 2,
+        "day >= '2024-02-08'": 2,
+        "n > 0 AND tags && '{7,8}'": 2,
+    }
+    await check_counts(session, "t", counts, spare=0)
+
+
 async def test_create_index_says_what_the_index_will_not_do(session: Session) -> None:
-    await run_script(session, "CREATE EXTENSION ltree; CREATE TABLE t (a int, b int, paths ltree[], q tsquery)")
+    await run_script(session, "CREATE EXTENSION ltree; CREATE EXTENSION btree_gin")
+    await run(session, "CREATE TABLE t (a int, b int, paths ltree[], q tsquery, name text, tags text[])")
     for columns, said in {
         "gist (paths)": 'index "i" does not speed up the operators of class "gist__ltree_ops"',
         "gist (q)": 'index "i" does not speed up the operators of class "tsquery_ops"',
         "brin (a, b)": 'index "i" serves only queries with a condition on its first column',
+        "gin (name)": 'index "i" does not speed up <, <=, > and >= of class "text_ops"',
+        "gin (a, tags)": None,
         "brin (a)": None,
         "btree (q, a)": None,
     }.items():

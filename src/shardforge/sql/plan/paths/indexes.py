@@ -26,7 +26,7 @@ from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.estimate import BOUND_SHARE, DEFAULT_DISTINCT, SEARCH_SHARE, list_size
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, guard_for, joined
 from shardforge.sql.plan.paths.indexed import over_scan
-from shardforge.sql.plan.paths.inverted import inverted_access
+from shardforge.sql.plan.paths.inverted import inverted_accesses, is_bound
 from shardforge.sql.plan.paths.regions import ctid_regions, regions_of
 from shardforge.sql.plan.paths.shapes import Edge
 from shardforge.sql.plan.paths.terms import Places, Term, terms_of
@@ -191,11 +191,11 @@ class _IndexPaths:
             self._rows *= context.estimates.share(parts) if self._statistics is None else self._statistics.share
 
     def searched(self, conditions: Sequence[Expression]) -> Iterator[Path]:
-        """The path through an inverted index."""
-        access = inverted_access(self._places.scan, self._index, conditions)
-        if access is not None:
-            used = [*(search.condition for search in access.searches), *self._narrowing]
-            yield Path(access, max(self._rows * SEARCH_SHARE, 1.0), access.spans, frozenset(map(id, used)), self._guard)
+        """The paths through an inverted index."""
+        for access in inverted_accesses(self._places.scan, self._index, conditions):
+            share = self._estimates.share(access.asked) if is_bound(access.searches[0]) else SEARCH_SHARE
+            used = frozenset(map(id, (*access.asked, *self._narrowing)))
+            yield Path(access, max(self._rows * share, 1.0), access.spans, used, self._guard)
 
     def spanned(self, terms: Sequence[Term]) -> Iterator[Path]:
         """The paths through an ordered index."""

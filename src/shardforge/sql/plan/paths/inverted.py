@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from shardforge.encoding.keys import BUCKETS
 from shardforge.encoding.storedtypes import element_of
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
@@ -13,23 +14,46 @@ from shardforge.sql.catalog.descriptors import Index, IndexColumn
 from shardforge.sql.catalog.operator_classes import term_classes
 from shardforge.sql.functions.inverted import term_class
 from shardforge.sql.plan.accesses import Access, Search
-from shardforge.sql.plan.comparisons import EQUAL, same_key, strategy_of, without_relabel
+from shardforge.sql.plan.comparisons import (
+    EQUAL,
+    GREATER,
+    GREATER_EQUAL,
+    LESS,
+    LESS_EQUAL,
+    same_key,
+    strategy_of,
+    without_relabel,
+)
 from shardforge.sql.plan.paths.indexed import over_scan
 
 SEEKS: Final = 3
 """The seeks that a question takes."""
+_BOUNDS: Final = {LESS: "<", LESS_EQUAL: "<=", GREATER_EQUAL: ">=", GREATER: ">"}
+_SIGNS: Final = {EQUAL: "=", **_BOUNDS}
 
 
-def inverted_access(scan: tree.Scan, index: Index, conditions: Sequence[Expression]) -> Access | None:
-    """The access by an inverted index; None when no condition asks for its terms."""
-    searches = tuple(
-        search
-        for number, (part, (name, type_oid)) in enumerate(zip(index.columns, term_classes(index), strict=True))
-        for condition in conditions
-        for search in _searches(scan, part, number, name, type_oid, condition)
-    )
-    asked = tuple(search.condition for search in searches)
-    return Access(index, searches=searches, asked=asked, spans=SEEKS * len(searches)) if searches else None
+def inverted_accesses(scan: tree.Scan, index: Index, conditions: Sequence[Expression]) -> Iterator[Access]:
+    """The access by the terms that the conditions ask for, and one by the bounds of each column.
+
+    Bounds may let most rows pass. Beside another question, all their entries would be read for little gain.
+    """
+    by_terms: list[Search] = []
+    for number, (part, (name, type_oid)) in enumerate(zip(index.columns, term_classes(index), strict=True)):
+        searches = [one for condition in conditions for one in _searches(scan, part, number, name, type_oid, condition)]
+        by_terms += [search for search in searches if not is_bound(search)]
+        if bounds := [search for search in searches if is_bound(search) and not search.many]:
+            yield _access(index, bounds, BUCKETS if scan.table.sharding.kind != "range" else 1)
+    if by_terms:
+        yield _access(index, by_terms, SEEKS * len(by_terms))
+
+
+def is_bound(search: Search) -> bool:
+    """Whether it asks for all values above or below one."""
+    return search.function in _BOUNDS.values()
+
+
+def _access(index: Index, searches: Sequence[Search], seeks: int) -> Access:
+    return Access(index, searches=tuple(searches), asked=tuple(search.condition for search in searches), spans=seeks)
 
 
 def _searches(
@@ -47,7 +71,7 @@ def _searches(
         return
     asks, args = term_class(name, type_oid).asks, (left, right)
     for place in (0,) if many else (0, 1):
-        function = row.prosrc if (row.prosrc, place) in asks else _equality(proc, types, type_oid)
+        function = row.prosrc if (row.prosrc, place) in asks else _sign(proc, types, type_oid)
         value = args[1 - place]
         if (
             (function, place) in asks
@@ -59,9 +83,10 @@ def _searches(
             return
 
 
-def _equality(proc: int, types: Sequence[int], type_oid: int) -> str:
-    """`=` where the values' equality is that of their keys."""
-    return "=" if strategy_of(proc) == EQUAL and all(same_key(type_oid, oid) for oid in types) else ""
+def _sign(proc: int, types: Sequence[int], type_oid: int) -> str:
+    """The sign of a comparison, where the values compare as their keys do."""
+    strategy = strategy_of(proc)
+    return _SIGNS[strategy] if strategy and all(same_key(type_oid, oid) for oid in types) else ""
 
 
 def _is_indexed(scan: tree.Scan, part: IndexColumn, expression: Expression) -> bool:
