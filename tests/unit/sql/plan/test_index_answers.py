@@ -245,6 +245,18 @@ async def test_json_paths(operator_class: str) -> None:
         await compare(session, f"gin (v {operator_class})", ["t.v @@ p.a", "t.v @? p.b"])
 
 
+async def test_the_prefixes_of_regular_expressions(session: Session) -> None:
+    rng = random.Random(2)
+    parts = [*"aab.|$", "b*", "b+", "b?", "b{0}", r"\.", r"\.?", r"\w", "[ab]", "(a)?", "b(?#)*", "a" * 254]
+    texts = values(rng, 40, lambda: "".join(rng.choices([*"aab.", "a" * 254], k=rng.randrange(4))))
+    await run_script(session, f"CREATE TABLE t (id int, tenant int, v text); INSERT INTO t VALUES {texts}")
+    await run(session, "CREATE INDEX ON t (v text_pattern_ops)")
+    for _ in range(200):
+        pattern = rng.choice(["^", "^", "^a", ""]) + "".join(rng.choices(parts, k=rng.randrange(4)))
+        found = await run(session, f"SELECT id FROM t WHERE v ~ '{pattern}' ORDER BY id + 0")
+        assert found == await run(session, f"SELECT id FROM t WHERE v || '' ~ '{pattern}' ORDER BY id + 0"), pattern
+
+
 async def test_regular_expressions() -> None:
     rng = random.Random(1)
     words = ["abc", "ABC", "abbc", "ac", " ", ".", "|", "É", "é", "i", "İ"]

@@ -235,6 +235,18 @@ async def test_btree_gin_answers_comparisons(session: Session, sharding: str) ->
     await check_counts(session, "t", counts, spare=0)
 
 
+@pytest.mark.parametrize("column", ['text COLLATE "C"', "varchar(20)", 'text COLLATE "en_US.utf8"'])
+async def test_a_btree_answers_a_regular_expression_by_its_prefix(session: Session, column: str) -> None:
+    await run_script(
+        session,
+        f"""CREATE TABLE t (name {column}); INSERT INTO t SELECT 'a.' || n FROM generate_series(1, {ROWS}) n;
+        CREATE INDEX ON t (name); ANALYZE t""",
+    )
+    counts = {r"name ~ '^a\.123'": 11, r"name ~ '^a\.1234?$'": 2, r"name ~ '^a\.77+$'": 2, "name ^@ 'a.123'": 11}
+    await check_counts(session, "t", counts, spare=10)
+    assert (await failure(session, "SELECT FROM t WHERE name ~ '^none['")).sqlstate == "2201B"
+
+
 async def test_create_index_says_what_the_index_will_not_do(session: Session) -> None:
     await run_script(session, "CREATE EXTENSION ltree; CREATE EXTENSION btree_gin")
     await run(session, "CREATE TABLE t (a int, b int, paths ltree[], q tsquery, name text, tags text[])")

@@ -5,28 +5,60 @@ from __future__ import annotations
 import re
 import sys
 from dataclasses import dataclass
-from typing import Final, cast
+from typing import Final, Literal, TypeAlias, cast
 
+from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.keyspace import Beginning
+from shardforge.sql.functions.regex.translate import compile_regex
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.weights import weights
 
 _PREFIX_MAX: Final = 256
 """The characters of a pattern that are looked at. More would hardly narrow the range."""
 _LITERAL: Final = re.compile(r"(?:[^%_\\]|\\.)*", re.DOTALL)
+_REGEX_LITERAL: Final = re.compile(r"(?:(?:[^\\.\[\](){}^$*+?]|\\[ -/:-@\[-`{-~])(?![*?{]|\(\?#))*")
+"""Characters that stand for themselves and cannot be left out. A comment may hide a quantifier behind it."""
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _SURROGATES: Final = range(0xD800, 0xE000)
+
+Syntax: TypeAlias = Literal["plain", "like", "regex"]
+_SYNTAXES: Final[dict[str, Syntax]] = {"text_starts_with": "plain", "textlike": "like", "textregexeq": "regex"}
+
+
+def _prefix_of(pattern: str, syntax: Syntax) -> str:
+    """The text with which all matches of a pattern begin."""
+    if syntax == "plain":
+        return pattern[:_PREFIX_MAX]
+    if syntax == "like":
+        literal = _LITERAL.match(pattern, 0, _PREFIX_MAX)
+    elif pattern.startswith("^") and "|" not in pattern and _is_valid(pattern):
+        literal = _REGEX_LITERAL.match(pattern, 1, _PREFIX_MAX)
+    else:
+        return ""
+    assert literal is not None, "the empty text matches"
+    prefix = _ESCAPE.sub(r"\1", literal[0])
+    is_cut = syntax == "regex" and len(pattern) > _PREFIX_MAX  # a quantifier may follow
+    return prefix[:-1] if is_cut else prefix
+
+
+def _is_valid(regex: str) -> bool:
+    """An invalid expression must not narrow the scan, which raises its error at the first row."""
+    try:
+        compile_regex(regex)
+    except QueryError:
+        return False
+    return True
 
 
 @dataclass(frozen=True, slots=True)
 class PrefixBound:
-    """The lower or upper end of that range; NULL for a pattern without a prefix. `like`: `arg` is a LIKE pattern."""
+    """The lower or upper end of that range; NULL for a pattern without a prefix."""
 
     arg: Expression
-    like: bool
+    syntax: Syntax
     upper: bool
     weighed: bool
     """Whether keys have the order of the table of weights. Both ends are then the letters of the prefix."""
@@ -35,11 +67,7 @@ class PrefixBound:
 
     def of(self, pattern: str) -> str | Beginning | None:
         """The bound for one pattern."""
-        prefix = pattern[:_PREFIX_MAX]
-        if self.like:
-            literal = _LITERAL.match(prefix)
-            assert literal is not None, "the empty text matches"
-            prefix = _ESCAPE.sub(r"\1", literal[0])
+        prefix = _prefix_of(pattern, self.syntax)
         if self.weighed:
             letters = weights().beginning(prefix)
             return Beginning(letters) if letters else None
@@ -51,13 +79,11 @@ class PrefixBound:
 
 
 def prefix_bounds(condition: tree.Call, *, weighed: bool) -> tuple[Expression, Expression] | None:
-    """The bounds of the texts for which LIKE or starts_with can be true. They are constants where they can be."""
+    """The bounds of the texts for which LIKE, `~` or starts_with can be true. They are constants where they can be."""
     row, pattern = pgdata.proc_by_oid(condition.proc), condition.args[1]
-    if (
-        row is None or row.prosrc not in ("textlike", "text_starts_with") or pgdata.extension_of(row.oid)
-    ):  # citext has its own
+    if row is None or row.prosrc not in _SYNTAXES or pgdata.extension_of(row.oid):  # citext has its own
         return None
-    low, high = (PrefixBound(pattern, row.prosrc == "textlike", upper, weighed) for upper in (False, True))
+    low, high = (PrefixBound(pattern, _SYNTAXES[row.prosrc], upper, weighed) for upper in (False, True))
     if isinstance(pattern, tree.Const) and (pattern.value is None or low.of(pattern.value) is None):
         return None
     if weighed or not isinstance(pattern, tree.Const):

@@ -7,7 +7,7 @@ outer row. The value's type has the same keys as the place's.
     a = 1 OR a = 2                                            a IN (1, 2)
     a < 1 OR (a = 2 AND b < 3)                                a <= GREATEST(1, 2), and the condition is checked again
     (a, b) < (1, 2)                                           a bound over two columns
-    a LIKE 'abc%'                                             a >= 'abc' AND a < 'abd'
+    a LIKE 'abc%', a ~ '^abc'                                 a >= 'abc' AND a < 'abd'
 
 A bound on texts holds in one order, and only keys in that order can answer it. An equality holds in all.
 """
