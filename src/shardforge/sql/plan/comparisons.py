@@ -23,6 +23,8 @@ _FLIPPED = {
     GREATER_EQUAL: LESS_EQUAL,
     GREATER: LESS,
 }
+_IN_BYTE_ORDER = {"~<~": LESS, "~<=~": LESS_EQUAL, "~>=~": GREATER_EQUAL, "~>~": GREATER}
+"""The operators of the pattern classes. They get no sort keys, so they are what `<` and the like are under "C"."""
 _INTEGERS = frozenset(("int2", "int4", "int8"))
 _FLOATS = frozenset(("float4", "float8"))
 _ALIKE = _INTEGERS | {"bool", "bytea", "date", "enum", "oid", "text", "time", "timestamp", "timetz", "uuid", "xid8"}
@@ -54,6 +56,8 @@ def _strategies() -> dict[int, int]:
             found[operator.oprcode] = member.amopstrategy
         else:
             found.setdefault(operator.oprcode, EQUAL)
+    for name, strategy in _IN_BYTE_ORDER.items():
+        found.update({operator.oprcode: strategy for operator in pgdata.operators_named(name)})
     return found
 
 

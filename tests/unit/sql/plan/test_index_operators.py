@@ -247,6 +247,20 @@ async def test_a_btree_answers_a_regular_expression_by_its_prefix(session: Sessi
     assert (await failure(session, "SELECT FROM t WHERE name ~ '^none['")).sqlstate == "2201B"
 
 
+async def test_the_operators_of_pattern_classes_bound_only_keys_in_byte_order(session: Session) -> None:
+    await run_script(
+        session,
+        f"""CREATE TABLE t (name text COLLATE "en_US.utf8", code char(6), other text COLLATE "en_US.utf8");
+        INSERT INTO t SELECT v, v, v
+            FROM (SELECT 'a' || generate_series(1, {ROWS}) UNION ALL VALUES ('B'), ('z')) s (v);
+        CREATE INDEX ON t (name text_pattern_ops); CREATE INDEX ON t (code bpchar_pattern_ops);
+        CREATE INDEX ON t (other); ANALYZE t""",
+    )
+    counts = {"name ~<~ 'a1'": 1, "name ~<=~ 'a1'": 2, "'a998' ~<~ name": 2, "code ~>=~ 'a998 '": 3, "code ~>~ 'z'": 0}
+    await check_counts(session, "t", counts, spare=0)
+    assert await run(session, "SELECT other FROM t WHERE other ~<~ 'a1'") == [("B",)]
+
+
 async def test_create_index_says_what_the_index_will_not_do(session: Session) -> None:
     await run_script(session, "CREATE EXTENSION ltree; CREATE EXTENSION btree_gin")
     await run(session, "CREATE TABLE t (a int, b int, paths ltree[], q tsquery, name text, tags text[])")
