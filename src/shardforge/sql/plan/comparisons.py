@@ -163,7 +163,7 @@ def same_key(left: int, right: int) -> bool:
     if not one or not other:
         element, other_element = element_of(left), element_of(right)
         return bool(element and other_element) and same_key(element, other_element)
-    return one == other or {one, other} <= _INTEGERS
+    return one == other or {one, other} <= _INTEGERS or {one, other} <= _FLOATS
 
 
 def with_same_hash(comparison: Comparison) -> Comparison | None:
@@ -173,9 +173,7 @@ def with_same_hash(comparison: Comparison) -> Comparison | None:
         if is_later(left.type, right.type):
             return Comparison(strategy, left, counterpart(right, left.type, "same"))
         return Comparison(strategy, counterpart(left, right.type, "same"), right)
-    if same_key(left.type, right.type) or {kind_of(left.type), kind_of(right.type)} <= _FLOATS:
-        return comparison
-    return None
+    return comparison if same_key(left.type, right.type) else None
 
 
 def equal_pairs(

@@ -261,6 +261,28 @@ async def test_the_operators_of_pattern_classes_bound_only_keys_in_byte_order(se
     assert await run(session, "SELECT other FROM t WHERE other ~<~ 'a1'") == [("B",)]
 
 
+@pytest.mark.parametrize("sharding", ["range", "hash"])
+async def test_an_index_of_one_type_of_floats_answers_for_the_other(session: Session, sharding: str) -> None:
+    await run_script(
+        session,
+        f"""CREATE TABLE t (single float4 PRIMARY KEY, double float8) WITH (sharding = '{sharding}');
+        INSERT INTO t SELECT n / 10.0, n / 10.0 FROM generate_series(0, {ROWS}) n; INSERT INTO t VALUES ('NaN', 'NaN');
+        CREATE INDEX ON t (double); ANALYZE t""",
+    )
+    counts = {
+        "single = 0.5": 1,
+        "single = 0.1": 0,
+        "single <= 0.1": 1,
+        "single > 1e300::float8": 1,
+        "single = ANY ('{0.1,-0,NaN,1e300}'::float8[])": 2,
+        "single = 0.1::float4 OR single = 0.2::float8": 1,
+        "double = 0.5::float4": 1,
+        "double = 0.1::float4": 0,
+        "double < 0.1::float4": 2,
+    }
+    await check_counts(session, "t", counts, spare=0)
+
+
 async def test_create_index_says_what_the_index_will_not_do(session: Session) -> None:
     await run_script(session, "CREATE EXTENSION ltree; CREATE EXTENSION btree_gin")
     await run(session, "CREATE TABLE t (a int, b int, paths ltree[], q tsquery, name text, tags text[])")
