@@ -25,7 +25,9 @@ from shardforge.sql.types import oids
 def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) -> Node:
     """An aggregation."""
     below = context.build(aggregate.input, ALL)
-    carried = () if "group_by_keys" in context.off else dependent_keys(aggregate)
+    carried = {column for column, _ in aggregate.keys[len(aggregate.keys) - aggregate.determined :]}
+    if "group_by_keys" not in context.off:
+        carried |= dependent_keys(aggregate)
     keys = tuple(value for column, value in aggregate.keys if column not in carried)
     rows = context.estimates.groups(keys, below.rows)
     hashing = _node(aggregate, below, rows, carried)
@@ -57,17 +59,19 @@ def through(want: Want, values: dict[ColumnId, tree.Expression]) -> tuple[tree.S
 
 
 def _node(aggregate: tree.Aggregate, below: Node, rows: float, dependent: Collection[ColumnId] = ()) -> nodes.Aggregate:
+    """With grouping sets, only the last keys may be `dependent`, so that the others keep their offsets."""
     compared = {column: value for column, value in aggregate.keys if column not in dependent}
     carried = {column: value for column, value in aggregate.keys if column in dependent}
     keys, calls = tuple(compared.values()), tuple(call for _, call in aggregate.calls)
     each = costs.KEEP * bool(keys) + costs.PASS * len(calls) + costs.evaluation((*keys, *calls))  # type: ignore[arg-type]
+    sets = aggregate.sets and tuple(tuple(at for at in one if at < len(keys)) for one in aggregate.sets)
     return nodes.Aggregate(
         columns=(*compared, *carried, *columns_of(aggregate)[len(aggregate.keys) :]),
         input=below,
         keys=keys,
         carried=tuple(carried.values()),
         calls=calls,
-        sets=aggregate.sets,
+        sets=sets,
         grouping=tuple(offsets for _, offsets in aggregate.grouping),
         **steps.blocking(below, below.rows * each, rows),
     )

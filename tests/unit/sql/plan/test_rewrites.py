@@ -10,7 +10,7 @@ import pytest
 from shardforge.sql.execute.operators import aggregation
 from shardforge.sql.plan.build import Builder
 from shardforge.sql.session.session import Session
-from tests.inprocess import run, run_script
+from tests.inprocess import answer, run, run_script
 from tests.unit.sql.plan.rewrite_cases import EDGES, SCHEMA, first_rows_of_windows, nested_subqueries, rows_of
 
 ROWS = 500
@@ -122,12 +122,33 @@ async def test_a_grouping_by_a_primary_key_compares_no_other_column(
     compared, identity = [], aggregation.Aggregate
     await run_script(session, SHOP)
     monkeypatch.setattr(aggregation, "Aggregate", lambda node, rows: compared.append(node) or identity(node, rows))
-    query = "SELECT p.*, min(price) AS low FROM product p JOIN variant v USING (id) GROUP BY p.id ORDER BY low, slug"
+    query = "SELECT p.*, min(price) AS low FROM product p JOIN variant v USING (id) GROUP BY 1, 2, 3 ORDER BY low, slug"
     rows = await run(session, f"{query} LIMIT 3")
     assert [(len(node.keys), len(node.carried)) for node in compared] == [(1, 1)], "its stored row is not even decoded"
     await run(session, "SET shardforge.planner_off = 'group_by_keys'")
     assert await run(session, f"{query} LIMIT 3") == rows
-    assert len(compared[-1].keys) == 5
+    assert len(compared[-1].keys) == 3
+
+
+@pytest.mark.parametrize("off", ["", "all"])
+async def test_the_columns_that_a_primary_key_determines_need_no_equality(session: Session, off: str) -> None:
+    await run_script(
+        session,
+        f"""SET shardforge.planner_off = '{off}';
+        CREATE TABLE place (id int PRIMARY KEY, at point, doc json, page xml) PARTITION BY HASH (id);
+        CREATE TABLE even PARTITION OF place FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+        CREATE TABLE odd PARTITION OF place FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+        CREATE TABLE plain (LIKE place INCLUDING ALL); CREATE TABLE child () INHERITS (plain);
+        INSERT INTO place VALUES (1, '(1,2)', '[]', '<a/>');
+        INSERT INTO plain TABLE place; INSERT INTO child TABLE place""",
+    )
+    row = ["1", "(1,2)", "[]", "<a/>"]
+    for table, count in {"place": 1, "ONLY plain": 1, "plain": 2}.items():
+        query = f"SELECT t.*, count(*) FROM {table} t, generate_series(1, 2) n GROUP BY t.id"
+        one, both = [*row, str(count)], [*row, str(2 * count)]
+        assert await rows_of(session, query) == [both]
+        assert await rows_of(session, f"{query}, ROLLUP (n)") == [one, one, both]
+    assert await answer(session, "SELECT at, grouping(at) FROM place GROUP BY id") == "42803"
 
 
 async def test_rows_beyond_the_memory_give_the_same_answers(session: Session) -> None:

@@ -239,6 +239,7 @@ class Regrouping:
             tuple(scope.aggregates.items()),
             None if self.sets is None else tuple(self.sets),
             tuple(grouping),
+            len(self._extra),
         )
 
     def _expand_keys(self, below: Relation) -> ProjectSet:
@@ -258,7 +259,7 @@ class Regrouping:
         return ProjectSet(below, tuple(outputs))
 
     def _offset(self, argument: Expression) -> int:
-        for offset, (_, key) in enumerate(self.keys):
+        for offset, (_, key) in enumerate(self.keys[: len(self.keys) - len(self._extra)]):
             if same(key, argument):
                 return offset
         raise self.scope.shared.error(

@@ -143,6 +143,8 @@ class Aggregate:
     calls: tuple[tuple[ColumnId, AggregateCall], ...]
     sets: tuple[tuple[int, ...], ...] | None = None
     grouping: tuple[tuple[ColumnId, tuple[int, ...]], ...] = ()
+    determined: int = 0
+    """The number of last keys that GROUP BY does not name. A primary key determines them, and they may lack `=`."""
 
 
 @tree_node
