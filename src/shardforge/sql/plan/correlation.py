@@ -122,6 +122,11 @@ class _Lifting:
             return None
         return Lifted(with_conditions(below.relation, parted[0]), (*below.conditions, *parted[1]), below.beside)
 
+    def _is_about_outer_row(self, join: tree.Join) -> bool:
+        """Whether a join needs no other column of the subquery: neither its left side's nor, under LATERAL, others."""
+        is_closed = not free_columns(join.right)
+        return is_closed and free_columns((join.right, join.condition)) <= self._outer
+
     def _join(self, join: tree.Join) -> Lifted | None:
         if join.kind == "right" and not join.lateral:
             join = replace(join, kind="left", left=join.right, right=join.left)
@@ -130,8 +135,7 @@ class _Lifting:
             return None
         if not self._is_correlated((join.right, join.condition)):
             return left._replace(relation=replace(join, left=left.relation))
-        uses_left = not walk.references((join.right, join.condition)).isdisjoint(columns_of(join.left))
-        if join.kind in ("semi", "anti") and not uses_left and not self._is_correlated(join.right):
+        if join.kind in ("semi", "anti") and self._is_about_outer_row(join):
             return left._replace(beside=(*left.beside, join))
         if join.kind in ("left", "anti"):  # whether a row has a partner would depend on the outer row
             return None
