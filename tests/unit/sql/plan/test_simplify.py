@@ -73,6 +73,16 @@ async def test_an_index_over_such_a_condition_is_still_found(session: Session, i
     assert "Index Scan" in (await run(session, f"EXPLAIN SELECT * FROM shown WHERE {condition}"))[0][0]
 
 
+async def test_a_row_with_a_null_field_equals_another_though_it_fails_is_not_null(session: Session) -> None:
+    await run_script(
+        session,
+        """CREATE TYPE pair AS (x int, y int); CREATE TABLE t (id int, p pair); INSERT INTO t VALUES (1, '(1,)');
+        PREPARE p (bool, pair) AS SELECT id FROM t WHERE CASE WHEN $1 THEN p = $2 ELSE p IS NOT NULL END""",
+    )
+    assert await run(session, "EXECUTE p(true, '(1,)')") == [(1,)]
+    assert await run(session, "EXECUTE p(false, '(1,)')") == []
+
+
 async def test_the_recorded_answers_hold_without_the_rule(node: Node) -> None:
     recorded = map(json.loads, SCRIPTS["simplified_conditions"].read_text("utf-8").splitlines())
     assert await answers(node, [{"sql": "SET shardforge.planner_off = simplify"}, *recorded]) == []

@@ -273,7 +273,7 @@ def _sides(
 ) -> Iterator[Expression]:
     then, otherwise = _branch(choice.then), _branch(choice.otherwise)
     match otherwise:
-        case tree.NullTest(arg=tree.ColumnRef(column=column), negated=True) if rejects_null(then, {column}):
+        case tree.NullTest(arg=tree.ColumnRef(column=column), negated=True, row=False) if rejects_null(then, {column}):
             yield from _either(unless, [otherwise])  # it holds on both sides, and so needs no plan of its own
             otherwise = _TRUE
     yield from _optional(then, (*unless, _fails(choice.test)), before, depth)
