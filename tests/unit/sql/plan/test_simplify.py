@@ -83,6 +83,13 @@ async def test_a_row_with_a_null_field_equals_another_though_it_fails_is_not_nul
     assert await run(session, "EXECUTE p(false, '(1,)')") == []
 
 
+async def test_a_join_by_a_choice_still_looks_its_rows_up(session: Session) -> None:
+    await run_script(session, ITEMS)
+    query = "SELECT b.id FROM item a JOIN item b ON b.owner = coalesce(nullif(0, 0), a.owner) WHERE a.id = 77"
+    rows, read = await answer_and_rows_read(session, query)
+    assert (rows, read <= 6) == ([(77,)], True)
+
+
 async def test_the_recorded_answers_hold_without_the_rule(node: Node) -> None:
     recorded = map(json.loads, SCRIPTS["simplified_conditions"].read_text("utf-8").splitlines())
     assert await answers(node, [{"sql": "SET shardforge.planner_off = simplify"}, *recorded]) == []

@@ -256,7 +256,7 @@ def _optional(
     for part in parts:
         arms = arms_of(part)
         choice = (_choice(arms[-1]) or _boolean_choice(arms[-1])) if depth < _CHOICES_MAX else None
-        if choice is None or not all(map(_is_given, arms[:-1])):
+        if choice is None or not all(map(_is_given, arms[:-1])) or (not unless and _may_join(part)):
             staying.append(part)
             continue
         # A scan evaluates the test before any condition. So it has to repeat those that would have spared it.
@@ -266,6 +266,15 @@ def _optional(
         before, staying = [*before, *staying], []
         yield from _sides(choice, (*unless, *sparing, *arms[:-1]), before, depth + 1)
     yield from _either(unless, staying)
+
+
+def _may_join(condition: Expression) -> bool:
+    """Whether it compares some columns with others. A join can hash or look up those only outside an OR."""
+    match condition:
+        case tree.Call(args=(one, other)) | tree.ScalarArrayOp(left=one, array=other):
+            ours, theirs = walk.references(one), walk.references(other)
+            return bool(ours and theirs) and ours.isdisjoint(theirs)
+    return False
 
 
 def _sides(
