@@ -10,7 +10,7 @@ from typing import Final
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.plan import costs, nodes
-from shardforge.sql.plan.comparisons import equal_pairs
+from shardforge.sql.plan.comparisons import equal_pairs, is_discreet
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.correlation import lifted_from
 from shardforge.sql.plan.costs import ALL
@@ -31,6 +31,9 @@ def hashed_exists(context: PlanContext, root: Relation, plan: Node, outer: froze
         return None
     pairs, rest = equal_pairs(found.conditions, set(outer), set(columns_of(found.relation)))
     if rest or not pairs:
+        return None
+    # All keys are computed for every row, though one equality may be there to keep another from failing.
+    if len(pairs) > 1 and not all(map(is_discreet, found.conditions)):
         return None
     keys = tuple((context.ids.take(), key) for _, key in pairs)
     relation = tree.Project(found.relation, keys)

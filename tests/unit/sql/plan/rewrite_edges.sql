@@ -107,3 +107,5 @@ SELECT a.id, l.id FROM a LEFT JOIN LATERAL (SELECT * FROM b WHERE b.x = a.x) l O
 SELECT id FROM a WHERE EXISTS (SELECT FROM b LEFT JOIN c ON c.x = b.x AND EXISTS (SELECT FROM b o WHERE o.id = c.y AND o.y = a.y) WHERE c.id IS NULL AND b.id = a.id)
 SELECT id FROM a WHERE EXISTS (SELECT FROM b, LATERAL (SELECT FROM c WHERE EXISTS (SELECT FROM b o WHERE o.x = a.x AND o.y = b.y)) l WHERE b.id = a.id)
 SELECT id FROM a WHERE EXISTS (SELECT FROM b, LATERAL (SELECT FROM c WHERE NOT EXISTS (SELECT FROM b o WHERE o.x = a.x AND o.y = b.y)) l WHERE b.id = a.id)
+SELECT id FROM a WHERE id IN (5, 7) AND (id = 0 OR EXISTS (SELECT FROM c WHERE c.id = a.id AND 6 / c.x = a.y)) -- PostgreSQL hashes it, and divides by zero.
+SELECT id FROM a WHERE id > 20 AND (id = 0 OR EXISTS (SELECT FROM c WHERE c.id = a.id AND c.y = 6 / a.x)) -- PostgreSQL hashes it, and divides by zero.
