@@ -109,3 +109,5 @@ SELECT id FROM a WHERE EXISTS (SELECT FROM b, LATERAL (SELECT FROM c WHERE EXIST
 SELECT id FROM a WHERE EXISTS (SELECT FROM b, LATERAL (SELECT FROM c WHERE NOT EXISTS (SELECT FROM b o WHERE o.x = a.x AND o.y = b.y)) l WHERE b.id = a.id)
 SELECT id FROM a WHERE id IN (5, 7) AND (id = 0 OR EXISTS (SELECT FROM c WHERE c.id = a.id AND 6 / c.x = a.y)) -- PostgreSQL hashes it, and divides by zero.
 SELECT id FROM a WHERE id > 20 AND (id = 0 OR EXISTS (SELECT FROM c WHERE c.id = a.id AND c.y = 6 / a.x)) -- PostgreSQL hashes it, and divides by zero.
+WITH RECURSIVE r (n) AS (SELECT 1 UNION (WITH w AS (TABLE r) SELECT id FROM c WHERE id = 0 OR EXISTS (SELECT FROM w WHERE n + 1 = id))) TABLE r
+WITH RECURSIVE r (n) AS (SELECT 1 UNION (WITH w AS (TABLE r) SELECT id FROM c WHERE id = (SELECT max(n) + 1 FROM w))) TABLE r

@@ -3,6 +3,7 @@
     WITH w AS (SELECT * FROM t) SELECT * FROM w WHERE id = 7   ->   SELECT * FROM (SELECT * FROM t) w WHERE id = 7
 
 It stays when it is MATERIALIZED or recursive, and when it locks, writes or is volatile.
+It also stays when it reads the working table of a recursion: its WITH makes subqueries forget the round before.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ def inline_with(relation: Relation, statement: tree.BoundStatement) -> Relation:
         kept = []
         for cte in node.ctes:
             changed = walk.transformed(cte, change)
-            if everywhere[cte.name] == here[cte.name] == 1 and _may_move(changed) and cte.name not in in_changes:
+            if everywhere[cte.name] == here[cte.name] == 1 and _may_move(changed) and cte.name not in staying:
                 inlined[cte.name] = changed.query
             else:
                 kept.append(changed)
@@ -40,11 +41,23 @@ def inline_with(relation: Relation, statement: tree.BoundStatement) -> Relation:
         return replace(node, ctes=tuple(kept), body=body) if kept else body
 
     in_changes = _readers(tuple(n for n in walk.nodes(relation) if isinstance(n, tree.Change)))
+    staying = in_changes.keys() | _over_working_tables(relation)
     return walk.transformed(relation, change)
 
 
 def _readers(value: Any) -> Counter[int]:
     return Counter(node.name for node in walk.nodes(value) if isinstance(node, tree.CteScan))
+
+
+def _over_working_tables(relation: Relation) -> set[int]:
+    """The WITH queries inside a recursive one that read it."""
+    recursions = (node for node in walk.nodes(relation) if isinstance(node, tree.Cte) and node.recursive is not None)
+    return {
+        inner.name
+        for outer in recursions
+        for inner in walk.nodes(outer.recursive)
+        if isinstance(inner, tree.Cte) and outer.name in _readers(inner)
+    }
 
 
 def _may_move(cte: tree.Cte) -> bool:
