@@ -132,6 +132,8 @@ class _Inlining:
                 return self._scan(node, inside)
             if type(node) is tree.Subquery and node.test is not None:
                 return replace(node, query=self.within(node.query, inside), test=self._test(node, inside))
+            if type(node) is tree.Case and node.subject is not None:
+                return self._simple_case(node, inside)
             if isinstance(node, tree.Change):
                 names = [name for name in _WRITTEN if hasattr(node, name)]
                 written: dict[str, Any] = {name: self.within(getattr(node, name), inside) for name in names}
@@ -146,6 +148,16 @@ class _Inlining:
         return walk.transformed(
             subquery.test, lambda node: self.within(node, inside) if outputs.isdisjoint(walk.references(node)) else None
         )
+
+    def _simple_case(self, case: tree.Case, inside: frozenset[int]) -> tree.Case:
+        """The operators and casts over its subject stay, because a CASE in their bodies would hide that value."""
+
+        def beside_subject(node: Any) -> Any:
+            return None if node != case.subject and case.subject in walk.nodes(node) else self.within(node, inside)
+
+        whens = tuple((walk.transformed(when, beside_subject), self.within(then, inside)) for when, then in case.whens)
+        subject, otherwise = self.within((case.subject, case.otherwise), inside)
+        return replace(case, whens=whens, otherwise=otherwise, subject=subject)
 
     def _with_arguments(self, call: tree.Call, inside: frozenset[int]) -> tree.Call:
         return replace(call, args=self.within(call.args, inside))

@@ -148,3 +148,14 @@ async def test_a_body_that_only_computes_runs_no_statement(session: Session, mon
     await run(session, "ALTER FUNCTION earlier SECURITY DEFINER")
     assert await run(session, "SELECT earlier(id, 0) FROM item WHERE id = 7") == [(7,)]
     assert len(frames) == 1
+
+
+async def test_the_case_of_an_operator_does_not_hide_the_subject_of_its_caller(session: Session) -> None:
+    await run_script(
+        session,
+        """CREATE FUNCTION kept(anyelement) RETURNS anyelement LANGUAGE plpgsql STABLE AS 'BEGIN RETURN $1; END';
+        CREATE FUNCTION means(bool, int) RETURNS bool STABLE RETURN CASE kept($2) WHEN 1 THEN $1 END;
+        CREATE OPERATOR = (FUNCTION = means, LEFTARG = bool, RIGHTARG = int)""",
+    )
+    query = "SELECT CASE kept(n > 1) WHEN 1 THEN 'yes' ELSE 'no' END FROM generate_series(1, 2) n ORDER BY n"
+    assert await run(session, query) == [("no",), ("yes",)]
