@@ -24,6 +24,11 @@ REST_SECONDS = 60.0
 
 Work has to be spread sooner, and in several steps. So a step that spreads work is only not undone for this long.
 """
+WEIGHT_RESTS = 30
+"""A shard that was moved for its work keeps the weight that it had then, for this many times of rest.
+
+Its requests fall when a replica comes to its readers' node, but they would be back if that replica went again.
+"""
 TRANSFER_SECONDS = 2.0
 """A transfer that the reports do not show after so long has failed."""
 QUICK_SECONDS = 5.0
@@ -47,6 +52,8 @@ class History:
         """The transfers that the reports do not show yet, and when each began."""
         self._arrived: dict[Move, float] = {}
         self._given: dict[Transfer, float] = {}
+        self._moved_loads: dict[ShardId, tuple[float, float]] = {}
+        """The load for which each shard was moved, and when."""
 
     def begin(self, moves: Iterable[Move], now: float) -> None:
         """Moves begin."""
@@ -54,13 +61,22 @@ class History:
             self.under_way[move.shard] = move
             self._began_at[move.shard] = now
 
-    def spread(self, moves: Iterable[Move], now: float) -> None:
-        """These moves spread work: only their new replicas rest."""
-        self._arrived.update(dict.fromkeys(moves, now))
+    def spread(self, moves: Iterable[Move], shards: Iterable[ShardState], now: float) -> None:
+        """These moves spread the work of some of the shards: only their new replicas rest."""
+        loads = {shard.id: shard.load for shard in shards}
+        for move in moves:
+            self._arrived[move] = now
+            self._moved_loads[move.shard] = loads.get(move.shard, 0.0), now
+
+    def weighed(self, shards: Sequence[ShardState]) -> list[ShardState]:
+        """The shards, each with at least the load for which it was lately moved."""
+        loads = {shard: load for shard, (load, _) in self._moved_loads.items()}
+        return [one._replace(load=loads[one.id]) if loads.get(one.id, 0.0) > one.load else one for one in shards]
 
     def release(self, shard: ShardId) -> None:
         """A shard was split for its load, so it may go anywhere at once."""
         self._touched_at.pop(shard, None)
+        self._moved_loads.pop(shard, None)
         self._arrived = {move: at for move, at in self._arrived.items() if move.shard != shard}
         self._given = {transfer: at for transfer, at in self._given.items() if transfer.shard != shard}
 
@@ -106,6 +122,8 @@ class History:
         for known in kept:
             for old in [s for s, at in known.items() if now - at > self._rest_seconds]:
                 del known[old]
+        since = now - WEIGHT_RESTS * self._rest_seconds
+        self._moved_loads = {shard: moved for shard, moved in self._moved_loads.items() if moved[1] > since}
 
     def recall(self, shards: dict[ShardId, ShardState]) -> None:
         """Note in the shards' states which steps are not to be undone."""
@@ -281,10 +299,10 @@ def _moves(
         sources = sorted(voters_of(shard.members), key=lambda node: (node == shard.leader, node))
         moves = [Move(shard.id, node, controller) for node in sources if view.suits(shard, node, controller)]
         return moves[:1] if shard in free and controller in view.ready else []
-    working = placed_by_work(view, shards, balance.small_bytes)
+    working = placed_by_work(view, history.weighed(shards), balance.small_bytes)
     moves = clearing_moves(view, working, goals, free, held, room)
     if moves := moves or work_moves(view, working, goals, {shard.id for shard in free}, balance, room):
-        history.spread(moves, now)
+        history.spread(moves, working, now)
         return moves
     taken = {shard.id for shard in working}
     return byte_moves(view, [shard for shard in free if shard.id not in taken], held, balance, room)

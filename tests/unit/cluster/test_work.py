@@ -59,6 +59,24 @@ def test_tiny_shards_are_spread_and_then_stay(machines: int, processes: int, sha
     assert model.score.moves + model.score.transfers - steps <= 1
 
 
+def test_shards_come_to_rest_although_their_load_falls_on_the_node_of_their_readers() -> None:
+    model, seen = crammed(5, 1, 24, 0), busy(0.6, 0, 0, 0, 0)
+    model.view = lambda: seen
+    model.shards = {n: one._replace(size_bytes=50 << 20) if n else one for n, one in model.shards.items()}
+
+    def moves_in(rounds: int) -> int:
+        before = model.score.moves
+        for _ in range(rounds):
+            for one in [one for one in model.shards.values() if one.id]:
+                measured = 0 if one.leader == 1 else 10 if 1 in one.members.voters else 45
+                model.shards[one.id] = one._replace(load=one.load + 0.3 * (measured - one.load))
+            model.round()
+        return model.score.moves - before
+
+    assert moves_in(400) > 20
+    assert moves_in(300) == 0
+
+
 @pytest.mark.parametrize("size", [1000, 400 << 20])
 @pytest.mark.parametrize(("machines", "processes", "shards"), [(1, 6, 2), (1, 8, 14), (3, 8, 2), (3, 6, 15)])
 def test_large_machines_keep_their_first_processes_free_whichever_is_the_controller(
