@@ -133,5 +133,5 @@ def index_queries(schema: Schema) -> list[tuple[str, str]]:
         for condition in table.indexed:
             column = condition.split()[0]
             select = f"SELECT {column}, id FROM {table.name} WHERE"
-            queries.append((f"{select} {condition} ORDER BY {column}", f"{select} coalesce({condition}, false)"))
+            queries.append((f"{select} {condition} ORDER BY {column}", f"{select} ({condition})::int = 1"))
     return queries
