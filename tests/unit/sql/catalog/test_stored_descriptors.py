@@ -16,6 +16,7 @@ from shardforge.sql.catalog.descriptors import Column
 from shardforge.sql.catalog.sharing import declarations
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.tables import text_orders
 from shardforge.sql.session.background.conversions import Conversions
 from shardforge.versions import NEWEST, OLDEST, Declared, VersionGate
 from tests.golden.definitions import DEFINITIONS, VARIANTS
@@ -24,6 +25,7 @@ from tests.inprocess import failure, run, run_script, running_node, session_of
 
 async def test_every_row_has_the_mark_and_is_read_with_and_without_it(monkeypatch) -> None:
     monkeypatch.setattr(Ddl, "stores_bindings", False)  # as before the raise
+    monkeypatch.setattr(text_orders, "_place_to_group", lambda *_: None)
     monkeypatch.setattr(Conversions, "_waiting", lambda _self: [])
     async with running_node() as node:
         session = session_of(node)

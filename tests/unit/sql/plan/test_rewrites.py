@@ -116,6 +116,7 @@ async def test_an_exists_reads_no_further_than_the_keys_that_are_sought(session:
     assert (rows, read < ROWS / 5) == ([["t"]], True)
 
 
+@pytest.mark.interpreted
 async def test_a_grouping_by_a_primary_key_compares_no_other_column(
     session: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
