@@ -28,6 +28,8 @@ from shardforge.sim.run import simulate
 from shardforge.sim.workloads.backups import MemoryPlace, on_this_thread
 from shardforge.sim.workloads.scheduled import DESTINATION, FlakyPlace
 from shardforge.sql.session.cluster.system_settings import change_role
+from shardforge.txn.coordinator import Isolation
+from shardforge.txn.feeds.protected_timestamps import lock_protected
 from shardforge.txn.internal import transact
 from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
@@ -200,6 +202,21 @@ async def test_a_reset_releases_old_versions_while_the_place_hangs_and_the_place
     s.place.hung_until = 0
     await s.schedule()
     await until(lambda: len(s.status["moments"]) == 2, 5)
+
+
+@given_by(play)
+async def test_a_reset_also_releases_a_protection_whose_commit_was_under_way(s: Stage) -> None:
+    await s.schedule("60s")
+    await s.next_backup()
+    store = s.cluster[s.cluster.controller].store
+    holder = store.coordinator.begin(Isolation.READ_COMMITTED)
+    await lock_protected(holder)
+    late = asyncio.create_task(store.protected_timestamps.begin("place+scheduled-late", 900))
+    await s.run("ALTER SYSTEM RESET backup.destination")
+    await asyncio.sleep(2)
+    await holder.rollback()
+    await late
+    await until(lambda: not s.kept, 5)
 
 
 @given_by(play)

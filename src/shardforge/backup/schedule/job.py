@@ -225,9 +225,12 @@ class ScheduledBackups:
         """End the protections that nobody needs, and those that have become too dear."""
         record, left = self._known(), self._left_places - {self._known().place}
         protected = self._store.protected_timestamps
-        rows = protected.rows_here() if record.place or left else {}
-        ending = {name for place in left for name in rules.unneeded(rows, place)}
+        ending: set[str] = set()
+        for place in sorted(left):
+            await protected.release(place)  # this waits for a commit that the stopped series has left under way
+            ending.update(rules.unneeded(await protected.rows(), place))
         if record.place:
+            rows = protected.rows_here()
             ending.update(rules.left_over(rows, record.place, record.newest))
             series = self._series
             is_stuck = record.failing_us and (series is None or not series.is_advancing)
