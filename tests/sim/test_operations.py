@@ -15,6 +15,7 @@ from shardforge.ids import NodeId
 from shardforge.node.agent import DROP
 from shardforge.node.membership.discovery import find_cluster
 from shardforge.rpc.calls import pack
+from shardforge.shard.calls.controller import Join
 from shardforge.sim.run import play
 from shardforge.sim.world import SimClock, World
 from shardforge.sql.session.cluster import system_settings
@@ -118,6 +119,23 @@ async def test_a_node_leaves_only_when_it_has_deleted_its_replicas(cluster: Clus
     lost.drop()
     await until(lambda: 3 not in controller.view().known)
     assert cluster[3].host.replicas == []
+
+
+@given_by(run_scene, nodes=4)
+async def test_a_node_that_has_left_unawares_keeps_nobody_from_serving_after_a_power_failure(cluster: Cluster) -> None:
+    controller, staying = cluster[1].controller, (1, 2, 4)
+    await until(lambda: len(controller.sight().alive) == 4)
+    await cluster[1].begin(controller.drain(NodeId(3)))
+    await until(lambda: all(3 not in cluster[node].disk.directory.identity.members for node in staying))
+    for node in cluster.nodes:
+        await node.crash()
+    assert not cluster[3].has_left
+    first_calls = cluster.hold(Join, when=lambda parcel: parcel.sender != 3, count=None)
+    for node in cluster.nodes:
+        node.start()
+    await asyncio.sleep(3)
+    first_calls.release()
+    await until(lambda: cluster[3].has_left and all(cluster[node].serves for node in staying), 30)
 
 
 async def a_setting_outlives_the_node_that_has_set_it(cluster: Cluster) -> None:

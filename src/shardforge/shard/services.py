@@ -62,7 +62,7 @@ class ShardServices:
         self.client = ShardClient(host, network, nodes, clock)
         host.peers.on_answers = self.client.take_answers
         network.on_broken(self.client.repeat_calls)
-        self.authority = authority = Authority(host, clock)
+        self.authority = authority = Authority(host, clock, nodes)
         self.oracle = Oracle(authority, self.client, self._tasks)
         calls = self.calls = Calls(host.node, network, lambda: self.controller)
         calls.answer(LOCK_RECLAIM, self._on_reclaim)

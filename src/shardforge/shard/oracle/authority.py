@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -72,7 +72,8 @@ class ControllerState:
 class Authority:
     """Gives timestamps and keeps the roster. It raises MovedError unless its node leads the meta shard."""
 
-    def __init__(self, host: Host, clock: Clock) -> None:
+    def __init__(self, host: Host, clock: Clock, nodes: Callable[[], Iterable[NodeId]]) -> None:
+        """`nodes` returns those whose addresses this one knows."""
         self.state: ControllerState | None = None
         self.full = ""
         self.lacks_space = False
@@ -90,6 +91,7 @@ class Authority:
         """Sent when timestamps begin to wait for a comparison of clocks."""
         self._host = host
         self._clock = clock
+        self._nodes = nodes
         self._extended = Signal()
         self._roster_settled = Signal()
 
@@ -259,13 +261,20 @@ class Authority:
         """Replace a node's incarnation, and answer when the roster is replicated. An excluded node gets none."""
         state = await self._turn_to_enrol()
         roster = state.meta.machine.ledger.roster
-        if roster.incarnation_at(call.node) != call.former or call.node in self.excluded:
+        if roster.incarnation_at(call.node) != call.former or not self._admits(call.node):
             return self._news(state, [])
         incarnation = roster.last_incarnation % INCARNATIONS_MAX + 1
         while incarnation in roster.members:
             incarnation = incarnation % INCARNATIONS_MAX + 1
         await self._enrol(state, [call.former], {incarnation: call.node})
         return self._news(state, [incarnation])
+
+    def _admits(self, node: NodeId) -> bool:
+        """Whether a node may be on the roster. Every new process calls all that are, so it must be able to reach them.
+
+        A node that has left may not know it yet, and only a controller that serves can tell it.
+        """
+        return node not in self.excluded and (node == self._host.node or node in self._nodes())
 
     async def leave(self, call: Leave) -> News:
         """Take a process off the roster. A late copy finds it gone, and changes nothing."""
@@ -306,7 +315,7 @@ class Authority:
         state = await self._leased(upkeep=True)
         members = state.meta.machine.ledger.roster.members
         overdue = state.silences.get(call.incarnation, 0.0) >= DEAD_SECONDS
-        if overdue or call.incarnation not in members or members[call.incarnation] in self.excluded:
+        if overdue or call.incarnation not in members or not self._admits(members[call.incarnation]):
             return self._news(state, [], call)
         state.silences.pop(call.incarnation, None)
         state.readers[call.incarnation] = call.oldest
