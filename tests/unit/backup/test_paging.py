@@ -104,7 +104,7 @@ def filled(folder: Path, files: int) -> RocksEngine:
     return engine
 
 
-@pytest.mark.parametrize("files", [1, 3])
+@pytest.mark.parametrize("files", [1, 2])  # a fourth file would start a compaction, which rewrites the old ones
 def test_an_increment_without_notes_reads_no_older_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, files: int
 ) -> None:
