@@ -80,7 +80,9 @@ class Clones:
             for one in (node, twin):  # as a supervisor would
                 if not one.running:
                     one.start()
-            return not (node.running and twin.running)
+            if node.running or twin.running:
+                return not (node.running and twin.running)
+            return not (node.is_starting or twin.is_starting)  # a full disk may have failed both starts
 
         await _demand(one_has_stopped, "both go on")
         if twin.running:

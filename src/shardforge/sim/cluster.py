@@ -285,6 +285,11 @@ class SimNode:
         return self._life is not None and self.node.parts is not None
 
     @property
+    def is_starting(self) -> bool:
+        """Whether it has a process that does not run yet, or that will try again."""
+        return self._life is not None and not self.running
+
+    @property
     def serves(self) -> bool:
         """Whether it takes writes."""
         return self.running and self.node.sessions.serves
