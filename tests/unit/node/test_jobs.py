@@ -24,8 +24,10 @@ async def start_occasional_jobs(node):
     instance.start(trimming_job(1 << 40, bool))
     instance.start(frozen_garbage_job([], bool))
     system_settings._do_without(instance, StorageError("damaged"))
+    node.services.network.set_address(2, f"127.0.0.1:{node.address[1]}")  # only a known node may join
     [other] = await node.services.oracle.ask(Join(2, 0))
     await node.services.oracle.ask(Leave(other))
+    node.services.network.forget(2)
     source = f"'host=127.0.0.1 port={node.address[1]} user=shardforge'"
     for sql in (
         "CREATE EXTENSION vector",
