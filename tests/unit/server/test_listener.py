@@ -152,9 +152,7 @@ async def test_an_address_in_use_is_refused(loop: str) -> None:
 
 
 async def test_clients_never_get_the_last_descriptors(loop: str) -> None:
-    free = os.dup(0)
-    os.close(free)
-    async with listening(files_max=(free + 40) * 4 // 3) as port:
+    async with listening(files_max=free_descriptor(40) * 4 // 3) as port:
         clients = []
         for _ in range(40):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -170,9 +168,7 @@ async def test_clients_never_get_the_last_descriptors(loop: str) -> None:
 
 
 async def test_silent_clients_make_room_for_others_however_many_they_are(loop: str) -> None:
-    free = os.dup(0)
-    os.close(free)
-    end, far = free + 20, 500
+    end, far, earlier = free_descriptor(20), free_descriptor(400), descriptors()
     async with listening(files_max=end * 4 // 3) as port:
         silent = []
         for _ in range(100):
@@ -182,11 +178,17 @@ async def test_silent_clients_make_room_for_others_however_many_they_are(loop: s
             await asyncio.sleep(0)
         startup = b"\0\0\0\x08\x04\xd2\x16\x2f"
         assert await ask(port, startup) == b"postgres:" + startup
-        assert len([number for number in descriptors() if end <= number < far]) < 5
+        assert len([number for number in descriptors() - earlier if end <= number < far]) < 5
         for number in silent:
             os.close(number)
 
 
-def descriptors() -> list[int]:
+def descriptors() -> set[int]:
     """Those that this process has open."""
-    return [int(file.name) for file in Path("/proc/self/fd").iterdir()]
+    return {int(file.name) for file in Path("/proc/self/fd").iterdir()}
+
+
+def free_descriptor(skipped: int) -> int:
+    """The one that has so many free ones below it. Earlier tests of this process may have left others open anywhere."""
+    taken = descriptors()
+    return [number for number in range(len(taken) + skipped + 1) if number not in taken][skipped]
