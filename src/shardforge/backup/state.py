@@ -126,7 +126,7 @@ class Changes(_Reading):
         """Every row that was written in a span, also those that were replaced. After a merge some may come twice."""
 
         async def read(_: bytes) -> AsyncGenerator[tuple[Rows, bytes], None]:
-            async with aclosing(self._runs[0].pairs([span])) as blocks:
+            async with aclosing(self._runs[0].pairs([span], with_replaced=True)) as blocks:
                 async for pairs in blocks:
                     first, end = (bisect_left(pairs, (edge,)) for edge in mvcc.history_span(*span))
                     found = mvcc.all_pairs(pairs[first:end], self._after, self.at)
@@ -310,8 +310,8 @@ class _Run:
                 break
         return found[::-1]
 
-    async def wanted(self, spans: Sequence[Bounds]) -> list[tuple[str, Block]]:
-        """The blocks that may have keys of the spans, each with its file."""
+    async def wanted(self, spans: Sequence[Bounds], *, with_replaced: bool = False) -> list[tuple[str, Block]]:
+        """The blocks that may have keys of the spans as they are at the moment, or at any time; each with its file."""
         edges = [mvcc.history_span(start, end) for start, end in spans]
         ends = [end for _, end in edges]
         wanted: list[tuple[str, Block]] = []
@@ -319,7 +319,8 @@ class _Run:
         for name, blocks in await self._indexes_from(edges[0][0]) if edges else ():
             for block in blocks:
                 at = bisect_right(ends, block.first)  # the first span that does not end before it
-                if at < len(edges) and edges[at][0] <= block.last and not _is_passed_over(block, before, self._at):
+                is_inside = at < len(edges) and edges[at][0] <= block.last
+                if is_inside and (with_replaced or not _is_passed_over(block, before, self._at)):
                     wanted.append((name, block))
                 before = block.last
         self.wanted_bytes, self.done_bytes = sum(block.length for _, block in wanted), 0
@@ -349,9 +350,10 @@ class _Run:
             async for found in blocks:
                 yield found
 
-    async def pairs(self, spans: Sequence[Bounds]) -> AsyncGenerator[Pairs, None]:
-        """Yield the versions of the blocks that may have keys of the spans."""
-        async with aclosing(self._fetched(await self.wanted(spans), self._archive.pairs)) as blocks:
+    async def pairs(self, spans: Sequence[Bounds], *, with_replaced: bool = False) -> AsyncGenerator[Pairs, None]:
+        """Yield the versions of the blocks that `wanted` names."""
+        wanted = await self.wanted(spans, with_replaced=with_replaced)
+        async with aclosing(self._fetched(wanted, self._archive.pairs)) as blocks:
             async for _, pairs in blocks:
                 yield pairs
 

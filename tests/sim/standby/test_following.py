@@ -8,9 +8,8 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from shardforge.backup import creation
+from shardforge.backup import creation, merging
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.merging import merge
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.backup.standby import applying, conflicts, follower
@@ -287,7 +286,8 @@ async def test_a_standby_goes_on_inside_a_merged_backup_and_purges_what_came_and
         await pair.run(script)
         await asyncio.sleep(1)
         await pair.back_up()
-    [merged] = await merge(pair.archive)
+    with patch.object(merging, "PAGE_BYTES", 1):  # so the marker has a block of its own, which its deletion outdates
+        [merged] = await merging.merge(pair.archive)
     assert merged.after < (await read_record(pair.standby.coordinator)).applied < merged.until
     last = await pair.promote()
     assert (last.applied, last.compared) == (merged.until, "")
