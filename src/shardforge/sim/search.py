@@ -31,10 +31,12 @@ def search(
     """Run seeds, `jobs` at a time, and begin none after `seconds`. Return those that have failed."""
 
     def passes(seed: int) -> bool:
-        choice = limits.CHOICE or chosen_limits(seed)
+        # Beyond their limits, tables of keys and spills divide by Python's hash, which then decides their order.
+        variables = {"PYTHONHASHSEED": str(seed % 2**32), limits.VARIABLE: limits.CHOICE or chosen_limits(seed)}
         command = ["shardforge", "sim", "--mixed", "--seed", str(seed), *flags]
-        passed, output = _run([*python, "-m", *command], {**os.environ, limits.VARIABLE: choice})
-        show(output if passed else f"{output}\nFAILED: {limits.VARIABLE}={shlex.quote(choice)} {shlex.join(command)}")
+        passed, output = _run([*python, "-m", *command], {**os.environ, **variables})
+        assignments = [f"{name}={shlex.quote(value)}" for name, value in variables.items()]
+        show(output if passed else f"{output}\nFAILED: {' '.join(assignments)} {shlex.join(command)}")
         return passed
 
     end = time.monotonic() + seconds

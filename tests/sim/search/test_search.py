@@ -26,13 +26,13 @@ def test_seeds_choose_every_workload_and_fault() -> None:
     assert {kind for one in runs for kind in one.faults} == {*KINDS, *OPERATIONS}
 
 
-def test_a_run_that_crashes_is_shown_with_its_limits_and_its_command() -> None:
+def test_a_run_that_crashes_is_shown_with_its_hash_seed_its_limits_and_its_command() -> None:
     shown: list[str] = []
-    crash = (sys.executable, "-c", f"import os, sys; sys.exit(os.environ['{limits.VARIABLE}'])")
+    crash = (sys.executable, "-c", f"from os import environ as e; exit(e['PYTHONHASHSEED'] + e['{limits.VARIABLE}'])")
     assert search(count(7), 0, 1, shown.append, ["--nodes=1"], crash) == [7]
     choice = limits.CHOICE or chosen_limits(7)
-    command = f"{limits.VARIABLE}={choice} shardforge sim --mixed --seed 7 --nodes=1"
-    assert shown == [f"{choice}\nexit code 1\nFAILED: {command}", "1 runs, 1 failed"]
+    command = f"PYTHONHASHSEED=7 {limits.VARIABLE}={choice} shardforge sim --mixed --seed 7 --nodes=1"
+    assert shown == [f"7{choice}\nexit code 1\nFAILED: {command}", "1 runs, 1 failed"]
 
 
 def test_a_run_fails_if_its_clients_achieve_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
