@@ -47,3 +47,27 @@ ALTER POLICY p ON t TO guest
 SELECT pg_describe_object(classid, objid, objsubid), refobjid::regrole, deptype FROM pg_shdepend WHERE refobjid IN ('keeper'::regrole, 'guest'::regrole) ORDER BY 1, 3
 ---
 ROLLBACK
+---
+CREATE TABLE named (id int PRIMARY KEY)
+---
+CREATE TABLE filtered (id int PRIMARY KEY)
+---
+CREATE FUNCTION of_named(n oid DEFAULT 'named'::regclass::oid) RETURNS oid LANGUAGE sql AS 'SELECT n'
+---
+SELECT pg_get_function_arguments('of_named'::regproc)
+---
+DROP TABLE named
+---
+DROP FUNCTION of_named
+---
+SET client_min_messages = error
+---
+CREATE PUBLICATION some_rows FOR TABLE filtered WHERE (id::oid < 'named'::regclass::oid)
+---
+RESET client_min_messages
+---
+DROP TABLE named
+---
+DROP TABLE named CASCADE
+---
+SELECT count(*) FROM pg_publication_tables

@@ -24,6 +24,7 @@ from shardforge.sql.catalog.descriptors import (
     View,
 )
 from shardforge.sql.catalog.named_objects import NamedObject, OperatorFamily
+from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor, StoredRelation
 from shardforge.sql.ddl.context import Ddl
@@ -53,6 +54,8 @@ class DropPlan:
     """The dropped indexes of tables that stay."""
     members: dict[int, OperatorFamily] = field(default_factory=dict)
     """The families that lose an operator or a support function, by the member's oid."""
+    row_filters: dict[int, tuple[Publication, int]] = field(default_factory=dict)
+    """The publications that lose a table with its row filter, and that table's oid; by the oid of its entry."""
     hashed: dict[int, tuple[str, str]] = field(default_factory=dict)
     """The tables whose rows a dropped function places: the descriptions of both, by the table's oid."""
     parts: dict[tuple[int, int], str] = field(default_factory=dict)

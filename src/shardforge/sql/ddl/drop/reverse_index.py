@@ -7,6 +7,7 @@ Lists are in the order in which the objects were made, which is the order of Pos
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import cached_property
 
 from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.sql import pgdata
@@ -28,6 +29,8 @@ from shardforge.sql.catalog.named_objects import FamilyMember, OperatorClass, Op
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.partitioning import PartitionColumn
 from shardforge.sql.catalog.policies import queries_of
+from shardforge.sql.catalog.replication.descriptors import Publication, PublishedTable
+from shardforge.sql.catalog.replication.publishing import publications
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Named, StoredRelation
@@ -138,6 +141,19 @@ class Mentions:
         """The members of operator families that name one of the oids."""
         families = self._catalog.objects.of_kind(OperatorFamily)
         return [(family, one) for family in families for one in family.members if not _in_member(one).isdisjoint(oids)]
+
+    def row_filters(self, oid: int) -> list[tuple[Publication, PublishedTable]]:
+        """The published tables whose WHERE names an object."""
+        return self._row_filters.get(oid, [])
+
+    @cached_property
+    def _row_filters(self) -> dict[int, list[tuple[Publication, PublishedTable]]]:
+        found: dict[int, list[tuple[Publication, PublishedTable]]] = {}
+        for publication in publications(self._catalog):
+            for entry in publication.tables:
+                for oid in oids_named(entry.condition) if entry.condition else ():
+                    found.setdefault(oid, []).append((publication, entry))
+        return found
 
     def extension_users(self, name: str) -> list[Table | View]:
         """The tables and views that use a type, a function or an operator class of an extension."""

@@ -346,6 +346,8 @@ async def _carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> N
             await remove_uses(ddl, left, column)
     check_no_slots(plan.objects.values())
     await unpublish(ddl, publications(ddl.catalog), plan.relations.keys() | plan.schemas.keys())
+    for publication, table_id in plan.row_filters.values():
+        await unpublish(ddl, (publication,), (table_id,))
     await remove(ddl, plan)
     await drop_parts_of(ddl, plan)
     await drop_operators_in(ddl, plan.schemas)

@@ -85,7 +85,7 @@ def written_type(ddl: Ddl, node: Node) -> WrittenType:
 
 def _default(ddl: Ddl, node: Node, type_oid: int) -> str:
     """The text of a parameter's default. Raises: 42P10, 42804."""
-    scope = Scope(Shared(environment(ddl)))
+    scope = Scope(Shared(environment(ddl, keep_conversions=True)))
     bound = bind_in(scope, node, "default")
     made = coerce_to_target(scope, bound, type_oid, -1, ASSIGNMENT, location_of(node))
     if made is None:
