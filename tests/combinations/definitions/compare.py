@@ -119,6 +119,8 @@ class Trial:
         self._world, self._seeds, self._counts = world, seeds, counts
         self._reported: set[tuple[Definition, str]] = set()
         """Uses and printings that differ already, so that later steps would only repeat them."""
+        self._meanings: dict[str, str] = {}
+        """PostgreSQL's last answer to each use, before any restore."""
         self.differences: list[Difference] = []
 
     def run(self, servers: Pair, kinds: Sequence[str], *, dumps: bool) -> None:
@@ -228,7 +230,7 @@ class Trial:
     def _observe(
         self, pair: Pair, definitions: Sequence[Definition], future: Future, when: str = "", *before: str
     ) -> None:
-        """Use and print each definition, inside a transaction."""
+        """Use and print each definition, inside a transaction. `before` are the statements of a restore."""
         for aspect, session in (("use", future.session), ("print", f"{future.session}; SET LOCAL search_path = ''")):
             pair.run(session, "SAVEPOINT unused")
             for one in definitions:
@@ -238,6 +240,11 @@ class Trial:
                     sql = one.spelled(text, future.statements)
                     answers = pair.ask(sql, "ROLLBACK TO unused")
                     self._counts[f"{aspect} {_essence(answers[0]) if failed(answers[0]) else 'without error'}"] += 1
+                    if not before:
+                        self._meanings[sql] = answers[0]
+                    elif _essence(answers[0]) != _essence(answers[1]) == _essence(self._meanings.get(sql, "")):
+                        self._counts["known: only PostgreSQL's restore changes the meaning"] += 1
+                        continue
                     last = [*before, session.replace(" LOCAL", ""), sql]
                     if not self._agree(aspect + when, answers, [one], future, *last):
                         if future is PRESENT or future.number == FUTURES - 1:

@@ -33,7 +33,7 @@ KNOWN = {
     "an expression outlives a type that it has folded": Known(
         kind=f"({EXPRESSIONS})$",
         ours="(?!ERROR (XX|42(?!P16)))",
-        script=r"(?s)::(pair|item|diary|visit)\)\.\w.*DROP (TYPE|TABLE|ATTRIBUTE)",
+        script=r"(?s)::(pair|item|diary|visit)\)[.)].*DROP (TYPE|TABLE|ATTRIBUTE)",
     ),
     "an array of regclass has dependencies": Known(script=r"(?s)regclass\[\].*(DROP (TABLE item|SEQUENCE)|restored)"),
     "a type in a composite type is not dropped": Known("DDL", "", "DROP TYPE", "ERROR 2BP01", "CREATE TYPE diary"),
@@ -49,7 +49,11 @@ KNOWN = {
     "a feature is missing": Known(
         "creation|DDL", ours=r"ERROR 0A000 (\S+ ANY is not|a unique index over an expression)"
     ),
-    "PostgreSQL itself fails": Known(theirs="ERROR (XX000|42804 table row type and query-specified)"),
+    "PostgreSQL itself fails": Known(
+        theirs=r"ERROR (XX000|42804 (table row type and query-specified|attribute \d+ of type \S+ has wrong type))"
+    ),
+    # It reads the printed expression again, before the dump has made the cast or after the cast was dropped.
+    "PostgreSQL has lost a cast": Known("DDL|restore", theirs="ERROR 42846 cannot cast", ours="ALTER|CREATE"),
 }
 
 
