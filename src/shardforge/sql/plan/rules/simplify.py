@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import cached_property, partial
+from itertools import takewhile
 from operator import is_not
 from typing import Any, Final, NamedTuple
 
@@ -255,17 +256,39 @@ def _optional(
     parts, staying = walk.conjuncts(condition), []
     for part in parts:
         arms = arms_of(part)
-        choice = (_choice(arms[-1]) or _boolean_choice(arms[-1])) if depth < _CHOICES_MAX else None
-        if choice is None or not all(map(_is_given, arms[:-1])) or (not unless and _may_join(part)):
+        given = list(takewhile(_is_given, arms[:-1]))
+        choice = _choice_among(arms[len(given) :]) if depth < _CHOICES_MAX else None
+        if choice is None or (not unless and _may_join(part)):
             staying.append(part)
             continue
         # A scan evaluates the test before any condition. So it has to repeat those that would have spared it.
-        may_fail = walk.has((*arms[:-1], choice.test), tree.Call, tree.IoCast, tree.LengthCoercion, tree.ArrayCast)
-        sparing = [_fails(one) for one in (*before, *staying) if _is_given(one)] if may_fail else []
+        sparing = [_fails(one) for one in (*before, *staying) if _is_given(one)] if _may_fail(given, choice) else []
         yield from _either(unless, staying)
         before, staying = [*before, *staying], []
-        yield from _sides(choice, (*unless, *sparing, *arms[:-1]), before, depth + 1)
+        yield from _sides(choice, (*unless, *sparing, *given), before, depth + 1)
     yield from _either(unless, staying)
+
+
+def _may_fail(given: list[Expression], choice: _Choice) -> bool:
+    return walk.has((*given, choice.test), tree.Call, tree.IoCast, tree.LengthCoercion, tree.ArrayCast)
+
+
+def _choice_among(arms: list[Expression]) -> _Choice | None:
+    """The choice that one arm of an OR makes, with the other arms on both of its sides."""
+    if len(arms) == 1:
+        return _choice(arms[0]) or _boolean_choice(arms[0])
+    if len(arms) > _ARMS_MAX or walk.has(tuple(arms), tree.Subquery) or walk.is_volatile(tuple(arms)):
+        return None
+    for place, arm in enumerate(arms):
+        found = _choice(arm)
+        # The test would come before the arms to its left, which may have spared it.
+        if found is not None and not (place and _may_fail([], found)):
+            return found.within(partial(_with_arm, arms, place))
+    return None
+
+
+def _with_arm(arms: list[Expression], place: int, arm: Expression) -> Expression:
+    return tree.BoolOp("or", (*arms[:place], _branch(arm), *arms[place + 1 :]))
 
 
 def _may_join(condition: Expression) -> bool:
