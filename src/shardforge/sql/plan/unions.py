@@ -8,7 +8,7 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.context import PlanContext
-from shardforge.sql.plan.costs import Want
+from shardforge.sql.plan.costs import ALL, Want
 from shardforge.sql.plan.logical import Relation, is_repeatable, substitute
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.partitions import is_empty
@@ -26,9 +26,13 @@ def merged_parts(context: PlanContext, union: tree.SetOperation, want: Want) -> 
         }
         wanted = Want(substitute(want.order, own), want.rows)
         plan = context.build(relation, wanted)
-        if not is_empty(plan):
-            has_order = has_order or plan.order > 0
-            parts.append(steps.with_columns(steps.in_order(context.estimates, plan, wanted), columns))
+        if is_empty(plan):
+            continue
+        has_order = has_order or plan.order > 0
+        # A part with few rows is better sorted than walked.
+        ways = [plan, context.build(relation, ALL)] if plan.order and plan.rows < want.rows else [plan]
+        best = min((steps.in_order(context.estimates, way, wanted) for way in ways), key=lambda way: way.cost)
+        parts.append(steps.with_columns(best, columns))
     if not has_order:
         return None
     rows = sum(part.rows for part in parts)
