@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Any
 
 from shardforge.sql.bind import tree, walk
-from shardforge.sql.plan.logical import Relation, is_repeatable
+from shardforge.sql.plan.logical import Relation, is_pure
 
 
 def inline_with(relation: Relation, statement: tree.BoundStatement) -> Relation:
@@ -61,4 +61,4 @@ def _over_working_tables(relation: Relation) -> set[int]:
 
 
 def _may_move(cte: tree.Cte) -> bool:
-    return not cte.materialized and cte.recursive is None and is_repeatable(cte.query)
+    return not cte.materialized and cte.recursive is None and is_pure(cte.query)
