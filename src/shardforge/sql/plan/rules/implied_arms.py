@@ -17,7 +17,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan.comparisons import arms_of, is_discreet
 from shardforge.sql.plan.lazy import LazyColumn
-from shardforge.sql.plan.logical import Relation, columns_of, with_inputs
+from shardforge.sql.plan.logical import Apply, Relation, columns_of, with_inputs
 from shardforge.sql.plan.rules.pushdown import push_into
 
 
@@ -27,8 +27,8 @@ def split_or(relation: Relation) -> Relation:
 
 
 def _ors(node: object) -> list[Expression]:
-    """The ORs among the conditions of a join, or of a filter over one."""
-    if type(node) is tree.Join or (type(node) is tree.Filter and type(node.input) is tree.Join):
+    """The ORs among the conditions of a join, or of a filter over one or over a subquery's value."""
+    if type(node) is tree.Join or (type(node) is tree.Filter and type(node.input) in (tree.Join, Apply)):
         return [part for part in walk.conjuncts(node.condition) if type(part) is tree.BoolOp and part.op == "or"]
     return []
 
@@ -65,7 +65,7 @@ def _about(arm: Expression, columns: set[ColumnId]) -> Expression | None:
 
 def _tables(side: Relation) -> Iterator[set[ColumnId]]:
     """The columns of each input of some joins: a table, or a subquery that is planned as a whole."""
-    if isinstance(side, tree.Filter):
+    if isinstance(side, tree.Filter | Apply):
         yield from _tables(side.input)
     elif isinstance(side, tree.Join):
         yield from _tables(side.left)
