@@ -104,6 +104,19 @@ _SOURCES = (
 )
 
 
+def padded_columns(relation: Relation) -> set[ColumnId]:
+    """The columns that an outer join gives to rows without a partner, also under the names of a view."""
+    match relation:
+        case tree.Join(kind=kind, left=left, right=right):
+            found = set(columns_of(left)) if kind in ("right", "full") else padded_columns(left)
+            return found | (set(columns_of(right)) if kind in ("left", "full") else padded_columns(right))
+        case tree.Project(input=inner, outputs=outputs) if below := padded_columns(inner):
+            return {own for own, value in outputs if type(value) is tree.ColumnRef and value.column in below}
+        case tree.Filter(input=inner):
+            return padded_columns(inner)
+    return set()
+
+
 def defined(value: Any) -> set[ColumnId]:
     """Every column that some node under `value` makes."""
     return {column for node in walk.nodes(value) if not isinstance(node, _WITHOUT_COLUMNS) for column in _made_by(node)}

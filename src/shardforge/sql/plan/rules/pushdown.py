@@ -1,9 +1,9 @@
 """Conditions go as far down as they can: into joins, below projections and groupings, to the tables.
 
-A condition that is volatile stays where it is. An outer join whose NULL-extended rows a condition above rejects is
-an inner join. Right joins are turned into left joins. A condition that tells equal values apart stays above whatever
-takes them as one: below it, it would take rows out of a group. Only a condition that takes out whole partitions passes
-a window or DISTINCT ON.
+A condition that is volatile stays where it is. An outer join is an inner join if a filter or a join above rejects
+its NULL-extended rows. Right joins are turned into left joins. A condition that tells equal values apart stays above
+whatever takes them as one: below it, it would take rows out of a group. Only a condition that takes out whole
+partitions passes a window or DISTINCT ON.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from shardforge.sql.plan.logical import (
     Parameter,
     Relation,
     columns_of,
+    padded_columns,
     rejects_null,
     substitute,
     with_conditions,
@@ -222,6 +223,8 @@ def _join(push: Push, join: tree.Join, conditions: Conditions) -> Relation:
             # With the comparisons of its left row alone out of the way, it may begin with its right side.
             alone, at_join = _parted(at_join, lambda c: not walk.references(c) & right_columns and is_discreet(c))
             to_left += alone
+        to_left += _not_padded(join.left, at_join) if kind == "semi" else ()
+        to_right += _not_padded(join.right, at_join)
     joined = replace(
         join,
         kind=kind,
@@ -249,10 +252,24 @@ def _inner(push: Push, join: tree.Join, conditions: Conditions, left: set[Column
     return replace(
         join,
         kind="inner",
-        left=push(join.left, to_left),
-        right=push(join.right, to_right),
+        left=push(join.left, to_left + _not_padded(join.left, here)),
+        right=push(join.right, to_right + _not_padded(join.right, here)),
         condition=walk.conjunction(here),
     )
+
+
+def _not_padded(side: Relation, conditions: Conditions) -> Conditions:
+    """IS NOT NULL of the columns that an outer join fills with NULL, if the conditions of a join above reject that."""
+    padded = padded_columns(side) if conditions else set()
+    if not padded or walk.is_volatile(tuple(conditions)):
+        return []
+    found = {
+        node.column: tree.NullTest(node, negated=True)
+        for condition in conditions
+        for node in walk.nodes(condition)
+        if type(node) is tree.ColumnRef and node.column in padded and rejects_null(condition, {node.column})
+    }
+    return list(found.values())
 
 
 # ---------------------------------------------------------------- set operations
