@@ -26,6 +26,7 @@ from shardforge.sql.plan.logical import ColumnIds, Relation, columns_of, free_co
 from shardforge.sql.plan.materialize import keep_independent_parts
 from shardforge.sql.plan.nested_sets import one_set_deep
 from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.optional_joins import variants_of
 from shardforge.sql.plan.paths.indexes import KnownPaths
 from shardforge.sql.plan.paths.partitions import is_empty
 from shardforge.sql.plan.paths.scans import read_table
@@ -336,7 +337,10 @@ class Builder:
 
     def query(self, query: tree.Query) -> Node:
         """The plan of a SELECT, yielding its output columns."""
-        return with_columns(self.root(query.root), tuple(output.column for output in query.outputs))
+        root, columns = self.rewritten(query.root), tuple(output.column for output in query.outputs)
+        plan = self.build(root)
+        variants = [] if "optional_joins" in self._off else variants_of(root)
+        return steps.branched([(guard, self.build(variant)) for guard, variant in variants], plan, columns)
 
     def rewritten(self, relation: Relation) -> Relation:
         """A relation as the binder made it, after the rules."""

@@ -27,6 +27,7 @@ PATHS: Final = {
     "rival_plans": "a join under LIMIT changes between reading in order and sorting",
     "join_order": "joins are ordered by their costs, and not as they are written",
     "join_lookups": "a join looks its outer rows up",
+    "optional_joins": "an outer join is an inner one while an optional filter over it is on",
     "nested_subqueries": "EXISTS and IN become joins though they have joins or subqueries over their correlation",
     "hashed_exists": "an EXISTS that is no join, and has no index, keeps the keys that it has read",
     "group_by_keys": "the columns of a table are not compared where its primary key is among those of GROUP BY",

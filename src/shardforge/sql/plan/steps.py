@@ -59,6 +59,20 @@ def with_columns(below: Node, columns: tuple[ColumnId, ...]) -> Node:
     return projected(below, [(column, tree.ColumnRef(column, 0)) for column in columns])
 
 
+def branched(sides: Sequence[tuple[Expression, Node]], otherwise: Node, columns: tuple[ColumnId, ...]) -> Node:
+    """The plan of the first side whose guard is true, or else the other. All must have the same order."""
+    whole = with_columns(otherwise, columns)
+    for guard, node in reversed(sides):
+        then = with_columns(node, columns)
+        is_sure = isinstance(guard, tree.Const) and guard.value is True
+        whole = (
+            then
+            if is_sure
+            else nodes.Branch(columns=columns, guard=guard, then=then, otherwise=whole, **streaming(then))
+        )
+    return whole
+
+
 def rows_to_read(estimates: Estimates, node: Node, want: Want) -> float:
     """The rows that a reader takes of a plan. Where it gives a part of the order, the last ties are read whole."""
     if node.order >= len(want.order):

@@ -111,3 +111,17 @@ SELECT id FROM a WHERE id IN (5, 7) AND (id = 0 OR EXISTS (SELECT FROM c WHERE c
 SELECT id FROM a WHERE id > 20 AND (id = 0 OR EXISTS (SELECT FROM c WHERE c.id = a.id AND c.y = 6 / a.x)) -- PostgreSQL hashes it, and divides by zero.
 WITH RECURSIVE r (n) AS (SELECT 1 UNION (WITH w AS (TABLE r) SELECT id FROM c WHERE id = 0 OR EXISTS (SELECT FROM w WHERE n + 1 = id))) TABLE r
 WITH RECURSIVE r (n) AS (SELECT 1 UNION (WITH w AS (TABLE r) SELECT id FROM c WHERE id = (SELECT max(n) + 1 FROM w))) TABLE r
+SELECT a.id, b.id, c.id FROM (a LEFT JOIN b ON b.id = a.id) JOIN c ON c.x = b.x OR b.x IS NULL
+SELECT a.id, b.id, c.id FROM (a FULL JOIN b ON b.id = a.id + 30) JOIN c ON c.x = coalesce(b.x, a.x)
+SELECT a.id, b.id, c.id FROM (a LEFT JOIN b ON b.id = a.id) LEFT JOIN c ON c.x = b.x
+SELECT a.id, b.id, c.id FROM c LEFT JOIN (a FULL JOIN b ON b.id = a.id + 30) ON c.x = b.x
+SELECT a.id, b.id, c.id FROM (a LEFT JOIN b ON b.id = a.id) FULL JOIN c ON c.x = b.x
+SELECT a.id FROM a LEFT JOIN b ON b.id = a.id WHERE NOT EXISTS (SELECT FROM c WHERE c.x = b.x)
+SELECT c.id FROM c WHERE NOT EXISTS (SELECT FROM a LEFT JOIN b ON b.id = a.id WHERE c.y = b.x)
+SELECT c.id FROM c WHERE c.y NOT IN (SELECT b.id FROM a LEFT JOIN b ON b.id = a.id + 30)
+SELECT a.id, b.id FROM a LEFT JOIN b ON b.id = a.id WHERE (1 = 1 OR b.x = 3) AND (1 = 2 OR b.y = 2 OR b.y IS NULL)
+SELECT a.id, b.id FROM a FULL JOIN b ON b.id = a.id + 30 WHERE (1 = 2 OR b.x = 3) AND (NULL = 2 OR a.y = 2)
+SELECT id, (SELECT count(*) FROM b LEFT JOIN c USING (id) WHERE a.x = 1 OR c.x = 3) FROM a
+SELECT id FROM a WHERE x = 1 AND y > (SELECT min(y) FROM b WHERE b.id = a.id) OR x IS NULL OR x = 2
+SELECT id FROM a WHERE x = 0 OR CASE WHEN 1 > 0 THEN 6 / x = 3 ELSE true END OR y = coalesce(NULL, y)
+WITH w AS (SELECT x, unnest(tags) AS tag FROM a) SELECT id, (SELECT count(*) FROM w WHERE w.x = b.x AND tag = 1) FROM b

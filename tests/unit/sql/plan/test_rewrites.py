@@ -31,6 +31,7 @@ ANALYZE; SET shardforge.columnar = off
 IN_STOCK = "EXISTS (SELECT 1 FROM stock s WHERE s.variant = v.id AND s.warehouse = 7 {} LIMIT 1)"
 OF_VARIANT = "EXISTS (SELECT 1 FROM variant v WHERE {} AND v.product = p.id LIMIT 1)"
 NESTED = OF_VARIANT.format(IN_STOCK.format(""))
+PADDED = "(SELECT v.id, p.owner FROM variant v LEFT JOIN product p ON p.id = v.product) x"
 PAGE = "SELECT id FROM product p WHERE {} ORDER BY slug LIMIT 21"
 FOR_A_FEW_ROWS = {
     "nested_subqueries": [
@@ -56,6 +57,21 @@ FOR_A_FEW_ROWS = {
         "SELECT * FROM tagged WHERE id = 77 AND tag > 1",
         "SELECT * FROM named WHERE name = 'S77'",
     ],
+    "optional_joins": [
+        f"SELECT x.id FROM {PADDED} WHERE 7 IS NULL OR x.owner = 7",
+        f"SELECT x.id FROM {PADDED.replace('LEFT', 'FULL')} WHERE CASE WHEN 7 > 0 THEN x.owner = 7 ELSE true END",
+        f"SELECT count(*) FROM {PADDED} WHERE (0 = 0 OR x.owner = 0) AND ('-' = '' OR x.owner = 7)",
+    ],
+    "simplify": [
+        "SELECT id FROM product WHERE owner = coalesce(7, owner) OR slug = 's300'",
+        "SELECT id FROM product WHERE slug = 's300' OR owner = coalesce(7, owner)",
+        "SELECT id FROM product WHERE CASE WHEN 7 = 0 THEN true ELSE owner = 7 END OR slug = 's300'",
+    ],
+    "inline_with": ["WITH w AS (SELECT id, unnest(tags) AS tag FROM product) SELECT tag FROM w WHERE id = 77"],
+    "merge_append": [
+        "SELECT id FROM product p WHERE EXISTS (SELECT FROM stock WHERE variant = p.id AND id = 450) "
+        "UNION ALL SELECT id FROM variant ORDER BY id LIMIT 5"
+    ],
     "join_lookups,pass_equalities": [
         "SELECT l.id FROM stock s JOIN latest l ON l.owner = s.id WHERE warehouse = 7",
         "SELECT tag FROM stock s JOIN tagged t ON t.id = s.id WHERE warehouse = 7",
@@ -64,6 +80,7 @@ FOR_A_FEW_ROWS = {
     "split_or": [
         "SELECT p.id FROM product p JOIN variant v USING (id) WHERE owner = 1 AND price > 5 OR owner = 9 AND code > 5",
         "SELECT p.id FROM product p LEFT JOIN variant v USING (id) WHERE owner = 1 OR owner = 9 AND code > 5",
+        "SELECT id FROM product p WHERE owner = 1 OR owner = 9 AND (SELECT code FROM variant WHERE id = p.id) > 5",
     ],
     "drop_joins": [
         "SELECT v.id FROM variant v LEFT JOIN stock s ON s.id > v.id * 100 WHERE v.id < 9 AND s.id IS NULL",
@@ -97,7 +114,25 @@ async def test_queries_for_a_few_rows_read_no_table(session: Session) -> None:
             assert rows == expected != [], query
             if not read < ROWS / 5 < ROWS <= without:
                 wrong.append((query, read, without))
-    assert not wrong
+    assert wrong == []
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT id FROM product WHERE CASE WHEN 30 = 0 THEN true ELSE owner = 30 END ORDER BY slug DESC LIMIT 1",
+        "WITH w AS (SELECT unnest(ARRAY[7, 9]) AS n) SELECT id FROM product WHERE id IN (SELECT n FROM w)",
+        "WITH w AS (SELECT unnest(ARRAY[7, 9]) AS n) SELECT id FROM product WHERE EXISTS (SELECT FROM w WHERE n = id)",
+        "WITH w AS (SELECT unnest(ARRAY[7, 9]) AS n) SELECT id FROM product JOIN w ON n = id",
+        f"SELECT x.id FROM {PADDED} JOIN stock s ON s.variant = x.owner WHERE s.id = 7",
+        f"SELECT x.id FROM {PADDED} WHERE x.owner IN (SELECT variant FROM stock WHERE id = 7)",
+        f"SELECT x.id FROM stock s LEFT JOIN {PADDED} ON s.variant = x.owner WHERE s.id = 7",
+    ],
+)
+async def test_a_few_rows_are_found_by_their_index(session: Session, query: str) -> None:
+    await run_script(session, SHOP)
+    rows, read = await answer_and_rows_read(session, query, "")
+    assert (bool(rows), read < ROWS / 2) == (True, True), read
 
 
 @pytest.mark.parametrize("source", ["variant v", "variant v JOIN stock s ON s.id = v.id"])

@@ -1,4 +1,4 @@
-"""Whether a partial index has every row that a query wants.
+"""Whether a partial index has every row that a query wants, and whether an optional filter is on.
 
 The answer is a condition itself, a *guard*. With constants it is true or false now. With parameters it is computed in
 each execution: `state = $1` implies `state IN ('ready', 'retry')` when `$1 IN ('ready', 'retry')`.
@@ -6,13 +6,13 @@ each execution: `state = $1` implies `state IN ('ready', 'retry')` when `$1 IN (
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence, Set
 from typing import Any, Final
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
-from shardforge.sql.bind.tree import Expression
+from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.plan.comparisons import (
     EQUAL,
@@ -24,6 +24,7 @@ from shardforge.sql.plan.comparisons import (
     without_key,
 )
 from shardforge.sql.plan.estimate import listed_values
+from shardforge.sql.plan.lazy import may_run_early
 from shardforge.sql.plan.logical import rejects_null, substitute
 from shardforge.sql.plan.paths.terms import Places, terms_of
 from shardforge.sql.types import oids
@@ -161,3 +162,15 @@ def _compared(proc: int, left: Expression, right: Expression) -> Any:
     if found is None or found.needs_context:
         return _UNKNOWN
     return None if one is None or other is None else found.call(one, other)
+
+
+def as_optional(condition: Expression, own: Set[ColumnId]) -> tuple[Expression, list[Expression]]:
+    """`$1 IS NULL OR a = $1` as a guard, that no arm without an `own` column is true, and the conditions under it."""
+    arms = arms_of(condition)
+    known = (arm for arm in arms if len(arms) > 1 and own.isdisjoint(walk.references(arm)))
+    fixed = [arm for arm in known if not walk.is_volatile(arm) and may_run_early(arm)]
+    if not fixed or len(fixed) == len(arms):
+        return FALSE, []
+    guard = joined("and", (decided(tree.BooleanTest(arm, "true", negated=True)) for arm in fixed))
+    rest = tuple(arm for arm in arms if arm not in fixed)
+    return guard, walk.conjuncts(rest[0] if len(rest) == 1 else tree.BoolOp("or", rest))

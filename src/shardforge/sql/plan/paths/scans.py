@@ -18,14 +18,12 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.indexes import NEAREST
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.accesses import Access
-from shardforge.sql.plan.comparisons import arms_of
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Want, cost_of_first
-from shardforge.sql.plan.lazy import may_run_early
 from shardforge.sql.plan.logical import Relation
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.advice import advice_for
-from shardforge.sql.plan.paths.implication import FALSE, TRUE, decided, joined
+from shardforge.sql.plan.paths.implication import FALSE, TRUE, as_optional
 from shardforge.sql.plan.paths.indexes import Path, is_covered
 from shardforge.sql.plan.paths.order import ordered
 from shardforge.sql.plan.paths.partitions import narrowed
@@ -57,17 +55,21 @@ def read_table(context: PlanContext, scan: tree.Scan, conditions: list[Expressio
         return steps.in_order(context.estimates, node, Want(order, want.rows))
 
     taken = want.rows if order == want.order else ALL.rows
-    sides = sorted(((guard, finished(node)) for guard, node in guarded), key=lambda s: cost_of_first(s[1], taken))
-    whole = finished(plan)
-    sides = [side for side in sides[:_BRANCHES_MAX] if cost_of_first(side[1], taken) < cost_of_first(whole, taken)]
-    if not sides:
-        return plan
-    columns = reader.columns(())
-    whole = steps.with_columns(whole, columns)
-    for guard, node in reversed(sides):
-        then = steps.with_columns(node, columns)
-        whole = nodes.Branch(columns=columns, guard=guard, then=then, otherwise=whole, **steps.streaming(then))
-    return whole
+    whole, asked = finished(plan), _asked_by(plan)
+
+    def is_gain(node: Node) -> bool:
+        # The estimate of `whole` is a mean over all values. Under a guard, a walk may have to go much further.
+        return cost_of_first(finished(node), taken) < cost_of_first(whole, taken) or not _asked_by(node) <= asked
+
+    sides = [(guard, finished(node)) for guard, node in guarded if is_gain(node)]
+    sides.sort(key=lambda side: cost_of_first(side[1], taken))
+    return steps.branched(sides[:_BRANCHES_MAX], whole, reader.columns(())) if sides else plan
+
+
+def _asked_by(node: Node) -> set[int]:
+    """The identities of the conditions that narrow a scan, or one of its rivals."""
+    scans = (one for one in nodes.all_below(node) if isinstance(one, nodes.TableScan))
+    return {id(condition) for scan in scans for condition in scan.access.asked}
 
 
 def may_give_order(context: PlanContext, relation: Relation, want: Want) -> bool:
@@ -79,7 +81,7 @@ def may_give_order(context: PlanContext, relation: Relation, want: Want) -> bool
     if known is None:
         return True
     reader = _Reader(context, scan, known)
-    has_optional = any(_optional(reader.places, condition)[1] for condition in known)  # which has paths of its own
+    has_optional = any(as_optional(one, reader.places.own)[1] for one in known)  # which has paths of its own
     return has_optional or any(reader.walks(reader.paths, want))
 
 
@@ -90,7 +92,7 @@ def _guarded(context: PlanContext, reader: _Reader, want: Want) -> Iterator[tupl
         if path.guard is not TRUE and path.guard not in guards:
             guards.append(path.guard)
             yield path.guard, reader.plan(path.guard, want)
-    optional = [(c, *_optional(reader.places, c)) for c in reader.conditions if "index_scans" not in context.off]
+    optional = [(c, *as_optional(c, reader.places.own)) for c in reader.conditions if "index_scans" not in context.off]
     narrowing = (one for one in optional if one[1] is not FALSE and _is_indexed(reader.places, one[2]))
     for condition, guard, rest in islice(narrowing, _OPTIONAL_MAX):
         conditions = [part for c in reader.conditions for part in (rest if c is condition else (c,))]
@@ -102,17 +104,6 @@ def _is_indexed(places: Places, conditions: Sequence[Expression]) -> bool:
     used = walk.references(tuple(conditions))
     attnums = {0, *(attnum for column, attnum in places.scan.columns if column in used)}
     return any(part.column_id in attnums for index in places.scan.table.indexes for part in index.columns)
-
-
-def _optional(places: Places, condition: Expression) -> tuple[Expression, list[Expression]]:
-    """`$1 IS NULL OR a = $1` as a guard, that no arm without a column is true, and the conditions under it."""
-    arms = arms_of(condition)
-    fixed = [arm for arm in arms if places.is_known(arm) and may_run_early(arm)] if len(arms) > 1 else []
-    if not fixed or len(fixed) == len(arms):
-        return FALSE, []
-    guard = joined("and", (decided(tree.BooleanTest(arm, "true", negated=True)) for arm in fixed))
-    rest = tuple(arm for arm in arms if arm not in fixed)
-    return guard, walk.conjuncts(rest[0] if len(rest) == 1 else tree.BoolOp("or", rest))
 
 
 class LookUp(NamedTuple):

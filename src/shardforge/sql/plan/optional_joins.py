@@ -1,0 +1,49 @@
+"""An optional filter over an outer join gets a plan of its own, in which that join is an inner one.
+
+    a LEFT JOIN b ON ... WHERE $1 IS NULL OR b.x = $1   ->   unless $1 IS NULL: a JOIN b ON ... WHERE b.x = $1
+
+The whole query is planned again, because the order of its joins and its way to a LIMIT change too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.plan.comparisons import as_comparison
+from shardforge.sql.plan.logical import Relation, columns_of, is_repeatable, padded_columns, rejects_null
+from shardforge.sql.plan.paths.implication import FALSE, as_optional
+from shardforge.sql.plan.rules.pushdown import push_into
+
+_VARIANTS_MAX: Final = 3
+_INFALLIBLE: Final = (tree.Param, tree.Const, tree.BoolOp, tree.NullTest, tree.BooleanTest, tree.Relabel)
+
+
+def variants_of(query: Relation) -> list[tuple[Expression, Relation]]:
+    """Guards on the parameters, each with what the query comes to where it is true. The rules have been applied."""
+    filters = [node for node in walk.nodes(query) if type(node) is tree.Filter and padded_columns(node.input)]
+    if not filters or not is_repeatable(query) or walk.has(query, tree.With):
+        return []
+    return list(islice((found for one in filters for found in _variants(query, one)), _VARIANTS_MAX))
+
+
+def _variants(query: Relation, above: tree.Filter) -> Iterator[tuple[Expression, Relation]]:
+    conditions, own = walk.conjuncts(above.condition), set(columns_of(above.input))
+    for condition in conditions:
+        guard, rest = as_optional(condition, own)
+        used = walk.references(tuple(rest)) & padded_columns(above.input)
+        if guard is not FALSE and _cannot_fail(guard) and any(rejects_null(part, used) for part in rest):
+            parts = [part for one in conditions for part in (rest if one is condition else (one,))]
+            yield guard, _replaced(query, above, push_into(above.input, parts))
+
+
+def _cannot_fail(guard: Expression) -> bool:
+    """The guard is evaluated first, even if no row would have come to its condition."""
+    return all(isinstance(node, _INFALLIBLE) or as_comparison(node) is not None for node in walk.nodes(guard))
+
+
+def _replaced(query: Relation, old: Relation, new: Relation) -> Relation:
+    return walk.transformed(query, lambda node: new if node is old else None)
