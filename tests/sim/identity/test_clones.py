@@ -10,9 +10,12 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.cluster import claims
+from shardforge.errors import StorageError
+from shardforge.node import Node
 from shardforge.node.membership.address import AddressAnnouncer
 from shardforge.node.membership.takeover import SILENCE_SECONDS, Claimant
 from shardforge.shard.host import floors
+from shardforge.sim.clones import Clones
 from shardforge.sim.cluster import SimNode, founding_shards
 from shardforge.sim.network import RAFT
 from shardforge.sim.run import simulate
@@ -49,6 +52,18 @@ async def test_a_copy_beside_its_original_stops_for_good_and_disturbs_nobody(clu
     await cluster.crash(number)
     twin.start()
     assert not twin.running
+
+
+@given_by(run_scene)
+async def test_the_judge_waits_for_a_node_and_its_copy_whose_starts_both_fail_for_a_while(cluster: Cluster) -> None:
+    node, judge = cluster[3], Clones(cluster.world, [], [])
+    twin = node.copy_to("copy")
+    await node.crash()
+    with patch.object(Node, "start", side_effect=StorageError("the disk is full", "53100")):
+        judging = asyncio.ensure_future(judge._judge(node, twin))
+        await until(lambda: node.failures and twin.failures)
+    await judging
+    assert judge.refused + judge.takeovers == 1
 
 
 @given_by(run_scene)
