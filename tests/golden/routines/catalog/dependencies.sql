@@ -71,3 +71,39 @@ DROP TABLE named
 DROP TABLE named CASCADE
 ---
 SELECT count(*) FROM pg_publication_tables
+---
+CREATE TABLE indexed (id int PRIMARY KEY, a int, b int, c int)
+---
+CREATE INDEX in_default ON indexed (a)
+---
+CREATE INDEX in_filter ON indexed (b)
+---
+CREATE INDEX in_check ON indexed (c)
+---
+CREATE FUNCTION of_index(n regclass DEFAULT 'in_default') RETURNS oid LANGUAGE sql AS 'SELECT n'
+---
+ALTER PUBLICATION some_rows ADD TABLE filtered WHERE (id::oid < 'in_filter'::regclass::oid)
+---
+ALTER TABLE filtered ADD CONSTRAINT below CHECK (id::oid < 'in_check'::regclass::oid)
+---
+DROP INDEX in_default
+---
+DROP INDEX in_filter
+---
+DROP INDEX in_check
+---
+DROP INDEX in_default CASCADE
+---
+DROP INDEX in_filter CASCADE
+---
+DROP INDEX in_check CASCADE
+---
+SELECT to_regproc('of_index'), (SELECT count(*) FROM pg_publication_tables), (SELECT count(*) FROM pg_constraint WHERE conname = 'below')
+---
+CREATE FUNCTION widened(a numeric DEFAULT 1, b bigint DEFAULT 2147483647, c float8 DEFAULT 1.5, d varchar DEFAULT lower('A'), e numeric DEFAULT NULL, f bigint DEFAULT 5::bigint) RETURNS text LANGUAGE sql AS $$SELECT concat_ws(' ', a / 4, b + 1, c / 7, d, e, f)$$
+---
+SELECT pg_get_function_arguments('widened'::regproc), widened(), widened(c => 2)
+---
+CREATE PROCEDURE widened_too(INOUT a numeric DEFAULT 1, b bigint DEFAULT 2147483647) LANGUAGE plpgsql AS $$BEGIN a := a / 4 + (b + 1); END$$
+---
+CALL widened_too()

@@ -26,10 +26,10 @@ from shardforge.sql.catalog.snapshot import (
 )
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
+from shardforge.sql.ddl.drop.dependencies import Dependents
 from shardforge.sql.ddl.drop.descriptions import describe, describe_operator, visible_name
 from shardforge.sql.ddl.drop.if_exists import drop_absent, skipping
 from shardforge.sql.ddl.drop.plan import DropPlan, settle
-from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.extensions.dropping import drop_parts_of, with_dependents
 from shardforge.sql.ddl.extensions.guards import check_droppable
 from shardforge.sql.ddl.extensions.installing import find_extension, is_installed
@@ -294,8 +294,9 @@ async def carry_out(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> No
 
 async def drop_users(ddl: Ddl, plan: DropPlan, what: str, *, cascade: bool) -> None:
     """Drop what depends on the `parts` of a plan. The caller has checked its rights on these. Raises: 2BP01."""
-    mentions, named = Mentions(ddl.catalog), [oid for oid, _ in plan.parts]
-    if plan.reports or mentions.holders(named) or mentions.bodies(*named) or mentions.members(*named):
+    users = DropPlan(parts=plan.parts)
+    Dependents(ddl, users).expand()
+    if plan.reports or users.reports or users.members:
         with ddl.permitted():
             await _carry_out(ddl, plan, what, cascade=cascade)
 

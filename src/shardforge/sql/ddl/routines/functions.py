@@ -14,7 +14,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind import resolve_type_name
 from shardforge.sql.bind.dispatch import bind_in, location_of
-from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target
+from shardforge.sql.bind.expressions.casts import ASSIGNMENT, IMPLICIT, coerce_to_target
 from shardforge.sql.bind.expressions.polymorphic import TYPES as POLYMORPHIC
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.typenames import WrittenType
@@ -92,7 +92,9 @@ def _default(ddl: Ddl, node: Node, type_oid: int) -> str:
         raise QueryError(
             f"argument of DEFAULT must be type {format_type(type_oid)}, not type {format_type(bound.type)}", "42804"
         )
-    return expression_text(made, {})
+    # A call casts it as it does any argument. PostgreSQL does not show that cast.
+    is_implicit = bound.type != oids.UNKNOWN and coerce_to_target(scope, bound, type_oid, -1, IMPLICIT) is not None
+    return expression_text(bound if is_implicit else made, {})
 
 
 def parameters_of(ddl: Ddl, items: list[Node], *, procedure: bool) -> tuple[Parameter, ...]:
