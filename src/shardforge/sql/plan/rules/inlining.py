@@ -4,16 +4,18 @@
 
 It stays when it is MATERIALIZED or recursive, and when it locks, writes or is volatile.
 It also stays when it reads the working table of a recursion: its WITH makes subqueries forget the round before.
+One that calls a function that returns a set stays if its reader runs many times: no plan keeps the rows of such a call.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
 from shardforge.sql.bind import tree, walk
-from shardforge.sql.plan.logical import Relation, is_pure
+from shardforge.sql.plan.logical import Relation, is_pure, is_repeatable
 
 
 def inline_with(relation: Relation, statement: tree.BoundStatement) -> Relation:
@@ -33,7 +35,8 @@ def inline_with(relation: Relation, statement: tree.BoundStatement) -> Relation:
         kept = []
         for cte in node.ctes:
             changed = walk.transformed(cte, change)
-            if everywhere[cte.name] == here[cte.name] == 1 and _may_move(changed) and cte.name not in staying:
+            is_free = everywhere[cte.name] == here[cte.name] == 1 and cte.name not in staying
+            if is_free and _may_move(changed, is_repeated=cte.name in repeated):
                 inlined[cte.name] = changed.query
             else:
                 kept.append(changed)
@@ -42,6 +45,7 @@ def inline_with(relation: Relation, statement: tree.BoundStatement) -> Relation:
 
     in_changes = _readers(tuple(n for n in walk.nodes(relation) if isinstance(n, tree.Change)))
     staying = in_changes.keys() | _over_working_tables(relation)
+    repeated = _readers(tuple(_repeated_parts(relation)))
     return walk.transformed(relation, change)
 
 
@@ -60,5 +64,18 @@ def _over_working_tables(relation: Relation) -> set[int]:
     }
 
 
-def _may_move(cte: tree.Cte) -> bool:
-    return not cte.materialized and cte.recursive is None and is_pure(cte.query)
+def _repeated_parts(relation: Relation) -> Iterator[Any]:
+    """The queries that run for each row of another, or in each round of a recursion."""
+    for node in walk.nodes(relation):
+        if isinstance(node, tree.Subquery) and node.outer:
+            yield node.query
+        elif isinstance(node, tree.Join) and node.lateral:
+            yield node.right
+        elif isinstance(node, tree.Cte) and node.recursive is not None:
+            yield node.recursive[1]
+
+
+def _may_move(cte: tree.Cte, *, is_repeated: bool) -> bool:
+    if cte.materialized or cte.recursive is not None:
+        return False
+    return is_repeatable(cte.query) if is_repeated else is_pure(cte.query)
