@@ -47,6 +47,8 @@ _ARMS_MAX: Final = 16
 """A longer CASE or COALESCE stays, because each arm would take a level of recursion."""
 _CHOICES_MAX: Final = 4
 """Choices by parameters within one another. Each may double the conditions."""
+_CHOOSING_ARMS_MAX: Final = 2
+"""Arms of one OR that make a choice. Each doubles the copies of the whole OR."""
 _HIDING: Final = frozenset((tree.Case, tree.Coalesce, tree.BooleanTest))
 _LEAVES: Final = (tree.ColumnRef, tree.Const, tree.Param)
 
@@ -279,10 +281,12 @@ def _choice_among(arms: list[Expression]) -> _Choice | None:
         return _choice(arms[0]) or _boolean_choice(arms[0])
     if len(arms) > _ARMS_MAX or walk.has(tuple(arms), tree.Subquery) or walk.is_volatile(tuple(arms)):
         return None
-    for place, arm in enumerate(arms):
-        found = _choice(arm)
+    choices = [(place, found) for place, arm in enumerate(arms) if (found := _choice(arm)) is not None]
+    if len(choices) > _CHOOSING_ARMS_MAX:
+        return None
+    for place, found in choices:
         # The test would come before the arms to its left, which may have spared it.
-        if found is not None and not (place and _may_fail([], found)):
+        if not (place and _may_fail([], found)):
             return found.within(partial(_with_arm, arms, place))
     return None
 
