@@ -251,7 +251,7 @@ def is_null_with(expression: Expression, columns: set[ColumnId]) -> bool:
             return any(is_null_with(arg, columns) for arg in args)
         case tree.Relabel(arg=arg) | tree.IoCast(arg=arg) | tree.LengthCoercion(arg=arg) | tree.CollationKey(arg=arg):
             return is_null_with(arg, columns)
-        case tree.ScalarArrayOp(left=left, array=tree.ArrayExpr(elements=elements)) if elements:
+        case tree.ScalarArrayOp(left=left, array=tree.ArrayExpr(elements=elements, nested=False)) if elements:
             return is_null_with(left, columns)
         case tree.ScalarArrayOp(left=left, array=tree.Param(expected=length)) if length:  # a list is never empty
             return is_null_with(left, columns)
