@@ -49,6 +49,7 @@ class AccessReader:
         """The filter by which its scans seek past the rows of other tables."""
         self.inverted = InvertedReader(table, access, layout) if access.searches else None
         self.arms = [AccessReader(table, arm, layout) for arm in access.arms]
+        self._only_if = None if access.only_if is None else compile_expression(access.only_if, layout)
         self.within = None if access.within is None else AccessReader(table, access.within, layout)
         self.single = access.single
         self.read = 0
@@ -78,6 +79,10 @@ class AccessReader:
             return lambda row, ctx: Limit(function(row, ctx), inclusive, of_right)
         more = [compile_expression(value, layout) for value in bound.more]
         return lambda row, ctx: Limit(function(row, ctx), inclusive, False, _before_null(more, row, ctx))
+
+    def arms_for(self, row: Any, ctx: Any) -> list[AccessReader]:
+        """The arms of a union that may find something in this execution."""
+        return [arm for arm in self.arms if arm._only_if is None or arm._only_if(row, ctx)]
 
     def _shard_values(self, row: Any, ctx: Any) -> list[Any] | None:
         return None if self._shard is None else [value(row, ctx) for value in self._shard]

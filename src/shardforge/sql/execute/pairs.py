@@ -81,7 +81,7 @@ async def entries_up_to(reader: AccessReader, run: Run, most: int, kept: Pairs |
     """
     count = 0
     if reader.arms:
-        for arm in reader.arms:
+        for arm in reader.arms_for((), run):
             count += await entries_up_to(arm, run, most - count)
             if count > most:
                 break
@@ -301,7 +301,7 @@ class _United(Cursor):
         source = self._source
         if source is None:
             keys: MutableMapping[bytes, None] = {}
-            for arm in self._reader.arms:
+            for arm in self._reader.arms_for(self._row, self._run):
                 keys = await self._with_arm(keys, arm)
             wanted = _to_fetch(self._reader, keys, self._run, self._row)
             source = self._source = Fetched(self._reader, Points(self._run, wanted), self._run, True)

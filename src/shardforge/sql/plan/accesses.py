@@ -80,6 +80,8 @@ class Access:
     """The questions to an inverted index, instead of values and bounds."""
     arms: tuple[Access, ...] = ()
     """A union: the rows that any of these finds, each once. `index` is then the primary one."""
+    only_if: Expression | None = None
+    """Of an arm: it finds nothing unless this is true. Its values are then not computed, so they cannot fail."""
     within: Access | None = None
     """Of a union or a search: spans of the primary index, outside of which no row has to be fetched."""
 

@@ -213,6 +213,51 @@ async def test_the_plans_of_nested_subqueries_grow_with_their_depth(
     assert len(built) < 15 * depth
 
 
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT id FROM product WHERE owner = $1 OR $2 <> '' AND id = $2::int",
+        "SELECT id FROM product WHERE owner = coalesce($1, owner) OR $2 <> '' AND owner > 1 AND id = $2::int",
+        "SELECT id FROM product WHERE owner = $1 OR $2 <> '' AND id BETWEEN $2::int AND 9 ORDER BY slug LIMIT 9",
+        "SELECT id FROM product WHERE id BETWEEN 28 AND $1 + 24 OR $2 <> '' AND id BETWEEN $2::int AND $2::int",
+        f"SELECT x.id FROM {PADDED} WHERE $1 IS NULL OR x.owner = $1 OR $2 <> '' AND x.owner = $2::int / 4",
+    ],
+)
+async def test_an_arm_that_its_parameters_switch_off_computes_no_key(session: Session, query: str) -> None:
+    await run_script(session, f"{SHOP}; PREPARE q (int, text) AS {query}")
+    for text, count in (("", 4), ("9", 8 if PADDED in query else 5)):
+        rows, read = await answer_and_rows_read(session, f"EXECUTE q (7, '{text}')", "")
+        assert (len(rows), read < ROWS / 5) == (count, True)
+
+
+async def test_many_choices_in_one_or_do_not_multiply_its_conditions(session: Session) -> None:
+    arms = " OR ".join(f"owner = coalesce(${number}, owner)" for number in range(1, 7))
+    await run_script(session, f"{SHOP}; PREPARE q AS SELECT id FROM product WHERE {arms}")
+    assert len(str(await run(session, "EXPLAIN EXECUTE q (1, 2, 3, 4, 5, 6)"))) < 3 * len(arms)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "SELECT sum((SELECT n FROM w WHERE tag = s.id)) FROM stock s WHERE id < 20",
+        "SELECT count(*) FROM stock s, LATERAL (SELECT * FROM w WHERE tag < s.id LIMIT 1) l WHERE id < 20",
+        ", r (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM r JOIN w ON tag = i WHERE i < 20) TABLE r",
+    ],
+)
+async def test_the_sets_of_a_with_query_are_computed_once(session: Session, body: str) -> None:
+    await run_script(session, SHOP)
+    counted = "SELECT unnest(tags) AS tag, count(*) AS n FROM product GROUP BY 1"
+    _, read = await answer_and_rows_read(session, f"WITH RECURSIVE w AS ({counted}) {body}", "")
+    assert read < 2 * ROWS
+
+
+async def test_an_array_of_empty_arrays_lets_the_padded_rows_pass(session: Session) -> None:
+    await run_script(session, SHOP)
+    empty = "ARRAY[ARRAY[]::int[], CASE WHEN v.id > 0 THEN '{}'::int[] END]"
+    query = f"SELECT count(*) FROM variant v LEFT JOIN stock s ON s.id = v.id * 100 WHERE NOT s.id = ANY ({empty})"
+    assert await run(session, query) == [(ROWS,)]
+
+
 async def assert_alike(session: Session, queries: Iterable[str]) -> None:
     for query in queries:
         await run(session, "SET shardforge.planner_off = ''")

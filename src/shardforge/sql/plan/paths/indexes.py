@@ -29,7 +29,7 @@ from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.inverted import inverted_accesses, is_bound
 from shardforge.sql.plan.paths.regions import ctid_regions, regions_of
 from shardforge.sql.plan.paths.shapes import Edge
-from shardforge.sql.plan.paths.terms import Places, Term, terms_of
+from shardforge.sql.plan.paths.terms import Places, Term, guard_before, terms_of
 from shardforge.sql.types.collation.orders import recorded
 
 _ROWS_MIN: Final = 200.0
@@ -333,13 +333,19 @@ def _unions(context: PlanContext, places: Places, conditions: Sequence[Expressio
             paths = [p for p in _index_paths(context, places, [*parts, *plain]) if p.used & own]
             if not paths:
                 break
-            found.append(min(paths, key=lambda path: (path.guard is not TRUE, path.cost())))
+            found.append(_as_arm(min(paths, key=lambda path: (path.guard is not TRUE, path.cost())), parts))
         else:
             access = Access(places.scan.table.indexes[0], arms=tuple(p.access for p in found), asked=(condition,))
             used = frozenset.intersection(*(path.used for path in found)) | {id(condition)}
             seeks = sum(path.seeks for path in found if not (path.access.point and path.access.index.primary))
             guard = joined("and", (path.guard for path in found))
             yield Path(access, sum(path.entries for path in found), seeks, used, guard)
+
+
+def _as_arm(path: Path, parts: Sequence[Expression]) -> Path:
+    """The path, with what guards its keys among the parts of its arm."""
+    only_if = guard_before(parts, next(part for part in reversed(parts) if id(part) in path.used))
+    return path if only_if is None else replace(path, access=replace(path.access, only_if=only_if))
 
 
 def readable(index: Index) -> bool:

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import takewhile
 from typing import Final, NamedTuple, cast
 
 from shardforge.encoding.keys import is_shape
@@ -42,6 +43,8 @@ from shardforge.sql.plan.comparisons import (
     without_relabel,
 )
 from shardforge.sql.plan.counterpart import counterpart
+from shardforge.sql.plan.lazy import leaves
+from shardforge.sql.plan.logical import is_computed
 from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.prefixes import PrefixBound, prefix_bounds
 from shardforge.sql.plan.paths.shapes import Edge, edge_limits
@@ -277,8 +280,9 @@ def _from_arms(places: Places, condition: Expression) -> Iterator[Term]:
     """The terms that hold whichever arm of an OR is true."""
     arms, found = arms_of(condition), []
     for arm in arms:
-        terms = terms_of(places, walk.conjuncts(arm))
-        found.append([t for t in terms if not (t.many or t.null or t.guard) and _has_value(t)])
+        parts = walk.conjuncts(arm)
+        terms = terms_of(places, parts)
+        found.append([_guarded(t, parts) for t in terms if not (t.many or t.null or t.guard) and _has_value(t)])
         if not found[-1]:
             return
     for place in dict.fromkeys(term.place for term in found[0]):
@@ -295,6 +299,18 @@ def _from_arms(places: Places, condition: Expression) -> Iterator[Term]:
                 # GREATEST leaves out NULL, and an arm that compares with NULL has no rows.
                 widest = tree.MinMax(strategy == LESS_EQUAL, tuple(term.value for term in bounds), oid, order=order)
                 yield Term(place, strategy, widest, condition, exact=False, order=order)
+
+
+def guard_before(parts: Sequence[Expression], condition: Expression) -> Expression | None:
+    """The parts of an AND that stand before a condition and name no column, as in `$1 <> '' AND a = $1::int`."""
+    before = takewhile(lambda part: part is not condition, parts)
+    return walk.conjunction([part for part in before if not any(leaves(part)) and not walk.is_volatile(part)])
+
+
+def _guarded(term: Term, parts: Sequence[Expression]) -> Term:
+    """A term of an arm, whose value is NULL where the arm would not have come to compute it."""
+    guard = guard_before(parts, term.condition) if is_computed(term.value) else None
+    return term if guard is None else replace(term, value=tree.Case(((guard, term.value),), None, term.value.type))
 
 
 def _of_each(arms: Sequence[Sequence[Term]], place: int, strategies: tuple[int, ...]) -> list[Term]:
