@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from shardforge.config import Config
 from shardforge.errors import StorageError
 from shardforge.ids import ShardId
+from shardforge.shard.disk.files import DiskFiles
 from shardforge.shard.log.consensus import FIRST
 from shardforge.shard.repair.salvage import drop_torn_files
 from shardforge.shard.replica.replica import Replica
@@ -155,6 +158,19 @@ async def test_a_data_file_that_a_new_manifest_lacks_is_told_as_lost_commits(tmp
     async with running(tmp_path) as store:
         assert file.name in store.host.frozen[SHARD].commits
         assert (await values(store))[:2] == ROWS[:2]
+
+
+@pytest.mark.interpreted
+async def test_a_new_manifest_waits_for_the_note_of_what_it_lacks(tmp_path: Path) -> None:
+    file = (await three_files(tmp_path))[0]
+    flip(file, -3)
+    flip(manifest_of(file.parent.parent), 100)
+    full = OSError(errno.ENOSPC, "No space left on device")
+    with patch.object(DiskFiles, "keep_files", side_effect=full), pytest.raises(StorageError, match="No space"):
+        async with running(tmp_path):
+            pass
+    async with running(tmp_path) as store:
+        assert file.name in store.host.frozen[SHARD].commits
 
 
 async def test_a_damaged_log_costs_nothing_that_the_data_files_have(tmp_path: Path) -> None:

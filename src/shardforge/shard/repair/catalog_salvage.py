@@ -46,8 +46,7 @@ def rebuild_catalog(
     copy = read_copy(directory.files, folder)
     if copy is not None and log is not None and not log.base_index <= copy.entry <= log.last_index:
         copy = None  # it is of a time when the node was not alone
-    path = engines.new_folder(folder)
-    engine = engines.open(path)
+    engine = engines.open(engines.new_folder(folder))
     try:
         lost = _fill(engine, old, lacks_files, copy)
         known = applied_of(engine)  # the engine must say from which entry on the log is to be applied
@@ -64,7 +63,6 @@ def rebuild_catalog(
     if lost:  # without a roster every process joins again, and reads the catalog that is left
         engine.write([mvcc.put_gc_threshold(wall_us), put_ledger(Ledger())])
     engine.flush()
-    directory.use_folder(path)
     return engine, lost
 
 

@@ -86,7 +86,7 @@ def open_salvaged(
 ) -> tuple[Engine, ShardLog]:
     """Open a shard that no other node has; `path` is its engine's folder. `kept`: rewrite no file of it. Blocks.
 
-    `note` is called before the log is mended, because no later start could tell the loss from the files.
+    `note` is called before anything is mended, because no later start could tell the loss from the files.
     Raises: DamageError when nothing can be had of it.
     """
     wal = directory.shard(shard.id).wal
@@ -94,14 +94,18 @@ def open_salvaged(
     log = _whole_log(directory.files, wal) if had_log else None
     is_log_gone = not had_log or (log is not None and not log.last_index)  # an earlier attempt has made an empty one
     engine, loss = _salvage_engine(directory, path, shard, node, engines, wall_us, kept, log, is_log_gone)
+    note(loss)
+    if (folder := engines.folder_of(engine)).name != path.name:
+        directory.use_folder(folder)
+    if not _has_own_records(engine, shard):
+        assert log is not None, "without one, nothing can be had of such files"
+        put_own_records(engine, shard, node, log, wall_us)
     applied = applied_of(engine)
     if log is not None and not log.base_index <= max(applied.index, FIRST) <= log.last_index:
         log.close()  # some of it is missing
         log = None
     window: list[Command] = []
-    if log is not None:
-        note(loss)
-    else:
+    if log is None:
         directory.keep_damaged(shard.id, wal, "The log could not be read")
         base = applied if applied.index else Applied(FIRST, FIRST)
         lost, writes, rewrite = _salvage_log(directory.files, wal, engine, base)
@@ -130,16 +134,14 @@ def _salvage_engine(
     log: ShardLog | None,
     is_log_gone: bool,
 ) -> tuple[Engine, Loss]:
-    """An engine with what is left of the data files, and what it lacks."""
+    """An engine with what is left of the data files, and what it lacks. A rebuilt one is not the shard's yet."""
     damage = commits = ""
     engine, said = _whole_engine(path, shard, engines, kept)
     if engine is None and log is not None and log.base_index <= FIRST <= log.last_index and shard.epoch == 1:
         directory.keep_damaged(shard.id, path, "Its engine could not be opened")
-        path = engines.new_folder(path.parent)
-        engine = engines.open(path)
+        engine = engines.open(engines.new_folder(path.parent))
         found(engine, log, (node,))
         engine.flush()
-        directory.use_folder(path)
         directory.repaired.append(f"shard {shard.id}: data files were damaged, and are made anew from its log")
     elif engine is None and shard.id == META_SHARD:
         engine, damage = _catalog(directory, path, shard, node, said, log, engines, wall_us)
@@ -151,7 +153,6 @@ def _salvage_engine(
             if log is None:
                 engine.close()
                 raise DamageError(damage)
-            put_own_records(engine, shard, node, log, wall_us)
             commits = commits or "maybe the last commits, as data files do not tell what they have"
     elif not applied_of(engine).index:  # it was never flushed, or its files are gone
         if shard.id == META_SHARD and (is_log_gone or (log is not None and log.base_index > FIRST)):
@@ -261,10 +262,8 @@ def _damaged_engine(
         lacking = engines.make_manifest(path, folder)
     except DamageError as error:
         raise DamageError(f"{said}; and it cannot be made anew: {error.message}") from error
-    engine = engines.open(folder, damaged=True)
-    directory.use_folder(folder)
     said += ". It was made anew from the data files: rows that were deleted of late may be there again"
-    return engine, said, lacking
+    return engines.open(folder, damaged=True), said, lacking
 
 
 def _has_own_records(engine: Engine, shard: ShardDescriptor) -> bool:
