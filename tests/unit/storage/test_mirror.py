@@ -89,6 +89,31 @@ def test_a_mirror_ends_with_its_primary(engine, mirror) -> None:
     assert mirror.damage is not None
 
 
+def flush_long_key(engine: RocksEngine, number: int) -> None:
+    """A file's entry in the MANIFEST has its first and its last key."""
+    engine.write([(b"b" * 2000, b"%d" % number)])
+    engine.flush()
+
+
+def test_a_new_mirror_replays_a_short_history_of_files(engine) -> None:
+    for number in range(30):
+        flush_long_key(engine, number)
+    manifest = engine.path / (engine.path / "CURRENT").read_text().strip()
+    assert manifest.stat().st_size < 100_000
+
+
+def test_a_mirror_ends_when_another_manifest_counts_though_the_old_one_is_not_yet_removed(
+    engine, mirror, tmp_path: Path
+) -> None:
+    first = (engine.path / "CURRENT").read_text()
+    (tmp_path / "kept").hardlink_to(engine.path / first.strip())
+    for number in range(30):
+        flush_long_key(engine, number)
+    assert (engine.path / "CURRENT").read_text() != first
+    with pytest.raises(DamageError):
+        mirror.catch_up()
+
+
 def test_opening_a_mirror_brings_no_folder_back(tmp_path: Path) -> None:
     with pytest.raises(DamageError):
         RocksMirror(tmp_path / "gone", tmp_path / "mirrors", MEMORY)

@@ -4,6 +4,8 @@ Traps of a secondary instance, held by tests:
 
 - It reads the list of files first, and the logs second. A flush between the two removes a log whose end it has not
   read, and it goes on with the next log. So a catch-up counts only if the list has stayed the same.
+- The primary may begin another list, and remove the old one later than a log. So the mirror ends when CURRENT is
+  replaced, which happens before both.
 - After a flush it keeps its old memtable until the next log has a record, and `get` finds the old values there. Its
   user can tell that by a key that every batch writes.
 - rocksdict makes the primary's folder if that is missing. So the instance reaches it through a symbolic link.
@@ -38,7 +40,9 @@ class RocksMirror(RocksReader):
                 undoing.callback(shutil.rmtree, self._folder, ignore_errors=True)
                 link = self._folder / "data"
                 link.symlink_to(primary)
-                self._list = os.open(link / (link / "CURRENT").read_text("ascii").strip(), os.O_RDONLY)
+                self._current = os.open(link / "CURRENT", os.O_RDONLY)
+                undoing.callback(os.close, self._current)
+                self._list = os.open(link / os.read(self._current, 100).decode("ascii").strip(), os.O_RDONLY)
                 undoing.callback(os.close, self._list)
                 self._list_bytes = os.fstat(self._list).st_size
                 options, access = mirror_options(shared), rocksdict.AccessType.secondary(str(self._folder))
@@ -63,12 +67,12 @@ class RocksMirror(RocksReader):
         self._cursors = []
         try:
             self._database.try_catch_up_with_primary()
-            status = os.fstat(self._list)
-            if not status.st_nlink:
-                raise FileNotFoundError("the primary instance was replaced")
-            if status.st_size == self._list_bytes:
+            if not os.fstat(self._current).st_nlink:
+                raise FileNotFoundError("the primary instance or its list of files was replaced")
+            list_bytes = os.fstat(self._list).st_size
+            if list_bytes == self._list_bytes:
                 return True
-            self._list_bytes, self._files = status.st_size, len(self._database.live_files())
+            self._list_bytes, self._files = list_bytes, len(self._database.live_files())
         except Exception as error:
             raise self._failure(error, "catch up") from error
         return False
@@ -80,5 +84,6 @@ class RocksMirror(RocksReader):
     def close(self) -> None:
         """Follow the primary no more. Memory and files are released when nobody refers to the mirror."""
         self._cursors = []
+        os.close(self._current)
         os.close(self._list)
         shutil.rmtree(self._folder, ignore_errors=True)  # what stays is removed at the next start

@@ -29,7 +29,8 @@ _ARENA_BLOCK_SIZE: Final = 64 << 10
 _REMOVED_WINDOW: Final = 50_000
 """A file with this many keys in a row, nearly all removed, is compacted at once: every scan would step over them."""
 _FIRST_LEVEL_FILES: Final = 4
-_MANIFEST_AHEAD: Final = 256 << 10
+_MANIFEST_BYTES: Final = 64 << 10
+"""RocksDB then begins another. Opening a mirror holds the interpreter for a time that grows with the square of this."""
 _LOG_AHEAD: Final = 64 << 10
 """The room that RocksDB reserves for its log at a time. With one column family, the limit has no other effect."""
 _NEVER: Final = 1 << 20
@@ -104,7 +105,8 @@ def options_of(
     options.set_target_file_size_base(file_size)
     options.set_max_bytes_for_level_base(_FIRST_LEVEL_FILES * file_size)
     options.set_max_compaction_bytes(COMPACTED_FILES * file_size)
-    options.set_manifest_preallocation_size(_MANIFEST_AHEAD)
+    options.set_max_manifest_file_size(_MANIFEST_BYTES)
+    options.set_manifest_preallocation_size(2 * _MANIFEST_BYTES)
     # RocksDB's own brakes hold the interpreter, and make every flush wait for a compaction: see `rocksdb.waits`.
     options.set_level_zero_slowdown_writes_trigger(_NEVER)
     options.set_level_zero_stop_writes_trigger(_NEVER)
