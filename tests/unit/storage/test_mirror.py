@@ -138,6 +138,19 @@ def test_the_checks_of_files_do_not_replay_the_log(engine) -> None:
     view.close()
 
 
+@pytest.mark.interpreted
+def test_a_compaction_beside_the_check_of_the_manifest_is_no_damage(engine, tmp_path: Path, monkeypatch) -> None:
+    """The view reads the list first, and opens its files second. Here the first view has the list from before."""
+    before = shutil.copytree(engine.path, tmp_path / "before", ignore=shutil.ignore_patterns("*.sst", "open.*"))
+    checks = FileChecks(engine._database, engine.path, lambda error: DamageError(str(error)))
+    outdated = FileChecks(engine._database, before, lambda error: DamageError(str(error)))
+    with pytest.raises(DamageError, match="MANIFEST"):
+        next(iter(outdated))(1)
+    views = iter([outdated._view, checks._view])
+    monkeypatch.setattr(checks, "_view", lambda: next(views)())
+    assert next(iter(checks))(1) == (0, False)
+
+
 def test_a_reader_that_is_killed_while_it_opens_does_the_owner_no_harm(engine) -> None:
     """rocksdict rewrites this file in the primary's folder."""
     engine.close()

@@ -54,12 +54,18 @@ class FileChecks:
 
     def _check_list(self, _: int) -> tuple[int, bool]:
         """Read MANIFEST and CURRENT, which RocksDB itself reads only when it opens."""
+        error = self._error_of_list()
+        # RocksDB also blames the list for a file that a compaction has just removed, but never twice for the same one.
+        if error is not None and str(error) == str(self._error_of_list()):
+            raise self._failure(error) from error
+        return 0, False
+
+    def _error_of_list(self) -> Exception | None:
         try:
             self._view().close()
-        except Exception as error:
-            if is_about_list(error):
-                raise self._failure(error) from error
-        return 0, False
+        except Exception as error:  # noqa: BLE001 - rocksdict raises bare ones
+            return error if is_about_list(error) else None
+        return None
 
     def _check_of(self, name: str, start: bytes, last: bytes) -> Check:
         """The check of one file's span."""
