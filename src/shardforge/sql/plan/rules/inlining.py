@@ -4,7 +4,8 @@
 
 It stays when it is MATERIALIZED or recursive, and when it locks, writes or is volatile.
 It also stays when it reads the working table of a recursion: its WITH makes subqueries forget the round before.
-One that calls a function that returns a set stays if its reader runs many times: no plan keeps the rows of such a call.
+One that groups or limits the rows of a function that returns a set stays if its reader runs many times.
+No plan keeps the rows of such a call, and the reader's conditions seldom reach its tables.
 """
 
 from __future__ import annotations
@@ -78,4 +79,6 @@ def _repeated_parts(relation: Relation) -> Iterator[Any]:
 def _may_move(cte: tree.Cte, *, is_repeated: bool) -> bool:
     if cte.materialized or cte.recursive is not None:
         return False
-    return is_repeatable(cte.query) if is_repeated else is_pure(cte.query)
+    if is_repeated and walk.has(cte.query, tree.Aggregate, tree.Distinct, tree.Window, tree.Limit):
+        return is_repeatable(cte.query)
+    return is_pure(cte.query)
