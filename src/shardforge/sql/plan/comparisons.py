@@ -25,6 +25,7 @@ _FLIPPED = {
 }
 _IN_BYTE_ORDER = {"~<~": LESS, "~<=~": LESS_EQUAL, "~>=~": GREATER_EQUAL, "~>~": GREATER}
 """The operators of the pattern classes. They get no sort keys, so they are what `<` and the like are under "C"."""
+_INFALLIBLE = (tree.Param, tree.Const, tree.BoolOp, tree.NullTest, tree.BooleanTest, tree.Relabel)
 _INTEGERS = frozenset(("int2", "int4", "int8"))
 _FLOATS = frozenset(("float4", "float8"))
 _ALIKE = _INTEGERS | {"bool", "bytea", "date", "enum", "oid", "text", "time", "timestamp", "timetz", "uuid", "xid8"}
@@ -137,6 +138,11 @@ def as_comparison(condition: Any) -> Comparison | None:
         return None
     strategy = strategy_of(condition.proc)
     return None if strategy is None else Comparison(strategy, *condition.args)
+
+
+def is_infallible(node: Any) -> bool:
+    """Whether a node raises no error for any values of its arguments."""
+    return isinstance(node, _INFALLIBLE) or (isinstance(node, tree.Call) and _compares(node.proc))
 
 
 def without_relabel(expression: Expression) -> Expression:

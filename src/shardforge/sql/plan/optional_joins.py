@@ -13,13 +13,12 @@ from typing import Final
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
-from shardforge.sql.plan.comparisons import as_comparison
+from shardforge.sql.plan.comparisons import is_infallible
 from shardforge.sql.plan.logical import Relation, columns_of, is_repeatable, padded_columns, rejects_null
 from shardforge.sql.plan.paths.implication import FALSE, as_optional
 from shardforge.sql.plan.rules.pushdown import push_into
 
 _VARIANTS_MAX: Final = 3
-_INFALLIBLE: Final = (tree.Param, tree.Const, tree.BoolOp, tree.NullTest, tree.BooleanTest, tree.Relabel)
 
 
 def variants_of(query: Relation) -> list[tuple[Expression, Relation]]:
@@ -42,7 +41,7 @@ def _variants(query: Relation, above: tree.Filter) -> Iterator[tuple[Expression,
 
 def _cannot_fail(guard: Expression) -> bool:
     """The guard is evaluated first, even if no row would have come to its condition."""
-    return all(isinstance(node, _INFALLIBLE) or as_comparison(node) is not None for node in walk.nodes(guard))
+    return all(map(is_infallible, walk.nodes(guard)))
 
 
 def _replaced(query: Relation, old: Relation, new: Relation) -> Relation:

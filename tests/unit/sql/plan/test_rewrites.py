@@ -220,6 +220,8 @@ async def test_the_plans_of_nested_subqueries_grow_with_their_depth(
         "SELECT id FROM product WHERE owner = coalesce($1, owner) OR $2 <> '' AND owner > 1 AND id = $2::int",
         "SELECT id FROM product WHERE owner = $1 OR $2 <> '' AND id BETWEEN $2::int AND 9 ORDER BY slug LIMIT 9",
         "SELECT id FROM product WHERE id BETWEEN 28 AND $1 + 24 OR $2 <> '' AND id BETWEEN $2::int AND $2::int",
+        "SELECT id FROM product WHERE owner = $1 OR id > 0 AND $2 <> '' AND id = $2::int",
+        "SELECT id FROM product WHERE owner = $1 OR $2 <> '' AND slug LIKE 's' || $2::int * 11 || '%'",
         f"SELECT x.id FROM {PADDED} WHERE $1 IS NULL OR x.owner = $1 OR $2 <> '' AND x.owner = $2::int / 4",
     ],
 )
@@ -228,6 +230,26 @@ async def test_an_arm_that_its_parameters_switch_off_computes_no_key(session: Se
     for text, count in (("", 4), ("9", 8 if PADDED in query else 5)):
         rows, read = await answer_and_rows_read(session, f"EXECUTE q (7, '{text}')", "")
         assert (len(rows), read < ROWS / 5) == (count, True)
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "id = $1 OR tags = '{}' AND current_setting('app.unset') = $2 AND owner = 3",
+        "id = $1 OR tags = '{}' AND $2::int > 1 AND id = $1 + 1",
+    ],
+)
+async def test_a_test_that_no_row_comes_to_does_not_guard_a_key(session: Session, condition: str) -> None:
+    await run_script(session, f"{SHOP}; PREPARE q (int, text) AS SELECT id FROM product WHERE {condition}")
+    assert await run(session, "EXECUTE q (1, '')") == [(1,)]
+
+
+async def test_a_lookup_in_a_with_query_with_sets_reads_only_its_rows(session: Session) -> None:
+    await run_script(session, SHOP)
+    tagged = f"SELECT id, 10 / (id - {ROWS}) AS share, unnest(tags) FROM product"
+    query = f"WITH w AS ({tagged}) SELECT (SELECT sum(share) FROM w WHERE w.id = s.id) FROM stock s WHERE id < 3"
+    rows, read = await answer_and_rows_read(session, query, "")
+    assert (len(rows), read < 10) == (2, True)
 
 
 async def test_many_choices_in_one_or_do_not_multiply_its_conditions(session: Session) -> None:

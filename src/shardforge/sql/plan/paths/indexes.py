@@ -29,7 +29,7 @@ from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.inverted import inverted_accesses, is_bound
 from shardforge.sql.plan.paths.regions import ctid_regions, regions_of
 from shardforge.sql.plan.paths.shapes import Edge
-from shardforge.sql.plan.paths.terms import Places, Term, guard_before, terms_of
+from shardforge.sql.plan.paths.terms import Places, Term, guard_before, may_fail, terms_of
 from shardforge.sql.types.collation.orders import recorded
 
 _ROWS_MIN: Final = 200.0
@@ -344,8 +344,12 @@ def _unions(context: PlanContext, places: Places, conditions: Sequence[Expressio
 
 def _as_arm(path: Path, parts: Sequence[Expression]) -> Path:
     """The path, with what guards its keys among the parts of its arm."""
-    only_if = guard_before(parts, next(part for part in reversed(parts) if id(part) in path.used))
-    return path if only_if is None else replace(path, access=replace(path.access, only_if=only_if))
+    computing = [part for part in parts if id(part) in path.used and may_fail(part)]
+    only_if = guard_before(parts, computing[-1]) if computing else None
+    if only_if is None:
+        return path
+    guard = joined("or", (tree.BooleanTest(only_if, "true", negated=True), path.guard))
+    return replace(path, access=replace(path.access, only_if=only_if), guard=guard)
 
 
 def readable(index: Index) -> bool:

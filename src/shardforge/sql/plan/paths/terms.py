@@ -37,6 +37,7 @@ from shardforge.sql.plan.comparisons import (
     Comparison,
     arms_of,
     as_comparison,
+    is_infallible,
     same_key,
     strategy_of,
     without_key,
@@ -302,9 +303,22 @@ def _from_arms(places: Places, condition: Expression) -> Iterator[Term]:
 
 
 def guard_before(parts: Sequence[Expression], condition: Expression) -> Expression | None:
-    """The parts of an AND that stand before a condition and name no column, as in `$1 <> '' AND a = $1::int`."""
-    before = takewhile(lambda part: part is not condition, parts)
-    return walk.conjunction([part for part in before if not any(leaves(part)) and not walk.is_volatile(part)])
+    """The parts of an AND that stand before a condition and name no column, as in `$1 <> '' AND a = $1::int`.
+
+    Behind the test of a column only those count that cannot fail: no row may come to them.
+    """
+    guard, is_reached = [], True
+    for part in takewhile(lambda part: part is not condition, parts):
+        if any(leaves(part)) or walk.is_volatile(part):
+            is_reached = False
+        elif is_reached or not may_fail(part):
+            guard.append(part)
+    return walk.conjunction(guard)
+
+
+def may_fail(condition: Expression) -> bool:
+    """Whether a condition does more than compare columns, constants and parameters."""
+    return not all(isinstance(node, tree.ColumnRef) or is_infallible(node) for node in walk.nodes(condition))
 
 
 def _guarded(term: Term, parts: Sequence[Expression]) -> Term:
