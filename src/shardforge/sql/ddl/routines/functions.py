@@ -92,9 +92,10 @@ def _default(ddl: Ddl, node: Node, type_oid: int) -> str:
         raise QueryError(
             f"argument of DEFAULT must be type {format_type(type_oid)}, not type {format_type(bound.type)}", "42804"
         )
-    # A call casts it as it does any argument. PostgreSQL does not show that cast.
+    # A call applies a built-in cast, as to any argument. PostgreSQL does not show that cast.
+    is_built_in = (bound.type, type_oid) not in ddl.catalog.routines.casts
     is_implicit = bound.type != oids.UNKNOWN and coerce_to_target(scope, bound, type_oid, -1, IMPLICIT) is not None
-    return expression_text(bound if is_implicit else made, {})
+    return expression_text(bound if is_built_in and is_implicit else made, {})
 
 
 def parameters_of(ddl: Ddl, items: list[Node], *, procedure: bool) -> tuple[Parameter, ...]:
