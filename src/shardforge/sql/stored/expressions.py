@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from shardforge.sql.bind import BindEnvironment, bind_table_expression, tree, walk
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import Index, Table
 
 
 def bind_stored(table: Table, text: str) -> tree.Expression:
@@ -44,3 +44,12 @@ def named_columns(expression: tree.Expression) -> set[int]:
 
 def _emptied(part: tree.Expression) -> tree.Expression | None:
     return tree.RowExpr((), (), part.type) if isinstance(part, tree.RowExpr) and part.whole else None
+
+
+def index_uses(table: Table, index: Index, column_id: int) -> bool:
+    """Whether an index has the column in its key, its INCLUDE list or its expressions."""
+    if column_id in index.include or any(p.column_id == column_id for p in index.columns):
+        return True
+    texts = [p.expression for p in index.columns] + [index.predicate]
+    # The same DROP may have taken their functions from the catalog.
+    return any(column_id in columns_of(bind_stored(table, text)) for text in texts if text is not None)

@@ -107,3 +107,51 @@ SELECT pg_get_function_arguments('widened'::regproc), widened(), widened(c => 2)
 CREATE PROCEDURE widened_too(INOUT a numeric DEFAULT 1, b bigint DEFAULT 2147483647) LANGUAGE plpgsql AS $$BEGIN a := a / 4 + (b + 1); END$$
 ---
 CALL widened_too()
+---
+CREATE INDEX dropped_beside ON indexed (a)
+---
+CREATE INDEX with_column ON indexed (b)
+---
+CREATE FUNCTION doubled(int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT $1 * 2'
+---
+CREATE INDEX with_function ON indexed (doubled(c))
+---
+CREATE VIEW of_beside AS SELECT 'dropped_beside'::regclass
+---
+CREATE VIEW of_column AS SELECT 'with_column'::regclass
+---
+CREATE VIEW of_function AS SELECT 'with_function'::regclass
+---
+CREATE VIEW of_key AS SELECT 'indexed_pkey'::regclass
+---
+DROP INDEX CONCURRENTLY dropped_beside
+---
+SELECT indisvalid FROM pg_index WHERE indexrelid = 'dropped_beside'::regclass
+---
+ALTER TABLE indexed DROP COLUMN b
+---
+ALTER TABLE indexed DROP CONSTRAINT indexed_pkey
+---
+ALTER TABLE indexed DROP COLUMN b CASCADE
+---
+ALTER TABLE indexed DROP CONSTRAINT indexed_pkey CASCADE
+---
+DROP FUNCTION doubled CASCADE
+---
+SELECT viewname FROM pg_views WHERE viewname LIKE 'of\_%'
+---
+CREATE TYPE digit AS ENUM ('1', '2')
+---
+CREATE FUNCTION to_digit(int) RETURNS digit LANGUAGE sql IMMUTABLE AS 'SELECT $1::text::digit'
+---
+CREATE CAST (int AS digit) WITH FUNCTION to_digit(int) AS IMPLICIT
+---
+CREATE FUNCTION of_digit(a digit DEFAULT 1) RETURNS text LANGUAGE sql AS 'SELECT a::text'
+---
+SELECT of_digit()
+---
+DROP CAST (int AS digit)
+---
+DROP FUNCTION to_digit
+---
+SELECT of_digit()

@@ -56,7 +56,7 @@ from shardforge.sql.ddl.drop.plan import DropPlan
 from shardforge.sql.ddl.drop.reverse_index import Mentions, used_by
 from shardforge.sql.ddl.tables.partition_keys import is_in_key
 from shardforge.sql.parse import parse_expression
-from shardforge.sql.stored.expressions import columns_of
+from shardforge.sql.stored.expressions import columns_of, index_uses
 from shardforge.sql.types.registry import find_type, format_type, type_by_oid
 from shardforge.sql.types.textsearch_names import UNACCENT
 
@@ -355,6 +355,7 @@ class Dependents:
         if index.id not in self._plan.indexes:
             self._plan.indexes[index.id] = (table, index)
             self._plan.reports.append((f"index {index.name}", because))
+            self.of_name(index.id, f"index {index.name}")
 
     def _of_classes(self, extension: Extension) -> None:
         """Indexes with an operator class of an extension."""
@@ -535,6 +536,9 @@ class Dependents:
         """Add what depends on one column: views, foreign keys of other tables, generated columns."""
         because = f"column {column.name} of {describe(self._ddl, table)}"
         self.of_name(table.id, because, column.id)
+        for index in table.indexes:
+            if index_uses(table, index, column.id):
+                self.of_name(index.id, f"index {index.name}")
         for other in self._mentions.tables((table.id,)):
             for key in other.foreign_keys:
                 if key.target == table.id and column.id in key.target_columns:

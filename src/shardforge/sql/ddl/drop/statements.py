@@ -137,9 +137,8 @@ async def drop(ddl: Ddl, node: Node) -> str:
     if kind == "OBJECT_INDEX":
         indexes = list(dropped_indexes(ddl, node))
         await drop_indexes(ddl, indexes, cascade=cascade)
-        for index in indexes:  # a regclass constant may name it
-            what = f"index {index.name}"
-            await drop_users(ddl, DropPlan(parts={(index.id, 0): what}), what, cascade=cascade)
+        for index in indexes:
+            await drop_users_of_index(ddl, index, cascade=cascade)
         return _TAGS[kind]
     found = _relations(ddl, node)
     plan = DropPlan()
@@ -169,6 +168,12 @@ def dropped_indexes(ddl: Ddl, node: Node) -> list[IndexRelation]:
         if access is not None and not access.owns(index.table):
             raise QueryError(f"must be owner of index {index.name}", "42501")
     return found
+
+
+async def drop_users_of_index(ddl: Ddl, index: IndexRelation, *, cascade: bool) -> None:
+    """Drop the definitions in which a regclass constant names an index. Raises: 2BP01."""
+    what = f"index {index.name}"
+    await drop_users(ddl, DropPlan(parts={(index.id, 0): what}), what, cascade=cascade)
 
 
 def _find(ddl: Ddl, names: list[str], kind: str, *, missing_ok: bool) -> Relation | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from shardforge.errors import unsupported
-from shardforge.sql.catalog.descriptors import Column, Index, Table, fields_of
+from shardforge.sql.catalog.descriptors import Column, Table, fields_of
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes.drop_index import remove_index
 from shardforge.sql.ddl.indexes.statistics import drop_statistics_with
@@ -16,16 +16,7 @@ from shardforge.sql.ddl.replication.dependents import naming_column, unpublish
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import drop_key, remove_foreign_key, without_check
 from shardforge.sql.ddl.usertypes.attribute_changes import values_follow
-from shardforge.sql.stored.expressions import bind_stored, columns_of, named_columns
-
-
-def index_uses(table: Table, index: Index, column_id: int) -> bool:
-    """Whether an index has the column in its key, its INCLUDE list or its expressions."""
-    if column_id in index.include or any(p.column_id == column_id for p in index.columns):
-        return True
-    texts = [p.expression for p in index.columns] + [index.predicate]
-    # The same DROP may have taken their functions from the catalog.
-    return any(column_id in columns_of(bind_stored(table, text)) for text in texts if text is not None)
+from shardforge.sql.stored.expressions import bind_stored, index_uses, named_columns
 
 
 async def remove_uses(ddl: Ddl, table: Table, column: Column) -> Table:

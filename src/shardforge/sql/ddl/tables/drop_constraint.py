@@ -53,7 +53,7 @@ async def drop_constraint(ddl: Ddl, table: Table, command: Node) -> Table:
 
 async def _drop_users(ddl: Ddl, table: Table, index: Index, what: str, *, cascade: bool) -> None:
     """Drop the definitions whose GROUP BY or ON CONFLICT relies on a constraint; 2BP01 under RESTRICT."""
-    plan = DropPlan(parts={(index.constraint_oid, 0): what})
+    plan = DropPlan(parts={(index.constraint_oid, 0): what, (index.id, 0): f"index {index.name}"})
     for relation, view in Mentions(ddl.catalog).queries(table.id) if index.is_primary_key else ():
         if view.bindings is not None:  # those name the constraint
             continue

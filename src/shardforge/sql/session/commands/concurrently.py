@@ -12,9 +12,10 @@ from typing import TypeVar
 
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.ddl import execute_ddl, maintenance
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.drop.statements import dropped_indexes
+from shardforge.sql.ddl.drop.statements import drop_users_of_index, dropped_indexes
 from shardforge.sql.ddl.indexes import concurrently, reindex
 from shardforge.sql.ddl.indexes.concurrently import IndexId
 from shardforge.sql.ddl.names import find
@@ -91,8 +92,17 @@ async def _drop_index(session: SessionState, node: Node) -> str | None:
         if index.table.partitioning is not None:
             raise QueryError(f'cannot drop partitioned index "{index.name}" concurrently', "0A000")
     for index in found:
-        await _retire(session, IndexId(index.table.id, index.id))
+        gone = False
+        while not gone:
+            gone = await _step(session, partial(_retire_unused, index=index))
     return "DROP INDEX"
+
+
+async def _retire_unused(ddl: Ddl, index: IndexRelation) -> bool:
+    """Each step looks for the index's users, because one may be made between two of them."""
+    gone = await concurrently.retire(ddl, IndexId(index.table.id, index.id))
+    await drop_users_of_index(ddl, index, cascade=False)
+    return gone
 
 
 async def _reindex(session: SessionState, node: Node) -> str | None:
