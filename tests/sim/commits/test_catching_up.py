@@ -116,7 +116,7 @@ def play(event: Event, monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
             "CREATE TABLE other (id int PRIMARY KEY)",
             "CREATE TABLE t (id int PRIMARY KEY, n int, v vector(2))",
             f"INSERT INTO t SELECT g, g, array[g % 1000, 9 + g / 1000] FROM generate_series(1, {ROWS}) g",
-            "CREATE INDEX ON t USING hnsw (v vector_l2_ops) WITH (m = 4, ef_construction = 8)",
+            "CREATE INDEX ON t USING hnsw (v vector_l2_ops)",
             "CREATE PUBLICATION p FOR TABLE t",
             "SELECT pg_create_logical_replication_slot('s', 'pgoutput')",
         )
