@@ -106,7 +106,8 @@ def test_a_mirror_ends_when_another_manifest_counts_though_the_old_one_is_not_ye
     engine, mirror, tmp_path: Path
 ) -> None:
     first = (engine.path / "CURRENT").read_text()
-    (tmp_path / "kept").hardlink_to(engine.path / first.strip())
+    for name in ("CURRENT", first.strip()):  # as a copy in hard links does
+        (tmp_path / name).hardlink_to(engine.path / name)
     for number in range(30):
         flush_long_key(engine, number)
     assert (engine.path / "CURRENT").read_text() != first

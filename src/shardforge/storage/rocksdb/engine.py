@@ -46,7 +46,7 @@ from shardforge.storage.sst.writer import link_file, link_table
 from shardforge.storage.tally import RecentWrites, Tally
 
 _FLUSH_OVERHEAD: Final = 32 << 10
-"""Bytes that a flush writes besides the pairs."""
+"""Bytes that a flush writes besides the pairs. One that begins another MANIFEST needs more, and may still fail."""
 
 
 def _write_options(*, logged: bool) -> rocksdict.WriteOptions:

@@ -40,7 +40,8 @@ class RocksMirror(RocksReader):
                 undoing.callback(shutil.rmtree, self._folder, ignore_errors=True)
                 link = self._folder / "data"
                 link.symlink_to(primary)
-                self._current = os.open(link / "CURRENT", os.O_RDONLY)
+                self._current_name = str(link / "CURRENT")
+                self._current = os.open(self._current_name, os.O_RDONLY)  # so no other file gets its inode
                 undoing.callback(os.close, self._current)
                 self._list = os.open(link / os.read(self._current, 100).decode("ascii").strip(), os.O_RDONLY)
                 undoing.callback(os.close, self._list)
@@ -67,7 +68,7 @@ class RocksMirror(RocksReader):
         self._cursors = []
         try:
             self._database.try_catch_up_with_primary()
-            if not os.fstat(self._current).st_nlink:
+            if not os.path.samestat(os.stat(self._current_name), os.fstat(self._current)):  # noqa: PTH116 - it is hot
                 raise FileNotFoundError("the primary instance or its list of files was replaced")
             list_bytes = os.fstat(self._list).st_size
             if list_bytes == self._list_bytes:
