@@ -14,7 +14,6 @@ from shardforge.node.controller import digests
 from shardforge.node.controller.consistency_check import TAKE, VERIFY, WATCH, Watch, fill_log
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange
 from shardforge.rpc.calls import Method, pack, unpack
-from shardforge.scheduler.waiting import cancel_all
 from shardforge.shard.replica.replica import Replica
 from shardforge.sql.bulk import choice
 from shardforge.sql.bulk.workers import Work, Workers
@@ -189,15 +188,17 @@ async def test_workers_digest_the_state_of_the_entry_while_writes_go_on(three: T
     """The checkpoint is slow, so it would hold later entries if these did not wait for it."""
     session = session_of(await three.controller())
     await run(session, "CREATE TABLE t (a int PRIMARY KEY)")
-    take = Workers.take
+    take, over = Workers.take, asyncio.Event()
 
     async def take_late(workers: Workers) -> Work:
         await asyncio.sleep(0.02)
         return await take(workers)
 
     async def load() -> None:
-        for value in range(0, 100_000, 20):
+        value = 0
+        while not over.is_set():  # a commit that succeeds ignores a cancellation
             await run(session, f"INSERT INTO t SELECT generate_series({value}, {value + 19})")
+            value += 20
 
     monkeypatch.setattr(choice, "DIGEST_BYTES", 0)
     monkeypatch.setattr(digests, "PAUSE_SECONDS_MAX", 60.0)
@@ -205,7 +206,8 @@ async def test_workers_digest_the_state_of_the_entry_while_writes_go_on(three: T
     monkeypatch.setattr(digests, "on_threads", AsyncMock(side_effect=AssertionError("pairs are read in the node")))
     writer = asyncio.create_task(load())
     found = await verified(three, 1)
-    await cancel_all([writer])
+    over.set()
+    await writer
     assert (found["equal"], found["complete"]) == (True, True), found
 
 
