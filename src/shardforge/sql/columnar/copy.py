@@ -506,13 +506,14 @@ class ColumnarCopy:
             self.stored.pop(number, None)
             self.asked_at.pop(number, None)
             self._used.pop(number, None)
-            self._freed = True
             try:
                 await self._database.write(partial(drop, number))
             except Exception as error:
                 if not is_expected(error):
                     raise
                 log.info("table %d stays in the columnar copy: %s", number, logged(error))
+            finally:
+                self._freed = True  # only now, or a measurement meanwhile would count the table, and be the last
 
     # ---- reading ---------------------------------------------------------------------------------
 

@@ -352,6 +352,28 @@ def test_the_file_gives_back_the_space_of_an_emptied_table(tmp_path, statement, 
     on_node(test, tmp_path)
 
 
+def test_the_file_is_measured_again_after_a_drop_that_was_under_way(tmp_path, monkeypatch):
+    monkeypatch.setattr(copying, "SMALL_FILE_BYTES", 3 << 20)
+
+    async def test(node, session):
+        await doing(*LOAD, REPORT, *WIDE)(node, session)
+        copy = node.instance.columnar.copy
+        await until(lambda: not copy._is_in_use())
+        opened = await copy.open()
+        write = opened.write
+
+        async def after_a_measurement(work):
+            await copy.shrink()
+            return await write(work)
+
+        opened.write = after_a_measurement
+        await copy.drop(max(copy.stored))
+        await copy.shrink()
+        assert file_bytes(tmp_path) <= copying.SMALL_FILE_BYTES
+
+    on_node(test, tmp_path)
+
+
 @pytest.mark.usefixtures("shrinking")
 def test_a_resting_table_that_has_half_of_its_rows_stays_in_the_file(tmp_path, monkeypatch):
     looks, shrink = [], keeper.Keeper._shrink
