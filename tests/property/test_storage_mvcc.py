@@ -13,6 +13,7 @@ from shardforge.encoding.keys import key_encoder
 from shardforge.ids import INFINITY
 from shardforge.scheduler import sliced
 from shardforge.storage import mvcc
+from shardforge.storage.batches import Versions
 from shardforge.storage.engine import Engine
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.newest_cache import ABSENT, CacheMemory, NewestCache
@@ -216,10 +217,11 @@ def test_a_version_needs_a_drawn_timestamp(timestamp: int) -> None:
         mvcc.put_version(b"k", timestamp, b"")
 
 
+INDEXED = [b"r" + index.to_bytes(8) + key for index in range(3) for key in KEYS[:2]]
 CACHE_STEPS = st.lists(
     st.tuples(
-        st.sampled_from(["write", "write many", "read", "stale read", "clear"]),
-        st.sampled_from(KEYS),
+        st.sampled_from(["write", "write many", "read", "stale read", "clear", "split"]),
+        st.sampled_from(INDEXED),
         st.integers(1, 20),
         st.none() | st.binary(max_size=40),
     ),
@@ -230,7 +232,8 @@ CACHE_STEPS = st.lists(
 @settings(max_examples=150)
 @given(steps=CACHE_STEPS, capacity=st.sampled_from([0, 500, 1500, 100_000]))
 def test_a_cached_version_is_the_newest_one(steps: list[tuple[str, bytes, int, bytes | None]], capacity: int) -> None:
-    engine, cache = MemoryEngine(), NewestCache(CacheMemory(capacity))
+    engine, memory = MemoryEngine(), CacheMemory(capacity)
+    cache = NewestCache(memory)
 
     def from_engine(key: bytes) -> tuple[int, bytes | None]:
         version = mvcc.version_at(engine, key, INFINITY)
@@ -246,11 +249,11 @@ def test_a_cached_version_is_the_newest_one(steps: list[tuple[str, bytes, int, b
             if timestamp < from_engine(key)[0] and known is None:
                 continue  # the replica applies in commit order unless the key is known
             engine.write([mvcc.put_version(key, timestamp, value)])
-            cache.wrote(key, timestamp, value)
+            cache.wrote(Versions([(key, value)], timestamp), adds=True)
         elif kind == "write many" and timestamp > from_engine(key)[0]:
             used.add((key, timestamp))
             engine.write([mvcc.put_version(key, timestamp, value)])
-            cache.wrote_many([(key, timestamp, value)])
+            cache.wrote(Versions([(key, value)], timestamp), adds=False)
         elif kind == "read":
             cache.fill(key, from_engine(key), cache.writes)
             taken[key] = from_engine(key), cache.writes
@@ -258,17 +261,44 @@ def test_a_cached_version_is_the_newest_one(steps: list[tuple[str, bytes, int, b
             cache.fill(key, *taken[key])
         elif kind == "clear":
             cache.clear()
-        for other in KEYS:
-            entry = cache.get(other)
+        elif kind == "split":
+            parent, cache = cache, NewestCache(memory)
+            parent.share_with(cache)
+            taken.clear()
+        for other in INDEXED:
+            entry = cache.young.get(other) or cache.old.get(other)
             assert entry is None or entry == from_engine(other)
+
+
+def cached(cache: NewestCache, key: bytes, timestamp: int, value: bytes) -> None:
+    """Read a key and then write it, as an UPDATE does."""
+    cache.fill(key, ABSENT, cache.writes)
+    cache.wrote(Versions([(key, value)], timestamp), adds=True)
+
+
+def test_the_cache_takes_only_keys_of_indexes_that_were_read() -> None:
+    cache = NewestCache(CacheMemory(100_000))
+    read, unread = b"r" + bytes(8), b"r" + bytes(7) + b"\x01"
+    cache.fill(read + b"a", ABSENT, cache.writes)
+    cache.wrote(Versions([(read + b"b", b"row"), (unread + b"b", b"entry")], 1), adds=True)
+    assert (cache.get(read + b"b"), cache.get(unread + b"b")) == ((1, b"row"), None)
+
+
+def test_a_write_reaches_a_key_of_the_old_generation() -> None:
+    memory = CacheMemory(100_000)
+    cache = NewestCache(memory)
+    cached(cache, INDEXED[0], 1, b"old")
+    memory.turn()
+    cache.wrote(Versions([(INDEXED[0], b"new")], 2), adds=False)
+    assert cache.get(INDEXED[0]) == (2, b"new")
 
 
 def test_the_cache_is_bounded_and_keeps_what_is_used() -> None:
     cache = NewestCache(CacheMemory(100_000))
-    cache.wrote(b"hot", 1, b"row")
+    cached(cache, b"hot", 1, b"row")
     for n in range(1, 5000):
-        cache.wrote(b"cold%d" % n, n, bytes(50))
-        cache.wrote(b"often", n, bytes(50))
+        cached(cache, b"cold%d" % n, n, bytes(50))
+        cached(cache, b"often", n, bytes(50))
         assert cache.get(b"hot") == (1, b"row")
     assert len(cache) < 500
     assert cache.get(b"cold1") is None
@@ -278,13 +308,13 @@ def test_the_cache_is_bounded_and_keeps_what_is_used() -> None:
 def test_a_busy_cache_takes_what_others_leave() -> None:
     memory = CacheMemory(100_000)
     idle, busy = NewestCache(memory), NewestCache(memory)
-    idle.wrote(b"idle", 1, b"row")
+    cached(idle, b"idle", 1, b"row")
     for n in range(200):
-        busy.wrote(b"%d" % n, n + 1, bytes(50))
+        cached(busy, b"%d" % n, n + 1, bytes(50))
     assert len(busy) == 200  # of about 250 bytes each, as much as one that is alone may keep for sure
     assert idle.get(b"idle") == (1, b"row")
     for n in range(5000):
-        busy.wrote(b"more%d" % n, n + 1, bytes(50))
+        cached(busy, b"more%d" % n, n + 1, bytes(50))
         assert len(busy) + len(idle) < 500
     assert idle.get(b"idle") is None  # and an idle one gives way
     memory.leave(busy)
@@ -295,7 +325,7 @@ def test_a_split_cache_keeps_its_entries() -> None:
     memory = CacheMemory(100_000)
     parent, child = NewestCache(memory), NewestCache(memory)
     for n in range(300):
-        parent.wrote(b"%03d" % n, n + 1, bytes(50))
+        cached(parent, b"%03d" % n, n + 1, bytes(50))
     before = {key: parent.get(key) for key in (b"%03d" % n for n in range(300))}
     parent.share_with(child)
     for key, entry in before.items():
@@ -306,11 +336,11 @@ def test_each_half_of_a_split_cache_forgets_and_learns_by_itself() -> None:
     memory = CacheMemory(20_000)
     parent, child = NewestCache(memory), NewestCache(memory)
     for n in range(60):
-        parent.wrote(b"%03d" % n, 1, b"old")
+        cached(parent, b"%03d" % n, 1, b"old")
     parent.share_with(child)
     child.clear()
     assert child.get(b"059") is None
     for n in range(200):  # the shared tables are freed meanwhile, and generations turn
-        parent.wrote(b"%03d" % (n % 30), n + 2, b"new")
-        child.wrote(b"5%03d" % n, n + 2, b"new")
+        cached(parent, b"%03d" % (n % 30), n + 2, b"new")
+        cached(child, b"5%03d" % n, n + 2, b"new")
         assert parent.get(b"%03d" % (n % 30)) in (None, (n + 2, b"new"))

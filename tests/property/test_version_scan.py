@@ -38,7 +38,7 @@ class Shard:
         self.now += 1
         versions = [(self.key(number), self.now, value) for number in numbers]
         self.engine.write([mvcc.put_version(*version) for version in versions])
-        self.gaps.wrote(versions)
+        self.gaps.wrote([(key, value) for key, _, value in versions])
 
     def collect(self, horizon: int) -> None:
         self.horizon = horizon

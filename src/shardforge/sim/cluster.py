@@ -38,6 +38,7 @@ from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.shard.sharing.machine import NAME_BITS
 from shardforge.shard.state.descriptor import ShardDescriptor, initial_shards
+from shardforge.sim.caches import check_cache
 from shardforge.sim.disks import SimDisk, SimMemoryDisk, SimRocksDisk, scrub
 from shardforge.sim.driver import Driver
 from shardforge.sim.files import SimFiles
@@ -261,6 +262,7 @@ class SimNode:
                 cache_bytes=1 << 20,
                 piece_bytes=PIECE_BYTES,
                 scrub_rate=SCRUB_RATE,
+                check_cache=check_cache,
             ),
             on_failure=self._note_failure,
         )

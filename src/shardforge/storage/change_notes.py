@@ -25,7 +25,7 @@ import msgspec
 
 from shardforge import limits
 from shardforge.encoding.keys import prefix_end
-from shardforge.ids import INFINITY, Bounds, Timestamp
+from shardforge.ids import INFINITY, Bounds
 from shardforge.scheduler.yielding import yield_point
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
@@ -49,7 +49,6 @@ _NOTE: Final = _HEAD + b"\x00"
 _PAGE: Final = _HEAD + b"\x01"
 _EVERYTHING: Final[list[Bounds]] = [(b"", b"\xff")]
 
-Version: TypeAlias = tuple[bytes, Timestamp, bytes | None]
 Stretch: TypeAlias = tuple[int, bytes, bytes]
 """The newest timestamp, the first key and the last key of versions that have come together, as a file's do."""
 _Note: TypeAlias = tuple[int, list[bytes], list[Bounds]]
@@ -88,8 +87,11 @@ class ChangeNotes:
 
     # ---- writing ---------------------------------------------------------------------------------
 
-    def writes(self, versions: Sequence[Version], stretches: Sequence[Stretch]) -> list[Write]:
-        """Return the writes that belong into the batch of these versions. Call `written` if the engine takes them."""
+    def writes(self, keys: list[bytes], newest: int, stretches: Sequence[Stretch]) -> list[Write]:
+        """Return the writes that belong into a batch with versions of these keys, up to the timestamp `newest`.
+
+        Call `written` if the engine takes them.
+        """
         self._coming, self._coming_head, self._coming_page = b"", None, False
         if not self._loaded:
             self._load()
@@ -99,8 +101,8 @@ class ChangeNotes:
         if self._bound:
             head = self._coming_head = (min(head[0], self._bound), head[1], head[2])
         writes: list[Write] = []
-        if versions or stretches:
-            note = self._note(versions, stretches)
+        if keys or stretches:
+            note = self._note(keys, newest, stretches)
             if len(self._notes) >= NOTES_MAX or self._size + len(note) > PAGE_BYTES:
                 page = b"".join([_page_start(_ARRAY, len(self._notes) + 1), *self._notes, note])
                 writes.append((_PAGE + _slot(head[1] % PAGES_MAX), page))
@@ -113,12 +115,8 @@ class ChangeNotes:
             writes.append((_HEAD, _encode(self._coming_head)))
         return writes
 
-    def _note(self, versions: Sequence[Version], stretches: Sequence[Stretch]) -> bytes:
-        newest = 0
-        keys: list[bytes] = []
-        for key, timestamp, _ in versions:
-            newest = max(newest, timestamp)
-            keys.append(key if len(key) <= KEY_BYTES else key[:KEY_BYTES])
+    def _note(self, written: list[bytes], newest: int, stretches: Sequence[Stretch]) -> bytes:
+        keys = [key if len(key) <= KEY_BYTES else key[:KEY_BYTES] for key in written]
         spans: list[Bounds] = []
         for latest, first, last in stretches:
             newest = max(newest, latest)

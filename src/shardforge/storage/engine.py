@@ -10,12 +10,15 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Literal, NamedTuple, Protocol, Self
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, Self
 
 from shardforge.errors import StorageError
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.tally import Tally
+
+if TYPE_CHECKING:
+    from shardforge.storage.batches import Batch
 
 Pair = tuple[bytes, bytes]
 Write = tuple[bytes, bytes | None]
@@ -190,7 +193,7 @@ class Engine(Readable, Protocol):
         """The pairs of the span in key order, `size` at a time: the quickest way to read many."""
         ...
 
-    def write(self, batch: Sequence[Write]) -> None:
+    def write(self, batch: Batch) -> None:
         """Apply all of `batch`, in order, at once: readers and crashes see all of it or nothing."""
         ...
 
@@ -199,7 +202,7 @@ class Engine(Readable, Protocol):
         """Whether reading one of its values may take long."""
         ...
 
-    def write_in_steps(self, batch: Sequence[Write]) -> Iterator[None]:
+    def write_in_steps(self, batch: Batch) -> Iterator[None]:
         """Write a batch in short steps. Others may read between them: they see the last one's work."""
         ...
 

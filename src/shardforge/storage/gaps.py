@@ -97,11 +97,11 @@ class Gaps:
             self._gaps = [self._gaps[place] for place in sorted([place for _, place in by_use[-GAPS_MAX // 2 :]])]
             self._starts = [gap.start for gap in self._gaps]
 
-    def wrote(self, versions: Iterable[tuple[bytes, int, bytes | None]]) -> None:
-        """Versions (key, timestamp, value) were applied."""
+    def wrote(self, writes: Iterable[tuple[bytes, bytes | None]]) -> None:
+        """These keys have got versions. A value of None is a tombstone."""
         if not self._gaps:
             return
-        for key, _, value in versions:
+        for key, value in writes:
             at = -1 if value is None else bisect_right(self._starts, key) - 1
             if at >= 0 and key < self._gaps[at].end:
                 gap = self._gaps[at]

@@ -18,6 +18,7 @@ from pathlib import Path
 from sortedcontainers import SortedDict
 
 from shardforge.encoding.accounts import account_of
+from shardforge.storage.batches import Batch, pairs_of
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, Pair, Removals, Write
@@ -226,18 +227,18 @@ class MemoryEngine:
         while batch := list(islice(pairs, size)):
             yield batch
 
-    def write(self, batch: Sequence[Write]) -> None:
+    def write(self, batch: Batch) -> None:
         """Apply all of `batch`, in order, at once."""
         self._check_writable()
         with self.lock:
-            pairs = self.pairs
+            pairs, writes = self.pairs, pairs_of(batch)
             for snapshot in self._snapshots:
                 undo = snapshot.undo
-                for key, _ in batch:
+                for key, _ in writes:
                     if key not in undo:
                         undo[key] = pairs.get(key)
-            _apply(pairs, batch)
-            self._unflushed.append(tuple(batch))
+            _apply(pairs, writes)
+            self._unflushed.append(writes)
             self._batches += 1
 
     @property
@@ -245,7 +246,7 @@ class MemoryEngine:
         """Reading copies none."""
         return False
 
-    def write_in_steps(self, batch: Sequence[Write]) -> Iterator[None]:
+    def write_in_steps(self, batch: Batch) -> Iterator[None]:
         """Write the batch in one step."""
         self.write(batch)
         return iter(())

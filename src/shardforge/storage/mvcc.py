@@ -102,6 +102,12 @@ def put_version(key: bytes, timestamp: int, value: bytes | None) -> Write:
     return b"v" + key + _pack_u64(_TOP - (timestamp << 1)), value
 
 
+def row_suffix(timestamp: int) -> bytes:
+    """The suffix of a version that is no tombstone. That of a tombstone is `newest_suffix`."""
+    assert 0 < timestamp < INFINITY, "a version's timestamp is allocated from the oracle"
+    return _pack_u64(_TOP - (timestamp << 1))
+
+
 def version_key(key: bytes, timestamp: int) -> bytes:
     """The engine's key of a version that is no tombstone."""
     return put_version(key, timestamp, b"")[0]

@@ -6,8 +6,12 @@ engine. Two generations stand in for least-recently-used: a hit in the old one m
 young one; when the young ones of all caches that share a `CacheMemory` have filled half of it, they become the
 old ones. What was in those is freed little by little: all at once would hold up the event loop.
 
+Most written keys are index entries, which nobody reads one by one. So a write is looked at only if the cache has a key
+of the same index (its *account*), and an index gets its first key by a read.
+
 Invariant: for every entry of the shard's keys, its version equals `mvcc.newest_entry`, unless that version
-was collected (then it is a tombstone here and absent there: both read as "no row").
+was collected (then it is a tombstone here and absent there: both read as "no row"). Each generation's set of
+accounts has those of all its keys.
 """
 
 from __future__ import annotations
@@ -15,7 +19,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from shardforge.encoding.accounts import account_of
 from shardforge.scheduler.keytables import KeyTable
+from shardforge.storage.batches import Versions
 
 Entry = tuple[int, bytes | None]
 """(version timestamp, value). Timestamp 0 with None: the key has no version."""
@@ -53,6 +59,7 @@ class CacheMemory:
         for cache in self._caches:
             self._doom(cache.old)
             cache.old, cache.young = cache.young, KeyTable()
+            cache.old_accounts, cache.young_accounts = cache.young_accounts, set()
 
     def forget(self, cache: NewestCache) -> None:
         """Doom all that a cache holds. What its young entries have filled is taken for what as many others have."""
@@ -84,14 +91,16 @@ class CacheMemory:
 class NewestCache:
     """Newest versions by user key. Not for use by several threads."""
 
-    __slots__ = ("_memory", "is_paused", "old", "writes", "young")
+    __slots__ = ("_memory", "is_paused", "old", "old_accounts", "writes", "young", "young_accounts")
 
     def __init__(self, memory: CacheMemory) -> None:
         self.young: KeyTable[Entry] = KeyTable()
         self.old: KeyTable[Entry] = KeyTable()
+        self.young_accounts: set[bytes] = set()
+        self.old_accounts: set[bytes] = set()
         self._memory = memory
         self.writes = 0
-        """Versions applied so far; names the state that a `fill` was read from."""
+        """It rises with each commit that is applied, and so names the state that a `fill` was read from."""
         self.is_paused = False
         """Whether a thread is writing the engine. What is read from it meanwhile is not remembered."""
         memory.share(self)
@@ -105,24 +114,22 @@ class NewestCache:
                 self._add(key, entry)
         return entry
 
-    def wrote(self, key: bytes, timestamp: int, value: bytes | None) -> None:
-        """A version was applied: it is the newest, unless a newer one is known."""
-        self.writes += 1
-        known = self.young.get(key) or self.old.pop(key)
-        if known is None or timestamp >= known[0]:
-            self._add(key, (timestamp, value))
-        else:
-            self._add(key, known)
+    def wrote(self, versions: Versions, *, adds: bool) -> None:
+        """Versions were applied. Each is the newest of its key, unless a newer one is known.
 
-    def wrote_many(self, versions: Iterable[tuple[bytes, int, bytes | None]]) -> None:
-        """Versions (key, timestamp, value) of a large commit were applied. Only keys that are here already get them.
-
-        Most of the others are index entries, which nobody reads by their keys.
+        Without `adds`, only keys that are here already get them.
         """
         self.writes += 1
-        for key, timestamp, value in versions:
-            if key in self.young or key in self.old:
-                self.wrote(key, timestamp, value)
+        timestamp = versions.timestamp
+        for key, value in versions.writes:
+            account = account_of(key)
+            if account not in self.young_accounts and account not in self.old_accounts:
+                continue
+            known = self.young.get(key) or self.old.pop(key)
+            if known is not None and timestamp < known[0]:
+                self._add(key, known)
+            elif known is not None or adds:
+                self._add(key, (timestamp, value))
 
     def fill(self, key: bytes, entry: Entry, as_of: int) -> None:
         """Remember what the engine had when `writes` was `as_of`; ignored if versions came since."""
@@ -143,6 +150,7 @@ class NewestCache:
         """The shard was split: the new one's cache begins with the same tables, and each asks only for its own keys."""
         assert other._memory is self._memory, "caches of one node"
         other.young, other.old = self.young, self.old
+        other.young_accounts, other.old_accounts = self.young_accounts, self.old_accounts
         self.writes += 1
 
     def clear(self) -> None:
@@ -150,6 +158,7 @@ class NewestCache:
         self._memory.forget(self)
         self.young = KeyTable()
         self.old = KeyTable()
+        self.young_accounts, self.old_accounts = set(), set()
         self.writes += 1
 
     def __len__(self) -> int:
@@ -161,6 +170,7 @@ class NewestCache:
         filled = memory.filled
         if replaced is None:
             filled += _ENTRY_OVERHEAD + len(key)
+            self.young_accounts.add(account_of(key))
         elif replaced[1] is not None:
             filled -= len(replaced[1])
         if entry[1] is not None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from shardforge.encoding.accounts import NOBODY, account_of
@@ -52,16 +52,13 @@ class RecentWrites:
         self._touched: list[set[bytes]] = [set()]
         """The accounts that were written to between the beginnings of flushes that have not ended, the newest last."""
 
-    def note(self, batch: Sequence[tuple[bytes, bytes | None]]) -> bool:
-        """Count a batch that has been written. Return whether it is time to call `close_segment`."""
+    def note(self, written: dict[bytes, int], count: int) -> bool:
+        """Count a batch of `count` writes by its bytes for each account. Return whether to call `close_segment`."""
         sizes, touched = self._open, self._touched[-1]
-        for key, value in batch:
-            at = user_key_at(key)
-            account = account_of(key, at) if at else NOBODY
+        for account, size in written.items():
             touched.add(account)
-            if value is not None:
-                sizes[account] = sizes.get(account, 0) + len(key) + len(value)
-        self._count += len(batch)
+            sizes[account] = sizes.get(account, 0) + size
+        self._count += count
         return self._count >= SEGMENT_WRITES
 
     def note_removed_span(self) -> None:

@@ -27,6 +27,7 @@ from shardforge.sql.replication.slots import SessionSlots
 from shardforge.sql.session.transaction import commit_key
 from shardforge.sql.subscriptions.applier import Applier
 from shardforge.storage.layout import DataDirectory
+from shardforge.storage.newest_cache import NewestCache
 from shardforge.txn.transaction import Transaction
 from tests.sim.mutation import mutated
 from tests.sim.seeds import assert_noticed
@@ -67,6 +68,10 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     "readers that ignore pending commits": (
         {"workload": "bank", "by": "in all accounts"},
         patch.object(PendingCommit, "hides_from", lambda *_: False),
+    ),
+    "a cache that forgets an index": (
+        {"workload": "bank", "minutes": 0.02, "by": "the cache is stale"},
+        mutated(NewestCache._add, "self.young_accounts.add(account_of(key))", "pass"),
     ),
     "intents that are not read": (
         {"workload": "bank", "streaming": True, "by": "in all accounts"},

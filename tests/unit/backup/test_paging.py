@@ -79,7 +79,7 @@ def test_pages_have_what_is_wanted_after_any_history(
             versions = [(key, now, pick.choice((None, b"", pick.randbytes(200)))) for key in sorted(keys)]
             engine.write([mvcc.put_version(*one) for one in versions])
             if seed % 2:  # the engines of older releases have no notes
-                engine.write(notes.writes(versions, []))
+                engine.write(notes.writes([key for key, _, _ in versions], now, []))
                 notes.written()
             if now == 30:
                 engine.delete_span(*mvcc.versions_of(key_of(first + 100), key_of(first + 150)))

@@ -21,7 +21,7 @@ def key_of(number: int) -> bytes:
 
 def commit(engine: MemoryEngine, notes: ChangeNotes, keys: list[bytes], at: int, *, is_noted: bool = True) -> None:
     versions = [(key, Timestamp(at), b"row") for key in keys]
-    writes = notes.writes(versions, []) if is_noted else []
+    writes = notes.writes(keys, at, []) if is_noted else []
     engine.write([*writes, *(mvcc.put_version(*version) for version in versions)])
     if is_noted:
         notes.written()
@@ -43,7 +43,7 @@ def test_no_change_is_missed(monkeypatch: pytest.MonkeyPatch, seed: int) -> None
         numbers = [pick.randrange(3000) for _ in range(pick.choice([0, 1, 1, 1, 3, 12]))]
         keys = [key_of(number) + b"\xff" * (number % 7) for number in numbers]
         if pick.random() < 0.1:  # a batch that is made and not written
-            notes.writes([(key, Timestamp(step), b"") for key in keys * 3], [])
+            notes.writes(keys * 3, step, [])
         commit(engine, notes, keys, step - pick.randrange(5), is_noted=step > 10 + 3 * seed)
         if pick.random() < 0.2:
             engine.flush()

@@ -14,6 +14,8 @@ import pytest
 
 from shardforge.errors import StorageError
 from shardforge.scheduler import sliced
+from shardforge.storage import mvcc
+from shardforge.storage.batches import Versions, pairs_of
 from shardforge.storage.engine import Engine, EngineClosedError, Outline
 from shardforge.storage.files import NoSpaceError
 from shardforge.storage.memory import MemoryEngine
@@ -532,3 +534,14 @@ def test_work_that_another_thread_stops_fails_as_if_it_had_come_later(tmp_path, 
     with pytest.raises(error):
         getattr(engine, work)(*arguments)
     engine.close()
+
+
+def test_versions_are_written_in_their_place_among_the_pairs_and_counted_by_index(engine: Engine) -> None:
+    indexes = [bytes(7) + b"\x01", bytes(7) + b"\x02"]
+    first, second, third = (b"r" + indexes[place] + name for place, name in ((0, b"a"), (1, b"b"), (0, b"c")))
+    written = Versions([(first, b"row"), (second, None), (third, b"")], 7)
+    batch = [written, (mvcc.version_key(third, 7), None), (mvcc.version_key(first, 8), None)]
+    engine.write([*batch, Versions([(first, b"new")], 8)])
+    expected = [mvcc.put_version(first, 8, b"new"), *pairs_of([written])[:2]]
+    assert list(engine.scan(b"v", b"w")) == expected
+    assert engine.tally(indexes, b"", b"\xff").sizes[1] == len(expected[2][0])

@@ -154,10 +154,10 @@ def test_a_copy_is_whole_though_a_compaction_ends_amid_it(tmp_path: Path, monkey
 
 def test_a_flush_covers_only_what_was_written_before_it_began() -> None:
     recent, [first, second] = RecentWrites(), [account_of(version(table, 0), 1) for table in (1, 2)]
-    recent.note([(version(1, 0), b"row")])
+    recent.note({first: 3}, 1)
     recent.begin_flush()  # this one fails
     covered = recent.begin_flush()
-    recent.note([(version(2, 0), None)])
+    recent.note({second: 0}, 1)
     assert not recent.are_flushed([first])
     recent.end_flush(covered)
     assert (recent.are_flushed([first]), recent.are_flushed([second])) == (True, False)

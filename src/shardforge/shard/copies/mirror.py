@@ -160,7 +160,7 @@ class Mirror(Copy):
             self.cache.clear()
             self.gaps.clear()
         self.cache.forget(self._behind)
-        self.gaps.wrote([(key, 0, b"") for key in self._behind])
+        self.gaps.wrote([(key, b"") for key in self._behind])
         # The owner may be amid its last batch.
         self._behind = {key: index for key, index in self._behind.items() if index > applied}
         self._behind_in_order = sorted(self._behind)

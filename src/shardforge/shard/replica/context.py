@@ -17,7 +17,8 @@ from shardforge.shard.replica.turns import Turns
 from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.shard.snapshot.transfer import PIECE_BYTES
 from shardforge.shard.transport.peers import Peers
-from shardforge.storage.newest_cache import CacheMemory
+from shardforge.storage.engine import Engine
+from shardforge.storage.newest_cache import CacheMemory, NewestCache
 
 if TYPE_CHECKING:
     from shardforge.shard.disk.files import Forked
@@ -39,6 +40,8 @@ class ReplicaOptions(NamedTuple):
     """The bytes of snapshots that a node fetches in a second, for all its replicas together."""
     scrub_rate: float = 0
     """The bytes that are read in a second to find damage. With 0, everything is read once a week."""
+    check_cache: Callable[[NewestCache, Engine, list[bytes]], None] | None = None
+    """The simulator's check after each batch. It gets the keys that the batch has written."""
 
 
 class LogCounters:

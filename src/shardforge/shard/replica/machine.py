@@ -36,10 +36,11 @@ from shardforge.shard.state.dirt import Dirt, dirt_of
 from shardforge.shard.state.ledger import ledger_of
 from shardforge.shard.state.weights import are_ordinary, assembles
 from shardforge.storage import mvcc
+from shardforge.storage.batches import Batch, size_of
 from shardforge.storage.change_notes import ChangeNotes
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Engine, Write
+from shardforge.storage.engine import Engine
 from shardforge.storage.file_sets import Export
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import NewestCache
@@ -94,6 +95,7 @@ class StateMachine:
         """The size of the intents' values, which are written once more when they are resolved."""
         self.files = files
         self._cache_memory = context.cache_memory
+        self._check_cache = context.options.check_cache
         self._clock = context.clock
         self._blocking = context.blocking
         self._released = False
@@ -206,8 +208,9 @@ class StateMachine:
         self._announce(application, index, writes)
         if application.has_pieces or _is_large(writes):  # a piece is synced
             # Readers run before `_written`. One that finds an intent gone must find its version, so it asks the engine.
-            self.cache.forget([version[0] for version in application.versions])
-            self.gaps.wrote(application.versions)
+            self.cache.forget(application.keys)
+            for versions in application.versions:
+                self.gaps.wrote(versions.writes)
             steps = self.engine.write_in_steps(writes)
             self.writing_in_steps = self.cache.is_paused = self.gaps.is_paused = True
             try:
@@ -221,9 +224,10 @@ class StateMachine:
         return outcomes
 
     def ordinary_run(self, entries: Sequence[Entry], start: int, proposals: Proposals) -> list[Sequence[Command]]:
-        """Return the commands of the small, ordinary entries from `start` on, which can share one batch.
+        """Return the commands of the ordinary entries from `start` on that can share one batch, which needs no task.
 
-        An entry that was proposed here has a batch of its own, and one that somebody awaits ends its batch.
+        A larger entry has a batch of its own, and so has one that was proposed here.
+        One that somebody awaits ends its batch.
         """
         run: list[Sequence[Command]] = []
         if self.engine.has_large_values:  # a Resolve may take long to read its intent
@@ -233,7 +237,7 @@ class StateMachine:
             entry = entries[place]
             size += len(entry.data)
             own = proposals.at(entry.index) is not None
-            if size > RUN_BYTES or entry.kind is not EntryKind.NORMAL or (own and run):
+            if size > (RUN_BYTES if run else STEP_BYTES) or entry.kind is not EntryKind.NORMAL or (own and run):
                 break
             if entry.term != entries[start].term:  # all replicas have to note the same end of a term
                 break
@@ -276,10 +280,10 @@ class StateMachine:
             self.engine.write_ahead(fragment.target, fragment.number, fragment.data)
         return outcomes
 
-    def _batch(self, application: Application, index: int) -> list[Write]:
+    def _batch(self, application: Application, index: int) -> Batch:
         """Return the finished batch, with the notes of its changed keys and of its term."""
         writes = application.finish(index)
-        for write in self.notes.writes(application.versions, application.stretches):
+        for write in self.notes.writes(application.keys, application.newest, application.stretches):
             writes.insert(1, write)  # before any large value, as `finish` explains
         if application.term != self._stamped_term:
             stamp = application.first_timestamp()
@@ -287,15 +291,15 @@ class StateMachine:
                 writes.insert(1, write)
         return writes
 
-    def _announce(self, application: Application, index: int, writes: Sequence[Write]) -> None:
+    def _announce(self, application: Application, index: int, writes: Batch) -> None:
         """Tell the watcher of a batch before the engine takes it. So no mirror can get what it has not heard of."""
         if self.watcher is None:
             return
         if application.files or application.merged or application.divided is not None:
             self.watcher.end()
         else:
-            size = _size_of(writes) + WRITE_BYTES * len(writes)
-            self.watcher.writing(index, [version[0] for version in application.versions], size)
+            count = len(writes) - len(application.versions) + len(application.keys)
+            self.watcher.writing(index, application.keys, size_of(writes) + WRITE_BYTES * count)
 
     def _end_watch(self) -> None:
         if self.watcher is not None:
@@ -326,16 +330,14 @@ class StateMachine:
         if application.files:  # cache and gaps may have noted that the files' keys have no rows
             self.cache.clear()
             self.gaps.clear()
-        if application.versions:
-            self.gaps.wrote(application.versions)
-        if application.is_bulk:
-            self.cache.wrote_many(application.versions)
-        else:
-            for key, timestamp, value in application.versions:
-                self.cache.wrote(key, timestamp, value)
+        for versions in application.versions:
+            self.gaps.wrote(versions.writes)
+            self.cache.wrote(versions, adds=not application.is_bulk)
         for key, target in application.assembled:
             self.cache.forget((key,))
             self.engine.end_ahead(target)
+        if self._check_cache is not None:
+            self._check_cache(self.cache, self.engine, application.keys)
         if self._moments:
             for seen in self._moments.pop(index, ()):
                 seen()
@@ -453,13 +455,5 @@ class StateMachine:
         await run_preemptible(on_thread, self.engine.close)  # it may wait for a compaction
 
 
-def _is_large(writes: Sequence[Write]) -> bool:
-    return _size_of(writes) > STEP_BYTES
-
-
-def _size_of(writes: Sequence[Write]) -> int:
-    size = 0
-    for _, value in writes:
-        if value is not None:
-            size += len(value)
-    return size
+def _is_large(writes: Batch) -> bool:
+    return size_of(writes) > STEP_BYTES

@@ -68,6 +68,7 @@ from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.shard.state.dirt import UNKNOWN, Dirt
 from shardforge.shard.state.ledger import Ledger, ledger_of, put_ledger
 from shardforge.storage import mvcc, neighbours
+from shardforge.storage.batches import Versions
 from shardforge.storage.change_notes import Stretch
 from shardforge.storage.engine import Engine, Outline, Write
 
@@ -111,6 +112,10 @@ def _absorbed(command: Absorb) -> list[Stretch]:
     return found
 
 
+def _is_in(spans: Sequence[tuple[bytes, bytes]], key: bytes) -> bool:
+    return any(low <= key < high for low, high in spans)
+
+
 class Application:
     """One entry being applied: the engine batch it makes, and what readers must learn from it.
 
@@ -148,13 +153,18 @@ class Application:
         self.merge_attempt, self.number, self.refused = before.merge_attempt, before.number, before.refused
         self._intents: dict[bytes, bytes | None] = {}
         self._records: dict[tuple[bytes, TxnId], bytes | None] = {}
-        self.batch: list[Write] = []
+        self.batch: list[Write | Versions] = []
         self.cleared: list[tuple[bytes, bytes]] = []
         """The spans of the engine to empty before the batch is written. Emptying them again changes nothing."""
         self.files: list[Ingest] = []
         """The files to link into the engine before the batch is written. Linking them again changes nothing."""
         self.has_pieces = False
-        self.versions: list[tuple[bytes, Timestamp, bytes | None]] = []
+        self.versions: list[Versions] = []
+        """The parts of `batch` that are versions."""
+        self.keys: list[bytes] = []
+        """The user keys of those versions."""
+        self.newest = 0
+        """The newest of their timestamps."""
         self.stretches: list[Stretch] = []
         """The versions that this entry brings besides `versions`: in files, or from another shard."""
         self.is_bulk = False
@@ -178,7 +188,7 @@ class Application:
             return Outcome.REFUSED
         return _APPLY[type(command)](self, command)
 
-    def finish(self, index: int) -> list[Write]:
+    def finish(self, index: int) -> list[Write | Versions]:
         """The batch, with the applied state in it."""
         # RocksDB copies a batch when it grows, so what is small comes before a large value.
         self.batch.insert(0, mvcc.put_applied(encode_applied(self.state(index))))
@@ -191,7 +201,7 @@ class Application:
     def first_timestamp(self) -> int:
         """The timestamp of the batch's first version, or 0 if it has none."""
         if self.versions:
-            return self.versions[0][1]
+            return self.versions[0].timestamp
         return self.stretches[0][0] if self.stretches else 0
 
     def _holds(self, writes: Sequence[KeyValue]) -> bool:
@@ -215,9 +225,8 @@ class Application:
         if command.term != self._named or not self._holds(command.writes):
             return Outcome.REFUSED
         timestamps = command.timestamps
-        for place, (key, value) in enumerate(command.writes):
-            self.batch.append(mvcc.put_version(key, timestamps[place], value))
-            self.versions.append((key, timestamps[place], value))
+        for place, write in enumerate(command.writes):
+            self._add(Versions([write], timestamps[place]))
         self.batch.append(command.receipt)
         self.dirt = self.dirt.after_writes(command.writes, self.batch)
         return Outcome.APPLIED
@@ -393,7 +402,7 @@ class Application:
             return Outcome.REFUSED
         if command.first:
             spans = mvcc.everything_of(span.start, span.end)
-            self.batch = [write for write in self.batch if not any(low <= write[0] < high for low, high in spans)]
+            self.batch = [part for part in self.batch if isinstance(part, Versions) or not _is_in(spans, part[0])]
             self.cleared += spans
         self.batch += command.pairs
         self.stretches += _absorbed(command)
@@ -495,11 +504,18 @@ class Application:
         return Outcome.APPLIED
 
     def _put_versions(self, writes: Sequence[KeyValue], timestamp: Timestamp) -> None:
-        put_version = mvcc.put_version
-        self.is_bulk = self.is_bulk or len(writes) > COMMITTED_KEYS_MANY
-        self.batch += [put_version(key, timestamp, value) for key, value in writes]
-        self.versions += [(key, timestamp, value) for key, value in writes]
-        self.dirt = self.dirt.after_writes(writes, self.batch)
+        if writes:
+            self.is_bulk = self.is_bulk or len(writes) > COMMITTED_KEYS_MANY
+            versions = Versions(writes, timestamp)
+            self._add(versions)
+            self.dirt = self.dirt.after_writes(versions.writes, self.batch)
+
+    def _add(self, versions: Versions) -> None:
+        self.batch.append(versions)
+        self.versions.append(versions)
+        self.newest = max(self.newest, versions.timestamp)
+        for key, _ in versions.writes:
+            self.keys.append(key)
 
     def _record(self, anchor: bytes, txn: TxnId) -> bytes | None:
         place = (anchor, txn)

@@ -18,6 +18,7 @@ from shardforge import limits
 from shardforge.encoding.keys import prefix_end
 from shardforge.ids import Bounds
 from shardforge.storage import mvcc
+from shardforge.storage.batches import Versions
 from shardforge.storage.engine import Reader, Write
 
 PREFIXES_MAX: Final = limits.declare(__name__, "PREFIXES_MAX", 1024, small=4)
@@ -76,7 +77,7 @@ class Dirt:
                 found.append((low, high))
         return found
 
-    def after_writes(self, writes: Sequence[tuple[bytes, bytes | None]], batch: list[Write]) -> Dirt:
+    def after_writes(self, writes: Sequence[tuple[bytes, bytes | None]], batch: list[Write | Versions]) -> Dirt:
         """Return the dirt after these writes. What the engine must store of the change is added to `batch`."""
         if self.number:
             lengths, settled, latest = self.lengths, self._settled, self._latest
@@ -86,11 +87,11 @@ class Dirt:
                     return self._with([write[0] for write in writes], False, batch)
         return self
 
-    def widened(self, prefixes: Sequence[bytes], batch: list[Write]) -> Dirt:
+    def widened(self, prefixes: Sequence[bytes], batch: list[Write | Versions]) -> Dirt:
         """Return the dirt that also covers these prefixes, and add the change to `batch`."""
         return self._with(prefixes, True, batch) if self.number and prefixes else self
 
-    def _with(self, prefixes: Sequence[bytes], are_wide: bool, batch: list[Write]) -> Dirt:
+    def _with(self, prefixes: Sequence[bytes], are_wide: bool, batch: list[Write | Versions]) -> Dirt:
         lengths = self.lengths
         new = _cut(prefixes, lengths) - self._settled - self._latest
         settled, latest = self._settled, self._latest | new
@@ -106,7 +107,7 @@ class Dirt:
         batch += _stored(self.number, new, b"")
         return Dirt(self.number, self.older, settled, lengths, self.is_wide or are_wide, latest)
 
-    def aged(self, clean: bool, batch: list[Write]) -> Dirt:
+    def aged(self, clean: bool, batch: list[Write | Versions]) -> Dirt:
         """Return the dirt without its older generation, or without both if `clean`, and add the change to `batch`."""
         if self.number:
             batch += _stored(self.number - 1, self.older, None)

@@ -16,6 +16,7 @@ from typing import Final
 import rocksdict
 
 from shardforge.scheduler import sliced
+from shardforge.storage.batches import Batch, Versions, pairs_of, size_of
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, EngineError, Removals, Write
@@ -37,6 +38,7 @@ from shardforge.storage.rocksdb.large_values import (
     stub_in_steps,
 )
 from shardforge.storage.rocksdb.memory import ROOMY, SharedMemory
+from shardforge.storage.rocksdb.native_batch import NativeBatch
 from shardforge.storage.rocksdb.options import PROPERTIES, options_of
 from shardforge.storage.rocksdb.piece_files import PIECES, PIECES_END
 from shardforge.storage.rocksdb.reader import RocksReader, closed_get
@@ -59,16 +61,12 @@ _LOGGED: Final = _write_options(logged=True)
 _UNLOGGED: Final = _write_options(logged=False)
 
 
-def _prepared(batch: Sequence[Write]) -> rocksdict.WriteBatch:
-    """RocksDB's copy of a batch."""
-    writes = rocksdict.WriteBatch(raw_mode=True)
-    put, delete = writes.put, writes.delete
-    for key, value in batch:
-        if value is None:
-            delete(key)
-        else:
-            put(key, value)
-    return writes
+def _is_plain(batch: Batch) -> bool:
+    """Whether a batch has no large value and no piece of a file."""
+    for part in batch:
+        if not isinstance(part, Versions) and part[0].startswith(PIECES):
+            return False
+    return size_of(batch) <= sliced.PIECE
 
 
 class RocksEngine(RocksReader):
@@ -119,16 +117,20 @@ class RocksEngine(RocksReader):
                 self.close()
                 raise
 
-    def write(self, batch: Sequence[Write]) -> None:
+    def write(self, batch: Batch) -> None:
         """Apply all of `batch`, in order, at once."""
+        if not self._large and not self._large.ahead and _is_plain(batch):
+            self._write(NativeBatch(batch))
+            return
         for _ in self.write_in_steps(batch):
             pass
 
-    def write_in_steps(self, batch: Sequence[Write]) -> Iterator[None]:
+    def write_in_steps(self, batch: Batch) -> Iterator[None]:
         """Like `write`, with a step for each piece of a large value, and one before the last."""
-        if not any(key.startswith(PIECES) for key, _ in batch):
-            return self._steps(batch)
-        return self._steps_with_pieces(batch)
+        pairs = pairs_of(batch)
+        if not any(key.startswith(PIECES) for key, _ in pairs):
+            return self._steps(pairs)
+        return self._steps_with_pieces(pairs)
 
     def _steps_with_pieces(self, batch: Sequence[Write]) -> Iterator[None]:
         pieces = self._pieces
@@ -151,21 +153,20 @@ class RocksEngine(RocksReader):
                 continue
             stub = stubs[place] = yield from stub_in_steps(value)
             for piece in pieces_of(key, value, stub):
-                self._write(_prepared([piece]), [piece])
+                self._write(NativeBatch([piece]))
                 yield
         if self._large.ahead:
             stubs.update(self._large.stubs_ahead(batch))
         if stubs or self._large:
             batch = self._large.batch(batch, stubs)
-        writes = _prepared(batch)
+        native = NativeBatch(batch)
         if size > sliced.PIECE:
             yield
-        self._write(writes, batch)
+        self._write(native)
 
     def write_ahead(self, key: bytes, number: int, data: bytes) -> None:
         """Write a piece of the large value that `key` is about to get. Nobody sees it yet."""
-        batch = self._large.piece_ahead(key, number, data)
-        self._write(_prepared(batch), batch)
+        self._write(NativeBatch(self._large.piece_ahead(key, number, data)))
 
     def written_ahead(self, key: bytes, pieces: int) -> bytes | None:
         """Return the stub that stands for the large value of `key` in a batch, or None if pieces are missing."""
@@ -175,30 +176,28 @@ class RocksEngine(RocksReader):
     def end_ahead(self, key: bytes | None) -> None:
         """Remove the pieces that have not become the value of `key`, or of any key if that is None."""
         for ended in [one for one in self._large.ahead if key in (one, None)]:
-            batch: list[Write] = [(AHEAD + ended, None)]
-            writes = _prepared(batch)
+            native = NativeBatch([(AHEAD + ended, None)])
             unused = self._large.end_ahead(ended)
             if unused is not None:
-                writes.delete_range(*unused)
+                native.writes.delete_range(*unused)
                 self._cleared += 1
-            self._write(writes, batch)
+            self._write(native)
 
     def delete_span(self, start: bytes, end: bytes) -> None:
         """Remove every key of the span, by one range tombstone."""
-        writes = rocksdict.WriteBatch(raw_mode=True)
-        writes.delete_range(start, end)
+        native = NativeBatch([])
+        native.writes.delete_range(start, end)
         if self._large or self._large.ahead:
             for span in self._large.forget(start, end):
-                writes.delete_range(*span)
+                native.writes.delete_range(*span)
         self._cleared += 1
-        self._write(writes, [])
+        self._write(native)
         self._recent.note_removed_span()
 
-    def _write(self, writes: rocksdict.WriteBatch, batch: Sequence[Write]) -> None:
-        """Write RocksDB's copy of a batch."""
+    def _write(self, native: NativeBatch) -> None:
         self._is_writing = True
         try:
-            self._database.write(writes, _LOGGED if self._logged else _UNLOGGED)
+            self._database.write(native.writes, _LOGGED if self._logged else _UNLOGGED)
         except Exception as error:
             if self._logged:  # a failed write to the log stops RocksDB without being counted, so `write_rate` must ask
                 self._logged, self._errors = False, -1
@@ -206,7 +205,8 @@ class RocksEngine(RocksReader):
         finally:
             self._cursors = []
             self._is_writing = False
-        if self._recent.note(batch):  # only now, or a flush on another thread might seem to cover it
+        # It is noted only now, or a flush on another thread might seem to cover it.
+        if self._recent.note(native.sizes, native.count):
             self._recent.close_segment(self._unflushed_entries())
         self._shared.relieve()
 

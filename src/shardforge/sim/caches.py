@@ -1,0 +1,29 @@
+"""Compares a replica's row cache with its engine after each batch. A stale entry would lose an update."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from shardforge.storage import mvcc
+from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import Engine, Outline
+from shardforge.storage.memory import MemoryEngine
+from shardforge.storage.newest_cache import ABSENT, NewestCache
+from shardforge.storage.rocksdb.large_values import is_stub
+
+
+def check_cache(cache: NewestCache, engine: Engine, keys: Sequence[bytes]) -> None:
+    """Raise AssertionError if the cache has another version of a written key than the engine's newest."""
+    if isinstance(engine, MemoryEngine) and engine.spoiled:  # the product is to find that damage, and not this check
+        return
+    for key in keys:
+        cached = cache.young.get(key) or cache.old.get(key)
+        if cached is None:
+            continue
+        try:
+            stored = mvcc.newest_entry(Outline(engine), key)
+        except DamageError:
+            return
+        is_collected = cached[1] is None and stored == ABSENT
+        is_large = cached[0] == stored[0] and is_stub(stored[1])
+        assert cached == stored or is_collected or is_large, f"the cache is stale at {key.hex()}"
