@@ -1,5 +1,6 @@
 """Versions over either engine against a dictionary; the cache against the engine."""
 
+import random
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing
@@ -15,6 +16,7 @@ from shardforge.scheduler import sliced
 from shardforge.storage import mvcc
 from shardforge.storage.batches import Versions
 from shardforge.storage.engine import Engine
+from shardforge.storage.garbage_walk import GarbageWalk
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.newest_cache import ABSENT, CacheMemory, NewestCache
 from shardforge.storage.rocksdb.engine import RocksEngine
@@ -167,12 +169,35 @@ def test_garbage_is_what_no_reader_from_the_horizon_on_sees(
         assert touched == {key for key, time in model if (key, time, model[key, time]) not in expected}
 
 
+def garbage_of(engine: Engine, keys: list[bytes], horizon: int) -> list[bytes]:
+    with closing(GarbageWalk(engine, horizon)) as walk:
+        return [version for key in keys for version in walk.garbage_of(key)]
+
+
 @settings(max_examples=40)
 @given(model=WRITES, horizon=TIMES)
 def test_the_garbage_of_each_key_is_that_of_the_span(rocks: RocksEngine, model: Model, horizon: int) -> None:
     for engine in engines(rocks, model):
-        found = [version for key in KEYS for version in mvcc.garbage_of(engine, key, horizon)]
-        assert found == mvcc.garbage(engine, b"", b"\xff", horizon).keys
+        assert garbage_of(engine, KEYS, horizon) == mvcc.garbage(engine, b"", b"\xff", horizon).keys
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_walk_that_gives_up_finds_the_same_garbage(tmp_path: Path, seed: int) -> None:
+    pick, keys = random.Random(seed), [b"k%03d" % number for number in range(60)]
+    with closing(RocksEngine(tmp_path / "data", SHARED)) as engine:
+        for key in keys:
+            versions = [
+                mvcc.put_version(key, at, pick.choice((None, b"row"))) for at in range(1, pick.randrange(1, 50))
+            ]
+            engine.write(versions)
+            first = pick.randrange(50)
+            engine.write([(version, None) for version, _ in versions[first : first + pick.choice((0, 3, 20, 50))]])
+        if seed % 4 == 3:  # no iterator gives up until the next flush
+            engine.delete_span(*mvcc.versions_of(keys[20], keys[25]))
+        for horizon in (5, 25, 50):
+            wanted = sorted(pick.sample(keys, pick.choice((10, 50))))
+            expected = [one for one in mvcc.garbage(engine, b"", b"\xff", horizon).keys if mvcc.key_of(one) in wanted]
+            assert garbage_of(engine, wanted, horizon) == expected
 
 
 def test_a_tombstone_goes_with_a_version_behind_many_removed_ones(tmp_path: Path) -> None:
@@ -180,7 +205,7 @@ def test_a_tombstone_goes_with_a_version_behind_many_removed_ones(tmp_path: Path
         versions = [mvcc.put_version(KEYS[0], at, None if at == 100 else b"row") for at in range(100, 0, -1)]
         engine.write(versions)
         engine.write([(key, None) for key, _ in versions[1:-1]])
-        assert mvcc.garbage_of(engine, KEYS[0], 100) == [versions[0][0], versions[-1][0]]
+        assert garbage_of(engine, KEYS[:1], 100) == [versions[0][0], versions[-1][0]]
 
 
 def test_intents_and_records_are_found_by_span() -> None:

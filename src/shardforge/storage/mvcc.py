@@ -501,40 +501,6 @@ class Garbage(NamedTuple):
     """The number of pairs that were looked at."""
 
 
-def garbage_of(engine: Engine, key: bytes, horizon: int) -> list[bytes]:
-    """Return the engine's keys that `garbage` finds of one key.
-
-    It borrows the engine's kept iterator and reads no values. Only amid many removed keys does it open an iterator.
-    """
-    if engine.has_large_values:  # a walk may have no bound then, and would step over all removed keys behind this one
-        return garbage(Outline(engine), key, key + b"\x00", horizon).keys
-    found = _walk_garbage(engine, key, horizon, False)
-    if found is None:
-        found = _walk_garbage(engine, key, horizon, True)
-    assert found is not None, "a thorough walk never gives up"
-    return found
-
-
-def _walk_garbage(engine: Engine, key: bytes, horizon: int, thorough: bool) -> list[bytes] | None:
-    """Return None if the walk gives up: a tombstone must not go without all the versions that it hides."""
-    prefix = b"v" + key
-    end = prefix + _AFTER_OLDEST
-    walk = engine.walk(end, thorough=thorough)
-    try:
-        walk.seek(prefix + newest_suffix(horizon), end, False)
-        seen: list[bytes] = []
-        at: bytes | None = walk.key()
-        while at is not None and at < end:
-            seen.append(at)
-            walk.next()
-            at = walk.key()
-        if at is None and walk.gave_up():
-            return None
-        return seen[1:] if seen and is_row(seen[0]) else seen
-    finally:
-        walk.close()
-
-
 def garbage(
     reader: Reader,
     start: bytes,

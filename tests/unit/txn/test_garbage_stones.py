@@ -42,7 +42,7 @@ class Table:
 
     async def collected(self):
         """The versions that are left when nothing more is due."""
-        while self.shard.garbage or self.garbage.collect():
+        while self.shard.garbage or self.garbage._ripe or self.garbage.collect():
             self.garbage.collect()
             await self.shard.ordered(garbage.Collect(()))
         await self.shard.ordered(garbage.Collect(()))

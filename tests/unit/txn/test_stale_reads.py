@@ -235,7 +235,7 @@ def test_a_dropped_table_is_gone_though_its_deletion_was_collected():
         assert host is not None
         collected = asyncio.get_running_loop().create_future()
         now = (await closed_now(controller.services)).timestamp
-        versions = mvcc.garbage_of(host.meta.machine.engine, key, now)
+        versions = mvcc.garbage(host.meta.machine.engine, key, key + b"\x00", now).keys
         assert len(versions) >= 2
         host.meta.propose(Collect(versions, Timestamp(now + 1)), collected.set_result)
         await collected

@@ -6,6 +6,7 @@ snapshot in the cluster and, while the queue is short, the retention time. A `sw
 know: versions from before this node led the shard, those that very large transactions have replaced, and those of a
 queue that has grown too long. It reads only the shard's dirty spans (`shard/state/dirt.py`).
 
+Entries that have passed the horizon are *ripe*. They are collected in the order of their keys, on one iterator.
 Where much is collected, a few entries are put off, as stepping stones (`shard/leader/sweep.py`).
 The horizon follows the last timestamp. So in an idle cluster the collector allocates one when garbage has come of age.
 
@@ -20,8 +21,10 @@ import logging
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import closing
 from functools import partial
 from itertools import islice
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from shardforge import limits
@@ -32,12 +35,13 @@ from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import due, free_tree_later, run_or_decline
 from shardforge.shard.leader.dirt_watch import DirtWatch
-from shardforge.shard.leader.sweep import STONES_US, Sweep, is_stone
+from shardforge.shard.leader.sweep import STONES, STONES_US, Sweep
 from shardforge.shard.locks.pending import Pending
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.state.command import Collect, KeyValue, Outcome
 from shardforge.storage import mvcc
 from shardforge.storage.engine import EngineClosedError
+from shardforge.storage.garbage_walk import GarbageWalk
 
 if TYPE_CHECKING:
     from shardforge.shard.leader.leader import Leader
@@ -58,6 +62,8 @@ STONES_MAX = limits.declare(__name__, "STONES_MAX", 40_000, small=10)
 FOLLOWERS_US = 5_000_000
 """Nor do the last few seconds, which other nodes read at closed timestamps."""
 SORTED_A_TURN = limits.declare(__name__, "SORTED_A_TURN", 4000, small=5)
+RIPE_MAX = limits.declare(__name__, "RIPE_MAX", 8000, small=12)
+"""So many ripe entries are sorted by their keys at once."""
 SWEEP_PAIRS = limits.declare(__name__, "SWEEP_PAIRS", 2000, small=20)
 SWEEP_PAUSE_SECONDS = 0.1
 """Between two steps of a sweep that finds little."""
@@ -125,6 +131,9 @@ class GarbageCollector:
         self._lacks_space_here = lacks_space
         self._unsorted: list[deque[Superseded]] = []
         """The queues of earlier tenures. They may have millions of entries, so `collect` sorts a few."""
+        self._ripe: dict[ShardId, list[Superseded]] = {}
+        """The entries that have left each shard's queue, the smallest key last. No list is empty."""
+        self._keys_taken = 0
         self._stones: deque[tuple[Timestamp, Superseded]] = deque()
         """The versions whose collection was put off, and until when."""
         self._needless_stones = 0
@@ -161,6 +170,7 @@ class GarbageCollector:
         self._forget_sweeps(leader.replica.id)
         self._watches.pop(leader.replica.id, None)
         self._to_forget.discard(leader)
+        leader.garbage.extendleft(self._ripe.pop(leader.replica.id, ()))
         if leader.replica.led_term:
             self._unsorted.append(leader.garbage)
         else:
@@ -185,7 +195,7 @@ class GarbageCollector:
     def __len__(self) -> int:
         """How many versions are known to become garbage."""
         queues = [leader.garbage for leader in self._led.values()]
-        return sum(map(len, queues + self._unsorted)) + len(self._stones)
+        return sum(map(len, queues + self._unsorted)) + sum(map(len, self._ripe.values())) + len(self._stones)
 
     def horizon(self, *, retained: bool = True) -> Timestamp:
         """No reader, now or later, reads below it."""
@@ -203,13 +213,20 @@ class GarbageCollector:
         self._bound_queues()
         total = 0
         horizon = self.horizon(retained=not self._lacks_space())
-        for leader in list(self._led.values()):
-            if not leader.open or not leader.garbage:
+        for shard, leader in list(self._led.items()):
+            if not leader.open or not (leader.garbage or shard in self._ripe):
                 continue
-            limit = self.horizon(retained=False) if len(leader.garbage) > QUEUE_MAX else horizon
-            if leader.garbage[0].since > limit:
+            is_long = len(leader.garbage) + len(self._ripe.get(shard, ())) > QUEUE_MAX
+            limit = self.horizon(retained=False) if is_long else horizon
+            ripe = self._ripe.get(shard) or _sorted_ripe(leader, limit)
+            if not ripe or ripe[-1].since > limit:  # a reader of the past may have moved the horizon back
                 continue
-            keys = run_or_decline(self._take, leader, leader.garbage, limit)
+            self._ripe[shard] = ripe
+            try:
+                keys = run_or_decline(self._take, leader, ripe, limit)
+            finally:
+                if not ripe:
+                    del self._ripe[shard]
             if keys:
                 total += len(keys)
                 leader.defer(
@@ -240,21 +257,13 @@ class GarbageCollector:
         shard, span = leader.replica.id, leader.descriptor.span
         if leader.unqueued_until or leader in self._sweeping or shard in self._unswept or shard in self._with_stones:
             return True
-        if self._unsorted or leader.closed_below(until) < until:
+        if self._unsorted or shard in self._ripe or leader.closed_below(until) < until:
             return True
         # Entries are only about in order. One that is overlooked is collected all the same, unless the tenure ends.
         for entry in islice(leader.garbage, SORTED_A_TURN):
             if entry.since <= until:
                 return True
         return any(entry.since <= until and entry.key in span for _, entry in self._stones)
-
-    def _put_off(self, entry: Superseded) -> bool:
-        """Whether the entry is to be a stone, which it is from now on."""
-        if entry.stone or not is_stone(entry.key, entry.since) or self._lacks_space():
-            return False
-        entry.stone = True
-        self._stones.append((Timestamp(self._oracle.last + STONES_US), entry))
-        return True
 
     def _lift_stones(self) -> None:
         stones, lifted = self._stones, deque[Superseded]()
@@ -280,23 +289,28 @@ class GarbageCollector:
             if place >= 0 and entry.key < leaders[place].descriptor.span.end:
                 leaders[place].garbage.appendleft(entry)
 
-    def _take(self, leader: Leader, queue: deque[Superseded], horizon: Timestamp) -> list[bytes]:
-        keys: list[bytes] = []
-        much = len(queue) > QUEUE_MAX
-        for looked in range(KEYS_PER_COMMAND):
-            if not queue or queue[0].since > horizon or (looked and due()):  # beside a large value a look takes long
-                break
-            if _is_unresolved(leader.pending, queue[0]):
-                break
-            entry = queue.popleft()
-            if much and self._put_off(entry):
-                continue
-            key, version = entry.key, entry.version
-            if version is not None:
-                keys.append(mvcc.put_version(key, version, b"")[0])
-            else:
-                keys += mvcc.garbage_of(leader.engine, key, horizon)
-        return keys
+    def _take(self, leader: Leader, ripe: list[Superseded], horizon: Timestamp) -> list[bytes]:
+        """Take the next ripe entries, and return the engine's keys of their garbage, in order."""
+        leaves_stones = len(leader.garbage) + len(ripe) > QUEUE_MAX and not self._lacks_space()
+        keys: set[bytes] = set()
+        key = looked_up = b""
+        with closing(GarbageWalk(leader.engine, horizon)) as walk:
+            for taken in range(KEYS_PER_COMMAND):
+                if not ripe or ripe[-1].since > horizon or (taken and due()):  # beside a large value a look takes long
+                    break
+                entry = ripe.pop()
+                if entry.key != key:
+                    key = entry.key
+                    self._keys_taken += 1
+                if leaves_stones and not self._keys_taken % STONES and not entry.stone:
+                    entry.stone = True
+                    self._stones.append((Timestamp(self._oracle.last + STONES_US), entry))
+                elif entry.version is not None:
+                    keys.add(mvcc.version_key(key, entry.version))
+                elif key != looked_up:
+                    looked_up = key
+                    keys.update(walk.garbage_of(key))
+        return sorted(keys)
 
     def jobs(self) -> list[Job]:
         """The jobs that remove queued garbage, and that search for the rest."""
@@ -311,8 +325,13 @@ class GarbageCollector:
             self._ticked_us = self._now_us()
             self._tick()
         self._age_dirt()
-        while self.collect() or self._unsorted:
+        while self.collect() or self._unsorted or self._has_ripe():
             await self._clock.sleep(PAUSE_SECONDS)
+
+    def _has_ripe(self) -> bool:
+        """Whether `collect` can go on, although its last entries may have named nothing."""
+        horizon = self.horizon()
+        return any(self._led[shard].open and ripe[-1].since <= horizon for shard, ripe in self._ripe.items())
 
     def _tick(self) -> None:
         """Note what waits for the horizon or for compactions, and move the horizon of an idle cluster."""
@@ -447,6 +466,16 @@ class GarbageCollector:
             self._watches[shard].swept = whole_until
         if leader.open and crowded and (sweep.left_stones or leader.unqueued_until):
             self._crowded.add(shard)
+
+
+def _sorted_ripe(leader: Leader, horizon: Timestamp) -> list[Superseded]:
+    """Take the first ripe entries from a leader's queue, and sort them so that the smallest key comes last."""
+    queue = leader.garbage
+    ripe: list[Superseded] = []
+    while queue and len(ripe) < RIPE_MAX and queue[0].since <= horizon and not _is_unresolved(leader.pending, queue[0]):
+        ripe.append(queue.popleft())
+    ripe.sort(key=attrgetter("key"), reverse=True)
+    return ripe
 
 
 def _are_too_long(lengths: list[int]) -> bool:

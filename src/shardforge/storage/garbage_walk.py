@@ -1,0 +1,63 @@
+"""Finds the garbage of single keys that come in ascending order, on one iterator. PURE.
+
+Invariant: a tombstone is never named without all the versions that it hides.
+"""
+
+from __future__ import annotations
+
+from typing import Final, final
+
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Engine, Outline, Walk
+
+_AFTER_OLDEST: Final = b"\xff" * 9
+_VERSIONS_END: Final = b"w"
+
+
+@final
+class GarbageWalk:
+    """A look at the engine's present state. It reads no values, and nobody may write before it is closed."""
+
+    def __init__(self, engine: Engine, horizon: int) -> None:
+        self._engine = engine
+        self._horizon = horizon
+        self._seen = mvcc.newest_suffix(horizon)
+        self._walk = engine.walk(_VERSIONS_END)
+        self._here: bytes | None = None
+        """The first pair behind the last key's versions, if that is known."""
+
+    def garbage_of(self, key: bytes) -> list[bytes]:
+        """Return the engine's keys that `mvcc.garbage` finds of a key, which lies behind all earlier ones."""
+        engine = self._engine
+        if engine.has_large_values:  # a walk may have no bound then, and would step over all removed keys behind it
+            return mvcc.garbage(Outline(engine), key, key + b"\x00", self._horizon).keys
+        start, end = b"v" + key + self._seen, b"v" + key + _AFTER_OLDEST
+        # A walk with a bound never gives up, so it would step over all removed keys behind this one too.
+        found = self._versions(self._walk, start, end) if self._walk.bound is None else None
+        if found is None:
+            thorough = engine.walk(end, thorough=True)
+            try:
+                found = self._versions(thorough, start, end)
+            finally:
+                thorough.close()
+                self._here = None
+        assert found is not None, "a thorough walk never gives up"
+        return found[1:] if found and mvcc.is_row(found[0]) else found
+
+    def _versions(self, walk: Walk, start: bytes, end: bytes) -> list[bytes] | None:
+        """Return the keys of a span, or None if the walk gives up. A key that follows the last one needs no seek."""
+        here = self._here
+        if here is None or here < start:
+            walk.seek(start, end, False)
+            here = walk.key()
+        found: list[bytes] = []
+        while here is not None and here < end:
+            found.append(here)
+            walk.next()
+            here = walk.key()
+        self._here = here
+        return None if here is None and walk.gave_up() else found
+
+    def close(self) -> None:
+        """Give the iterator back."""
+        self._walk.close()
