@@ -128,6 +128,7 @@ class Store:
             "commit_marks": len(commits),
             "intents": sum(len(commit.keys) for commit in commits if commit.anchor),
             "garbage_versions_waiting": len(leaders.garbage),
+            "garbage_retention_seconds": leaders.garbage.kept_us // 1_000_000,
             "garbage_versions_collected_total": leaders.garbage.collected,
             "orphans_resolved_total": leaders.counters.orphans_resolved,
         }

@@ -232,6 +232,23 @@ def test_spans_stay_dirty_and_the_queue_stays_short_while_an_old_snapshot_lasts(
     play(scene)
 
 
+@pytest.mark.parametrize("overdue", [10 * ROWS, ROWS], ids=["queued", "swept"])
+def test_the_retention_is_kept_however_much_is_written(monkeypatch, overdue):
+    async def scene(cluster, client):
+        reader = await cluster.session(1)
+        moment = await client.value("SELECT now()::text")
+        await reader.run(f"SET shardforge.as_of_system_time = '{moment}'")
+        for _ in range(RETENTION - 1):
+            await client.run("UPDATE t SET n = n + 1")
+            await asyncio.sleep(1)
+            assert await reader.value("SELECT sum(n) FROM t") == 0
+        await until(lambda: versions(cluster) == ROWS, 3 * RETENTION)
+
+    monkeypatch.setattr(garbage, "QUEUE_MAX", 50)
+    monkeypatch.setattr(garbage, "OVERDUE_MAX", overdue)
+    play(scene)
+
+
 @pytest.mark.parametrize("broken", [False, True])
 def test_spans_are_not_forgotten_before_their_garbage_is_collected(looked, monkeypatch, broken):
     async def scene(cluster, client):

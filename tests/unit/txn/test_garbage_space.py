@@ -14,16 +14,20 @@ from tests.inprocess import run, session_of
 KEYS = [b"r\x00file%03da" % number for number in range(100)]
 
 
-async def test_old_versions_give_way_to_a_full_disk(node):
+async def test_old_versions_give_way_to_a_full_disk(node, caplog):
     session, garbage = session_of(node), node.services.leaders.garbage
     await run(session, "CREATE TABLE t (id int PRIMARY KEY, n int)")
     await node.store.membership.renew()
     newest = node.store.oracle.last
     retention_us = node.config.storage.gc_retention_sec * 1_000_000
     assert newest - garbage.horizon() >= retention_us
-    assert garbage.horizon(retained=not node.host.lacks_space()) == garbage.horizon()
+    assert node.metrics()["garbage_retention_seconds"] == node.config.storage.gc_retention_sec
     node.host.set_space(Space(Pressure.LOW, 10, 1000))
-    assert newest - garbage.horizon(retained=not node.host.lacks_space()) < retention_us / 10
+    assert newest - garbage.horizon() < retention_us / 10
+    assert node.metrics()["garbage_retention_seconds"] == 5
+    await garbage.run()
+    await garbage.run()
+    assert caplog.text.count("kept for only 5 s instead of 600 s") == 1
 
 
 @pytest.mark.interpreted

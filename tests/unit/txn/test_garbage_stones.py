@@ -19,7 +19,6 @@ ROWS = 3_000
 @pytest.fixture(autouse=True)
 def crowded(monkeypatch):
     monkeypatch.setattr(garbage, "QUEUE_MAX", 0)
-    monkeypatch.setattr(garbage, "FOLLOWERS_US", 0)
     monkeypatch.setattr(garbage, "INTERVAL_SECONDS", 3600)  # the test collects
 
 
@@ -29,6 +28,7 @@ class Table:
     def __init__(self, node):
         self.node, self.session, self.store = node, session_of(node), node.instance.store
         self.garbage = node.services.leaders.garbage
+        self.garbage._retention_us = 0
         [self.shard] = [one for one in self.store.services.leaders.led.values() if one.replica.id != META_SHARD]
 
     async def change(self, *statements):
@@ -80,7 +80,6 @@ async def test_a_sweep_leaves_stones_too_and_later_ones_lift_them(monkeypatch):
         await table.change(*FILL, "DELETE FROM t")
         before, collector = table.versions(), table.garbage
         table.shard.garbage.clear()  # as after a restart
-        collector._retention_us = 0
         shard = table.shard
         await collector.sweep(shard)
         after = await table.collected()
@@ -99,7 +98,6 @@ async def test_a_row_with_very_many_versions_is_swept_in_several_commands_and_it
         table = Table(node)
         await table.change(FILL[0], "INSERT INTO t VALUES (1, 0)", *["UPDATE t SET n = n + 1"] * 100, "DELETE FROM t")
         collector = table.garbage
-        collector._retention_us = 0
         await collector.sweep(table.shard)
         assert [mvcc.is_row(key) for key in table.versions()] == [False]
         await collector.sweep(table.shard)

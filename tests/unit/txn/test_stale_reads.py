@@ -19,6 +19,7 @@ from shardforge.sql.catalog import codec
 from shardforge.sql.session.session import Session
 from shardforge.storage import mvcc
 from shardforge.storage.memory import MemoryEngine
+from shardforge.storage.space import Pressure, Space
 from shardforge.txn.stale.closed import OFFERS_MAX, Closed, ClosedTimestamps, closed_now
 from shardforge.txn.store import Store
 from tests.asynchronous import given_by
@@ -247,7 +248,7 @@ def test_a_dropped_table_is_gone_though_its_deletion_was_collected():
 
 
 @pytest.mark.parametrize(("retention_sec", "kept_us"), [(600, FOLLOWERS_US), (2, 2_000_000)])
-async def test_a_full_queue_of_garbage_keeps_what_followers_read(retention_sec: int, kept_us: int):
+async def test_a_full_disk_keeps_what_followers_read(retention_sec: int, kept_us: int):
     storage = replace(MEMORY.storage, gc_retention_sec=retention_sec)
     async with running_node(replace(MEMORY, storage=storage)) as node:
         session = session_of(node)
@@ -255,7 +256,8 @@ async def test_a_full_queue_of_garbage_keeps_what_followers_read(retention_sec: 
         assert isinstance(store, Store)
         newest = store.oracle.last
         assert store.services.leaders.garbage.horizon() == newest - retention_sec * 1_000_000
-        assert store.services.leaders.garbage.horizon(retained=False) == newest - kept_us
+        node.host.set_space(Space(Pressure.LOW, 10, 1000))
+        assert store.services.leaders.garbage.horizon() == newest - kept_us
 
 
 @given_by(followed)

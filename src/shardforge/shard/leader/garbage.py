@@ -2,9 +2,9 @@
 
 A write that is applied makes its predecessor garbage from its own timestamp on, so what to collect is
 known without looking: a queue a shard, in commit order, emptied up to the *horizon*, which is the oldest
-snapshot in the cluster and, while the queue is short, the retention time. A `sweep` finds what the queue does not
-know: versions from before this node led the shard, those that very large transactions have replaced, and those of a
-queue that has grown too long. It reads only the shard's dirty spans (`shard/state/dirt.py`).
+snapshot in the cluster or the retention time. Only a lack of space shortens that. A `sweep` finds what the queue does
+not know: versions from before this node led the shard, those that very large transactions have replaced, and those of
+a queue that has grown too long. It reads only the shard's dirty spans (`shard/state/dirt.py`).
 
 Entries that have passed the horizon are *ripe*. They are collected in the order of their keys, on one iterator.
 Where much is collected, a few entries are put off, as stepping stones (`shard/leader/sweep.py`).
@@ -52,7 +52,7 @@ KEYS_PER_COMMAND = limits.declare(__name__, "KEYS_PER_COMMAND", 250, small=5)
 PAUSE_SECONDS = 0.01
 """Between two commands, when there is much to collect."""
 QUEUE_MAX = 20_000
-"""Beyond so many entries a shard's retention gives way; snapshots in use never do."""
+"""A longer queue leaves stepping stones."""
 OVERDUE_MAX = 100_000
 """The queues of a process may exceed `QUEUE_MAX` by this many entries together. Then the longest becomes a sweep."""
 ENTRIES_MAX = limits.declare(__name__, "ENTRIES_MAX", 500_000, small=40)
@@ -60,7 +60,7 @@ ENTRIES_MAX = limits.declare(__name__, "ENTRIES_MAX", 500_000, small=40)
 STONES_MAX = limits.declare(__name__, "STONES_MAX", 40_000, small=10)
 """Beyond this many stones the oldest ones are lifted early."""
 FOLLOWERS_US = 5_000_000
-"""Nor do the last few seconds, which other nodes read at closed timestamps."""
+"""The retention on a nearly full disk. Other nodes read the last few seconds at closed timestamps."""
 SORTED_A_TURN = limits.declare(__name__, "SORTED_A_TURN", 4000, small=5)
 RIPE_MAX = limits.declare(__name__, "RIPE_MAX", 8000, small=12)
 """So many ripe entries are sorted by their keys at once."""
@@ -144,8 +144,8 @@ class GarbageCollector:
         """The horizon at which a shard is swept: its first `unqueued_until`, so that later ones do not put it off."""
         self._with_stones: dict[ShardId, int] = {}
         """Shards in which a sweep has left stones, and until when at most, by the monotonic clock."""
-        self._crowded: set[ShardId] = set()
-        """Shards whose queue has given way to a sweep. Their retention gives way, as that of the queue did."""
+        self._announced_us = retention_us
+        """The retention that the log has told of."""
         self._sweeping: set[Leader] = set()
         self._watches: dict[ShardId, DirtWatch] = {}
         self._forgetting = asyncio.Lock()
@@ -181,13 +181,14 @@ class GarbageCollector:
         self._unswept.pop(shard, None)
         self._awaited.pop(shard, None)
         self._with_stones.pop(shard, None)
-        self._crowded.discard(shard)
 
     def _now_us(self) -> int:
         return self._clock.monotonic_ns() // 1000
 
-    def _kept_us(self, *, retained: bool) -> int:
-        return self._retention_us if retained else min(self._retention_us, FOLLOWERS_US)
+    @property
+    def kept_us(self) -> int:
+        """For how long old versions are kept at present."""
+        return min(self._retention_us, FOLLOWERS_US) if self._lacks_space() else self._retention_us
 
     def _lacks_space(self) -> bool:
         return self._oracle.horizon.lacks_space or self._lacks_space_here()
@@ -197,14 +198,10 @@ class GarbageCollector:
         queues = [leader.garbage for leader in self._led.values()]
         return sum(map(len, queues + self._unsorted)) + sum(map(len, self._ripe.values())) + len(self._stones)
 
-    def horizon(self, *, retained: bool = True) -> Timestamp:
+    def horizon(self) -> Timestamp:
         """No reader, now or later, reads below it."""
-        newest = self._oracle.ago(self._kept_us(retained=retained))
+        newest = self._oracle.ago(self.kept_us)
         return min(newest, self.oldest_here(newest), self._oracle.horizon.oldest)
-
-    def _horizon_of(self, shard: ShardId) -> Timestamp:
-        """The horizon for a shard's next sweep."""
-        return self.horizon(retained=shard not in self._crowded and not self._lacks_space())
 
     def collect(self) -> int:
         """Propose the removal of what is garbage now, one command a shard; the number of engine keys."""
@@ -212,35 +209,30 @@ class GarbageCollector:
         self._sort_some()
         self._bound_queues()
         total = 0
-        horizon = self.horizon(retained=not self._lacks_space())
+        horizon = self.horizon()
         for shard, leader in list(self._led.items()):
             if not leader.open or not (leader.garbage or shard in self._ripe):
                 continue
-            is_long = len(leader.garbage) + len(self._ripe.get(shard, ())) > QUEUE_MAX
-            limit = self.horizon(retained=False) if is_long else horizon
-            ripe = self._ripe.get(shard) or _sorted_ripe(leader, limit)
-            if not ripe or ripe[-1].since > limit:  # a reader of the past may have moved the horizon back
+            ripe = self._ripe.get(shard) or _sorted_ripe(leader, horizon)
+            if not ripe or ripe[-1].since > horizon:  # a reader of the past may have moved the horizon back
                 continue
             self._ripe[shard] = ripe
             try:
-                keys = run_or_decline(self._take, leader, ripe, limit)
+                keys = run_or_decline(self._take, leader, ripe, horizon)
             finally:
                 if not ripe:
                     del self._ripe[shard]
             if keys:
                 total += len(keys)
-                leader.defer(
-                    Collect(keys, limit, self._oracle.horizon.deletions_since), partial(_note_if_lost, leader, limit)
-                )
+                command = Collect(keys, horizon, self._oracle.horizon.deletions_since)
+                leader.defer(command, partial(_note_if_lost, leader, horizon))
         self.collected += total
         return total
 
     def _bound_queues(self) -> None:
-        """Let sweeps take the place of the longest queues. An old snapshot would otherwise fill the memory."""
+        """Let sweeps take the place of the longest queues. Many writes would otherwise fill the memory."""
         while _are_too_long([len(leader.garbage) for leader in self._led.values()]):
             leader = max(self._led.values(), key=_queued)
-            if len(leader.garbage) > QUEUE_MAX:
-                self._crowded.add(leader.replica.id)
             leader.note_unqueued(self._oracle.last)
             free_tree_later(leader.garbage)
             leader.garbage = deque()
@@ -324,9 +316,22 @@ class GarbageCollector:
         if self._now_us() - self._ticked_us >= int(TICK_SECONDS * 1e6):
             self._ticked_us = self._now_us()
             self._tick()
+        self._announce_retention()
         self._age_dirt()
         while self.collect() or self._unsorted or self._has_ripe():
             await self._clock.sleep(PAUSE_SECONDS)
+
+    def _announce_retention(self) -> None:
+        kept_us = self.kept_us
+        if kept_us < self._announced_us:
+            logger.warning(
+                "old row versions are kept for only %d s instead of %d s, because a disk is nearly full",
+                kept_us // 1_000_000,
+                self._retention_us // 1_000_000,
+            )
+        elif kept_us > self._announced_us:
+            logger.info("old row versions are kept for %d s again", kept_us // 1_000_000)
+        self._announced_us = kept_us
 
     def _has_ripe(self) -> bool:
         """Whether `collect` can go on, although its last entries may have named nothing."""
@@ -351,17 +356,11 @@ class GarbageCollector:
         It costs the meta shard an entry, which ends the rest of all nodes. The catalog's queue is not worth that.
         """
         queues = [leader.garbage for shard, leader in self._led.items() if leader.garbage and shard != META_SHARD]
-        crowded = [queue[0].since for queue in queues if len(queue) > QUEUE_MAX]
-        crowded += [until for shard, until in self._awaited.items() if shard in self._crowded]
         waiting = [queue[0].since for queue in queues] + list(self._awaited.values())
         waiting += [leader.unqueued_until for leader in self._led.values() if leader.unqueued_until]
-        return self._has_aged(crowded, retained=False) or self._has_aged(waiting, retained=not self._lacks_space())
-
-    def _has_aged(self, timestamps: list[Timestamp], *, retained: bool) -> bool:
-        """Whether the retention of one of these has run out since the last timestamp."""
-        kept_us, idle_us = self._kept_us(retained=retained), self._now_us() - self._idle_since_us
+        kept_us, idle_us = self.kept_us, self._now_us() - self._idle_since_us
         passed = self._oracle.ago(kept_us)
-        young = [timestamp for timestamp in timestamps if timestamp > passed]
+        young = [timestamp for timestamp in waiting if timestamp > passed]
         return len(young) > 0 and self._oracle.timeline.age_us(min(young), self._last) + idle_us > kept_us
 
     async def run_sweeps(self) -> None:
@@ -382,10 +381,10 @@ class GarbageCollector:
 
     async def _sweep_known(self) -> None:
         """Sweep the shards whose garbage has passed the horizon, and those whose stones have done their job."""
-        ripe = [shard for shard, awaited in self._awaited.items() if awaited <= self._horizon_of(shard)]
+        ripe = [shard for shard, awaited in self._awaited.items() if awaited <= self.horizon()]
         for shard in ripe + list(self._with_stones):
             leader = self._led.get(shard)
-            if leader is not None and self._is_due(leader, self._horizon_of(shard)):
+            if leader is not None and self._is_due(leader, self.horizon()):
                 await self._clean(leader, sweeps=True)
 
     def _is_due(self, leader: Leader, horizon: Timestamp) -> bool:
@@ -446,14 +445,14 @@ class GarbageCollector:
 
     async def _sweep(self, leader: Leader) -> None:
         shard = leader.replica.id
-        crowded, whole_until = shard in self._crowded, leader.closed_below(self._horizon_of(shard))
+        whole_until = leader.closed_below(self.horizon())
         until = max(leader.tenure, leader.unqueued_until, self._unswept.get(shard, Timestamp(0)))
         leader.unqueued_until = Timestamp(0) if leader.closed_below(until) == until else until
         self._forget_sweeps(shard)
         self._sweeps += 1
         sweep = Sweep(leader.replica, until, self._sweeps, SWEEP_PAIRS)
         while leader.open and not sweep.done:
-            horizon = self.horizon(retained=not crowded and not self._lacks_space())
+            horizon = self.horizon()
             whole_until = min(whole_until, horizon)
             removed = await sweep.step(horizon, self._oracle.horizon.deletions_since)
             self.collected += removed
@@ -464,8 +463,6 @@ class GarbageCollector:
             self._with_stones[shard] = self._now_us() + STONES_US
         elif leader.open:
             self._watches[shard].swept = whole_until
-        if leader.open and crowded and (sweep.left_stones or leader.unqueued_until):
-            self._crowded.add(shard)
 
 
 def _sorted_ripe(leader: Leader, horizon: Timestamp) -> list[Superseded]:
