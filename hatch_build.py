@@ -93,9 +93,9 @@ COMPILED: Final = {
     "storage.wal": "format index log",
     "telemetry": "counters statement_tallies usage ways",
     "txn": (
-        "attempt commit conditional_locks coordinator entry_locks hidden lock_batches locking lone_change many_rows "
-        "membership newest point_reads proposals read_views reader records row_locks rows savepoints scan snapshots "
-        "spans states transaction undo_log write_gate writes"
+        "attempt commit conditional_locks coordinator entry_locks first_free hidden lock_batches locking lone_change "
+        "many_rows membership newest point_reads proposals read_views reader records row_locks rows savepoints scan "
+        "snapshots spans states transaction undo_log write_gate writes"
     ),
     "txn.stale": "reader store",
 }

@@ -244,10 +244,11 @@ class RowLocks:
         row = None if shard.retired else granted.rows[0]
         if row is not None and row[0]:
             self.enter(transaction, shard, granted.lock_epoch)
-            self._remember(key, strength, row[1])
+            self.remember(key, strength, row[1])
         return row
 
-    def _remember(self, key: bytes, strength: LockStrength, newest: Entry) -> None:
+    def remember(self, key: bytes, strength: LockStrength, newest: Entry) -> None:
+        """Keep the version of a row that a call has locked, unless others can still change it."""
         if strength is not LockStrength.KEY_SHARE:
             size = _VERSION_OVERHEAD + len(newest[1] or b"")
             self._versions_bytes += size
@@ -385,7 +386,7 @@ class RowLocks:
         ahead = rows.pop(key)
         if ahead.newest is None or ahead.shard.retired:
             return None
-        self._remember(key, strength, ahead.newest)
+        self.remember(key, strength, ahead.newest)
         return ahead.newest
 
     def met_ahead(self, key: bytes) -> Entry | None:

@@ -10,7 +10,7 @@ import pytest
 
 from shardforge.cluster.key import ClusterKey
 from shardforge.node.keyring import Keyring
-from shardforge.shard.leader import endings, reads, validation, watches
+from shardforge.shard.leader import endings, locking, reads, validation, watches
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.locks.locks import LockTable
 from shardforge.shard.locks.pending import PendingCommit
@@ -72,6 +72,10 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     "a cache that forgets an index": (
         {"workload": "bank", "minutes": 0.02, "by": "the cache is stale"},
         mutated(NewestCache._add, "self.young_accounts.add(account_of(key))", "pass"),
+    ),
+    "claims that take a changed row": (
+        {"workload": "jobs", "minutes": 0.1, "faults": ("slow-disk",), "by": "was claimed 2 times"},
+        mutated(locking._first_free, "newest[0] > call.snapshot", "False"),
     ),
     "intents that are not read": (
         {"workload": "bank", "streaming": True, "by": "in all accounts"},

@@ -125,6 +125,24 @@ class RunLocked(Answer, frozen=True, tag=128):
     """The version of each row, or none with `as_spans`. None: nothing was locked."""
 
 
+class LockFirst(TxnCall["FirstLocked"], frozen=True, tag=47):
+    """Locks the first `count` rows that are free, and have no version after the snapshot. It waits for nobody."""
+
+    since = ClusterVersion.V0_6
+
+    step: int
+    keys: Sequence[bytes]
+    strength: LockStrength
+    snapshot: Timestamp
+    count: int
+
+
+class FirstLocked(Answer, frozen=True, tag=147):
+    lock_epoch: Timestamp
+    rows: Sequence[Entry | None]
+    """For each of the first keys, its newest version if it is locked. None: the row is skipped."""
+
+
 class LockClaims(TxnCall["ClaimsLocked"], frozen=True, tag=29):
     """Shares guards, locks claims under them, and lists those of other transactions. It waits for nobody."""
 

@@ -20,7 +20,7 @@ from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.waiting import Signal, Tasks, settle
 from shardforge.scheduler.yielding import yield_now
 from shardforge.shard.calls.controller import Renew
-from shardforge.shard.calls.locks import NextLocked
+from shardforge.shard.calls.locks import FirstLocked, NextLocked
 from shardforge.shard.calls.messages import Answer, Call, Handled, Location, MovedError, TxnCall
 from shardforge.shard.calls.replies import Later
 from shardforge.shard.calls.stored import Describe
@@ -82,6 +82,8 @@ class Holder:
         self.claims: ClaimIndex | None = None
         self.allocated: tuple[int, NextLocked] | None = None
         """The step and the answer of its last `LockNext`, which may come again."""
+        self.chosen: tuple[int, FirstLocked] | None = None
+        """The same of its last `LockFirst`."""
         self.named: tuple[int, dict[bytes, LockStrength | None]] | None = None
         """The last step that has locked rows which entries name, and how it held each of them before."""
         self.writes: Sequence[KeyValue] = ()

@@ -10,10 +10,12 @@ from shardforge.ids import INFINITY, TxnId
 from shardforge.shard.calls.locks import (
     PLAIN,
     ClaimsLocked,
+    FirstLocked,
     Granted,
     GrantedEach,
     LockClaims,
     LockEach,
+    LockFirst,
     LockNext,
     LockRow,
     LockRun,
@@ -114,6 +116,36 @@ def lock_each(leader: Leader, call: LockEach) -> GrantedEach:
             break
         parts.append(offers.take_all(keys, wish))
     return GrantedEach(leader.lock_epoch, parts, offers.named)
+
+
+def lock_first(leader: Leader, call: LockFirst) -> FirstLocked:
+    """Lock the first free rows. A copy of the call gets the same ones, although others may have become free."""
+    holder = _at_step(leader, call.txn, call.step)
+    if holder.chosen is None or holder.chosen[0] != call.step:
+        holder.chosen = call.step, FirstLocked(leader.lock_epoch, _first_free(leader, holder, call))
+    return holder.chosen[1]
+
+
+def _first_free(leader: Leader, holder: Holder, call: LockFirst) -> list[Entry | None]:
+    """Go through the rows until enough are locked, or until one needs a wait, which only `LockRow` can do."""
+    txn, strength, left, size = call.txn, call.strength, call.count, 0
+    rows: list[Entry | None] = []
+    for key in call.keys:
+        newest = leader.try_newest(key)
+        if newest is not None and newest[0] > call.snapshot:
+            rows.append(None)
+        elif newest is not None and leader.take(holder, key, strength, newest[0]):
+            rows.append(newest)
+            left, size = left - 1, size + len(newest[1] or b"")
+            if not left or size >= ANSWER_BYTES:
+                break
+        elif _committing_holders(leader, txn, key, strength):
+            break
+        elif newest is not None or list(leader.locks.holders_against(key, txn, strength)):
+            rows.append(None)
+        else:  # nobody holds it, but its version is not known at once
+            break
+    return rows
 
 
 def lock_run(leader: Leader, call: LockRun) -> RunLocked:
@@ -325,6 +357,7 @@ def withdraw(leader: Leader, call: Withdraw) -> Done:
 HANDLERS: Final = [
     LockRow.answered_by(lock_row),
     LockEach.answered_by(lock_each),
+    LockFirst.answered_by(lock_first),
     LockRun.answered_by(lock_run),
     LockClaims.answered_by(lock_claims),
     LockNext.answered_by(lock_next),

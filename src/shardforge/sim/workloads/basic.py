@@ -21,6 +21,7 @@ from shardforge.sim.workloads.definitions import Definitions
 from shardforge.sim.workloads.followed import Followed
 from shardforge.sim.workloads.holders import Holders
 from shardforge.sim.workloads.imports import Imports
+from shardforge.sim.workloads.jobs import Jobs
 from shardforge.sim.workloads.ledger import Ledger
 from shardforge.sim.workloads.loads import Loads
 from shardforge.sim.workloads.moments import Moments
@@ -482,6 +483,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "bookings": constraints.bookings,
     "outbox": Outbox,
     "warehouse": Warehouse,
+    "jobs": Jobs,
 }
 """The workloads that suit a cluster of any version and kind."""
 ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {

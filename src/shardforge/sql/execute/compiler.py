@@ -121,7 +121,8 @@ class Compiler:
                 kind = apply.LazyApply if node.lazy else apply.Apply
                 return kind(node, source, subquery, self.has_effects(before))
             case nodes.LockRows():
-                return locking.LockRows(self.compile(node.input), node.keys, node.tables, node.strength, node.policy)
+                before = len(self._made)
+                return locking.LockRows(node, self.compile(node.input), self.has_effects(before))
             case nodes.Limit(input=inner, limit=limit, offset=offset, ties=ties):
                 return sorting.Limit(self.compile(inner), limit, offset, ties)
             case nodes.Sort(input=inner, keys=keys, top=top):

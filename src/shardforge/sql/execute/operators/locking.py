@@ -3,26 +3,30 @@
 A row that was changed after the statement's snapshot makes the statement start again with a new one (`Restart`); the
 locks stay, so that this comes to an end. The outermost level collects the rows of such a statement before it
 hands any out. A cursor has handed out rows already, so its scan alone starts again and passes over those.
-Under SKIP LOCKED, rows that another transaction holds are left out.
+Under SKIP LOCKED, rows that another transaction holds are left out. Where reading rows ahead has no effects, the
+leader gets several candidates at once (`txn/first_free.py`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from shardforge.errors import TransactionError, serialization_failure
 from shardforge.scheduler.yielding import each
-from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor, Rationed
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.shared_keys import check_keys_unchanged
+from shardforge.sql.plan import nodes
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
+from shardforge.txn.first_free import candidates_among, lock_first, may_lock_first
 from shardforge.txn.locking import set_back
+from shardforge.txn.row_locks import KEYS_A_CALL
 from shardforge.txn.rows import HeldLock, Isolation, Locked
 
 POLICIES = {"block": WaitPolicy.FOUND, "error": WaitPolicy.ERROR, "skip": WaitPolicy.SKIP}
+RUNS_AVERAGED: Final = 8
 
 
 class Restart(Exception):  # noqa: N818 - not an error: the statement begins again
@@ -46,6 +50,12 @@ class Choices:
             for key in keys:
                 self._before.setdefault(key, transaction.locks.get(key))
 
+    def note_new(self, keys: Sequence[bytes]) -> None:
+        """The current run has locked these rows, which the transaction did not hold."""
+        self._wanted.update(keys)
+        for key in keys:
+            self._before.setdefault(key, None)
+
     def restart(self) -> None:
         """The statement begins again."""
         self._again = True
@@ -62,21 +72,19 @@ class Choices:
 class LockRows(Operator):
     """The source's rows, locked."""
 
-    def __init__(
-        self,
-        source: Operator,
-        keys: Sequence[ColumnId],
-        tables: Sequence[Table],
-        strength: int,
-        policy: str,
-    ) -> None:
+    def __init__(self, node: nodes.LockRows, source: Operator, source_has_effects: bool) -> None:
         super().__init__(source.columns)
         self.has_effects = True
-        self._tables = tables
+        self._tables = node.tables
         self._source = source
-        self._keys = [source.layout[key] for key in keys]
-        self._strength = LockStrength(strength)
-        self._policy = POLICIES[policy]
+        self._keys = [source.layout[key] for key in node.keys]
+        self._strength = LockStrength(node.strength)
+        self._policy = POLICIES[node.policy]
+        # KEY SHARE gets a row while another transaction updates it, so a newer version is no reason to skip it.
+        skips = self._policy is WaitPolicy.SKIP and self._strength is not LockStrength.KEY_SHARE
+        self.sends_candidates = skips and len(self._keys) == 1 and not source_has_effects
+        self.skipped = 0.0
+        """How many rows its last runs have skipped, on average. It only chooses the number of candidates."""
 
     def first_scan(self) -> Operator | None:
         return self._source.first_scan()
@@ -106,6 +114,21 @@ class LockRows(Operator):
             return rows
         return [row for row in rows if not any(row[at] in refused for at in self._keys)]
 
+    async def lock_first(self, rows: list[Row], count: int, run: Run) -> list[bool]:
+        """Lock the first `count` rows that are free. Return for each of the first rows whether it is locked.
+
+        The result is empty if the first row needs `lock`.
+        """
+        transaction = run.transaction
+        keys = candidates_among(transaction, [row[self._keys[0]] for row in rows])
+        if len(keys) < min(count, len(rows)):  # `lock` asks several shards at once
+            return []
+        decided = await lock_first(transaction, keys, self._strength, count)
+        choices: Choices | None = run.memo.get(Choices)
+        if choices is not None:
+            choices.note_new([keys[place] for place, is_locked in enumerate(decided) if is_locked])
+        return decided
+
     async def _take(self, keys: Sequence[bytes], policy: WaitPolicy, run: Run) -> list[Locked]:
         held = await run.transaction.lock(keys, self._strength, policy)
         if self._strength is LockStrength.KEY_SHARE and run.transaction.isolation is not Isolation.READ_COMMITTED:
@@ -132,10 +155,29 @@ class _Locked(Cursor):
         self._run = run
 
     async def next(self, goal: int) -> list[Row] | None:
-        while (batch := await self._source.next(goal)) is not None:
-            if locked := await self._operator.lock(batch, self._run):
+        operator, run, skipped = self._operator, self._run, 0
+        while (batch := await self._source.next(goal + self._spare_rows(goal, skipped))) is not None:
+            decided = await operator.lock_first(batch, goal, run) if self._sends_candidates(goal) else []
+            count = len(decided) or min(goal, len(batch))
+            self._source.put_back(len(batch) - count)
+            if decided:
+                locked = [batch[place] for place in range(count) if decided[place]]
+            else:
+                locked = await operator.lock(batch[:count], run)
+            skipped += count - len(locked)
+            if locked:
+                operator.skipped += (skipped - operator.skipped) / RUNS_AVERAGED
                 return locked
         return None
+
+    def _sends_candidates(self, goal: int) -> bool:
+        return self._operator.sends_candidates and goal < KEYS_A_CALL and may_lock_first(self._run.transaction)
+
+    def _spare_rows(self, goal: int, skipped: int) -> int:
+        """How many rows to read beyond the goal, because others may hold that many."""
+        if not self._operator.sends_candidates or goal >= KEYS_A_CALL:
+            return 0
+        return min(max(int(1.5 * self._operator.skipped), skipped), KEYS_A_CALL - goal)
 
     def close(self) -> None:
         self._source.close()

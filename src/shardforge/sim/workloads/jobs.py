@@ -1,0 +1,82 @@
+"""A job queue whose workers claim by SKIP LOCKED."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+
+from shardforge.sim.clients import Client, rows_of
+from shardforge.sql.session.session import Session
+
+JOBS_AT_ONCE = 3
+WORKING_SECONDS = 0.08
+_NEXT = "SELECT id FROM jobs WHERE claims = 0 ORDER BY id LIMIT $1::int FOR UPDATE SKIP LOCKED"
+_CLAIM = "UPDATE jobs SET claims = claims + 1, claim = $2::int WHERE id"
+
+
+@dataclass(slots=True)
+class Claim:
+    """One try of a worker, as that worker knows it."""
+
+    jobs: list[int] = field(default_factory=list)
+    outcome: str = "unknown"
+
+
+class Jobs:
+    """Each job is claimed once, and a worker that is alone skips none."""
+
+    def __init__(self) -> None:
+        self.claims: list[Claim] = []
+        self._jobs = 0
+
+    async def prepare(self, session: Session) -> None:
+        """An empty queue. Neighbours share a shard, so a claim mostly has several candidates there."""
+        await session.execute(
+            "CREATE TABLE IF NOT EXISTS jobs (id int PRIMARY KEY, claims int DEFAULT 0, claim int)"
+            " WITH (sharding = 'range')"
+        )
+
+    async def step(self, client: Client) -> None:
+        """Add some jobs, or claim some: in a block, or by one statement."""
+        chance = client.random.random()
+        if chance < 0.4:
+            self._jobs += JOBS_AT_ONCE
+            sql = f"INSERT INTO jobs (id) SELECT {self._jobs} - n FROM generate_series(1, {JOBS_AT_ONCE}) n"
+            await client.attempt(lambda session: rows_of(session, sql))
+            return
+        number, count, claim = len(self.claims), client.random.randint(1, 2), Claim()
+        self.claims.append(claim)
+        if chance < 0.7:
+            pause = client.random.uniform(0, WORKING_SECONDS)
+            answer = await client.attempt(lambda session: _in_a_block(session, number, count, pause))
+        else:
+            answer = await client.attempt(lambda session: _at_once(session, number, count))
+        claim.jobs, claim.outcome = answer.value or [], answer.outcome
+
+    async def judge(self, session: Session) -> list[str]:
+        """Compare the jobs with what the workers were told, and let a lone worker take those that are left."""
+        jobs = await rows_of(session, "SELECT id, claims, claim FROM jobs ORDER BY id")
+        wrong = [f"job {job} was claimed {claims} times" for job, claims, _ in jobs if claims > 1]
+        for number, claim in enumerate(self.claims):
+            ids = [job for job, _, its in jobs if its == number]
+            if ids != {"ok": claim.jobs, "refused": []}.get(claim.outcome, ids):
+                wrong.append(f"claim {number} has the jobs {ids}, and its worker knows {claim}")
+        left = [job for job, claims, _ in jobs if not claims][:JOBS_AT_ONCE]
+        if (taken := [job for (job,) in await rows_of(session, _NEXT, JOBS_AT_ONCE)]) != left:
+            wrong.append(f"a lone worker got the jobs {taken} instead of {left}")
+        return wrong
+
+
+async def _in_a_block(session: Session, number: int, count: int, pause: float) -> list[int]:
+    await session.execute("BEGIN")
+    jobs = [job for (job,) in await rows_of(session, _NEXT, count)]
+    await asyncio.sleep(pause)
+    for job in jobs:
+        await session.execute(f"{_CLAIM} = $1::int", (job, number))
+    await session.execute("COMMIT")
+    return jobs
+
+
+async def _at_once(session: Session, number: int, count: int) -> list[int]:
+    sql = f"WITH next AS MATERIALIZED ({_NEXT}) {_CLAIM} IN (SELECT id FROM next) RETURNING id"
+    return sorted(job for (job,) in await rows_of(session, sql, count, number))

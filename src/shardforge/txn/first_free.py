@@ -1,0 +1,71 @@
+"""SKIP LOCKED in one call: the leader gets several candidates, and locks the first ones that are free.
+
+At READ COMMITTED it also skips a row that has a version after the snapshot. Another transaction held that row during
+the statement, so a try at that moment would have skipped it too. The statement then need not begin again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from shardforge.shard.calls.locks import LockFirst
+from shardforge.shard.calls.messages import MovedError
+from shardforge.shard.locks.locks import LockStrength
+from shardforge.txn.locking import note_lock
+from shardforge.txn.rows import Isolation
+
+if TYPE_CHECKING:
+    from shardforge.txn.transaction import Transaction
+
+
+def may_lock_first(transaction: Transaction) -> bool:
+    """Whether `lock_first` suits the transaction at present."""
+    locks = transaction.row_locks
+    if transaction.isolation is not Isolation.READ_COMMITTED or not transaction.snapshot:
+        return False
+    if transaction.streamed is not None or locks.spans is not None or not locks.is_plain:
+        return False
+    return transaction.coordinator.client.host.gate.allows(LockFirst.since)
+
+
+def candidates_among(transaction: Transaction, keys: Sequence[bytes | None]) -> list[bytes]:
+    """The first keys, as far as they differ, lie in one shard, and are new to the transaction."""
+    router = transaction.coordinator.router
+    found: dict[bytes, None] = {}
+    first = keys[0]
+    shard = None if first is None else router.shard_of(first)
+    for key in keys:
+        if key is None or key in found or key in transaction.locks or key in transaction.writes.values:
+            break
+        if router.shard_of(key) is not shard:
+            break
+        found[key] = None
+    return list(found)
+
+
+async def lock_first(transaction: Transaction, keys: list[bytes], strength: LockStrength, count: int) -> list[bool]:
+    """Lock the first `count` free rows among candidates. Return for each of the first keys whether it is locked.
+
+    The result ends with the last of those rows, or before a row that needs `Transaction.lock`. Raises 57P03 and 40001.
+    """
+    locks, shard = transaction.row_locks, transaction.coordinator.router.shard_of(keys[0])
+    locks.enter(transaction, shard)
+    try:
+        granted = await shard.ask(
+            LockFirst(transaction.id, locks.next_step(), keys, strength, transaction.snapshot, count)
+        )
+    except MovedError:
+        return []
+    except BaseException:
+        locks.withdraw(transaction, shard, keys)
+        raise
+    if shard.retired:  # the next leader has not heard of these locks (rule R6)
+        return []
+    for place, newest in enumerate(granted.rows):
+        if newest is not None:
+            locks.enter(transaction, shard, granted.lock_epoch)
+            locks.remember(keys[place], strength, newest)
+            note_lock(transaction, keys[place], strength, newest)
+    await transaction.settle_locks()
+    return [newest is not None for newest in granted.rows]
