@@ -12,13 +12,14 @@ from asyncio import sleep  # noqa: TID251
 from collections.abc import Callable
 from functools import partial
 from socket import socket as Socket  # noqa: N812  # it is a class
-from time import CLOCK_MONOTONIC, CLOCK_REALTIME, clock_gettime
+from time import CLOCK_MONOTONIC, CLOCK_REALTIME, CLOCK_THREAD_CPUTIME_ID, clock_gettime
 from typing import Final
 from uuid import uuid4
 
-__all__ = ["Socket", "accept", "perf_counter", "sleep", "uuid4", "wall_ns"]
+__all__ = ["Socket", "accept", "perf_counter", "sleep", "thread_time", "uuid4", "wall_ns"]
 
 perf_counter: Final[Callable[[], float]] = partial(clock_gettime, CLOCK_MONOTONIC)
+thread_time: Final[Callable[[], float]] = partial(clock_gettime, CLOCK_THREAD_CPUTIME_ID)
 
 _Timespec: Final = ctypes.c_long * 2
 _libc_clock: Final = ctypes.PyDLL(None).clock_gettime  # CDLL would give the interpreter's lock away for each call

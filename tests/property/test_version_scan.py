@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -190,3 +191,17 @@ def test_rows_that_all_have_many_old_versions_are_passed_by_seeks(engine: Engine
     found = shard.scan(shard.key(0), shard.key(rows), shard.now, rows, reverse=False)
     assert found == [(shard.key(number), b"12") for number in range(rows)]
     assert shard.looked < 3 * rows
+
+
+@pytest.mark.parametrize("removes", [False, True])
+def test_scans_that_lose_time_among_removed_keys_have_the_memtable_flushed(tmp_path, removes: bool) -> None:
+    with closing(RocksEngine(tmp_path / "data", SharedMemory(8 << 20, 64 << 20))) as engine:
+        shard = Shard(engine)
+        for _ in range(200):
+            shard.write(range(50), b"row")
+        if removes:
+            shard.collect(shard.now)
+        unflushed = engine.memtable_bytes()
+        for _ in range(100):  # each takes milliseconds among the removed keys, and a flush is worth fifty
+            assert len(shard.scan(shard.key(0), shard.key(50), shard.now, 50, reverse=True)) == 50
+        assert (engine.memtable_bytes() < unflushed) == removes

@@ -130,6 +130,10 @@ class Walk(Protocol):
         """The large value for a stub. It yields meanwhile, and needs a seek afterwards."""
         ...
 
+    def end_read(self, steps: int) -> None:
+        """Its user has taken so many steps since the last call. An engine learns from slow ones when to flush."""
+        ...
+
     def is_current(self) -> bool:
         """Whether nothing has been written since its moment."""
         ...

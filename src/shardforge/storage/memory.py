@@ -130,6 +130,9 @@ class MemoryWalk:
         """Memory has no stubs, so this is a value that looks like one."""
         return stub
 
+    def end_read(self, steps: int) -> None:
+        """Do nothing: no step is slow here."""
+
     def is_current(self) -> bool:
         """Whether nothing has been written since the walk was made."""
         return self._state.is_current

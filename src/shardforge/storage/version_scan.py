@@ -73,9 +73,12 @@ class VersionScan:
 
     def read(self, walk: Walk, gaps: Gaps, count: int) -> list[Pair]:
         """The next rows: `count` of them, unless it ends, `is_due` or is `stuck` before. Raises: StorageError."""
-        onward = self._onward
-        if onward is None:
-            return self._read(walk, gaps, count)
+        looked, onward = self.looked, self._onward
+        found = self._read(walk, gaps, count) if onward is None else self._read_wanted(walk, gaps, count, onward)
+        walk.end_read(self.looked - looked)
+        return found
+
+    def _read_wanted(self, walk: Walk, gaps: Gaps, count: int, onward: Onward) -> list[Pair]:
         found: list[Pair] = []
         while True:
             rows = self._read(walk, gaps, min(self._probe, count - len(found)))

@@ -26,6 +26,7 @@ from shardforge.storage.rocksdb.checks import FileChecks
 from shardforge.storage.rocksdb.engine_folders import link_flushed, new_anchor, remove_anchor, remove_logs
 from shardforge.storage.rocksdb.errors import failure
 from shardforge.storage.rocksdb.file_tally import FileTally
+from shardforge.storage.rocksdb.flush_cost import FLUSH_SECONDS_MIN, REMOVED_KEYS_MIN, flush_seconds
 from shardforge.storage.rocksdb.large_values import (
     AHEAD,
     AHEAD_END,
@@ -107,6 +108,8 @@ class RocksEngine(RocksReader):
         self._errors = 0
         """How many failures in the background are known to be over."""
         self._recent = RecentWrites()
+        self._lost_seconds = 0.0
+        """The time that scans have lost among removed keys, since a flush was last considered."""
         self._noting_flush = Lock()
         self._file_tally = FileTally()
         shared.add(self)
@@ -281,6 +284,17 @@ class RocksEngine(RocksReader):
     def begin_flush(self) -> None:
         """Have what is in memory written behind the caller's back."""
         waits.begin_flush(self._database)
+
+    def note_lost_time(self, seconds: float) -> None:
+        """Begin a flush once scans have lost as much time as it costs. Removed keys are slowest in the memtable."""
+        self._lost_seconds += seconds
+        if self._lost_seconds < FLUSH_SECONDS_MIN or self._get is closed_get or self.damage is not None:
+            return
+        entries = self._figure("rocksdb.num-entries-active-mem-table")
+        if self._lost_seconds >= flush_seconds(entries, self._figure(PROPERTIES["sst_bytes"])):
+            self._lost_seconds = 0.0
+            if self._figure("rocksdb.num-deletes-active-mem-table") >= REMOVED_KEYS_MIN and self.can_flush():
+                self.begin_flush()
 
     def flush(self) -> None:
         """Return once every write made before the call is in synced files; blocks."""

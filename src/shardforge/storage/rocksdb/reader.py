@@ -251,6 +251,9 @@ class RocksReader:
             return RocksWalk(self, self.iterator(until(end) if bound else None), kept, bound, False)
         return RocksWalk(self, self._brief_cursor(kept), kept, None, True)
 
+    def note_lost_time(self, seconds: float) -> None:
+        """A scan has lost time among removed keys. Only the engine that writes can do something about it."""
+
     def _figure(self, name: str) -> int:
         try:
             return self._database.property_int_value(name) or 0

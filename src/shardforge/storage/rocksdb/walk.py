@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
+
+from shardforge import unpatched
 
 if TYPE_CHECKING:
     from shardforge.storage.rocksdb.reader import RocksReader
+
+STEP_SECONDS: Final = 5e-6
+"""A step or a seek takes less processor time, unless removed keys are in its way."""
 
 
 class RocksWalk:
@@ -25,9 +30,13 @@ class RocksWalk:
         self._cursor = cursor
         self._kept = kept
         self._brief = brief
+        self._began = 0.0
+        """The thread's time at the first seek of a read, or 0. A brief cursor never gets slow, and is not timed."""
 
     def seek(self, start: bytes, end: bytes, reverse: bool) -> None:
         """Go to the first pair of a span, or in reverse to the last. Later steps must keep that direction."""
+        if not self._brief and not self._began:
+            self._began = unpatched.thread_time()
         if not reverse:
             self._cursor.seek(start)
             return
@@ -48,7 +57,16 @@ class RocksWalk:
 
     def whole(self, key: bytes, stub: bytes) -> bytes:
         """Return the large value for a stub. It yields meanwhile, and the walk needs a seek afterwards."""
+        self._began = 0.0
         return self._engine.whole(self._cursor, [(key, stub)], self._database, self._pieces, yields=True)[0][1]
+
+    def end_read(self, steps: int) -> None:
+        """Tell the engine how much time the read has lost among removed keys."""
+        if self._began:
+            lost = unpatched.thread_time() - self._began - steps * STEP_SECONDS
+            self._began = 0.0
+            if lost > 0:
+                self._engine.note_lost_time(lost)
 
     def is_current(self) -> bool:
         """Whether nothing has been written since the walk was made."""
