@@ -189,6 +189,10 @@ class Engine(Readable, Protocol):
         """Like `scan_stubs`, for spans where many keys were removed. It yields, so others' writes may show."""
         ...
 
+    def few_keys(self, spans: Sequence[tuple[bytes, bytes]], count_max: int) -> list[bytes] | None:
+        """All keys of the spans, if they are found at once. None: they are more, or large, or hard to read."""
+        ...
+
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """The values under `keys`, in their order."""
         ...

@@ -224,6 +224,14 @@ class MemoryEngine:
         """The keys of the span, in order; the state at this call."""
         return (key for key, _ in self.scan(start, end))
 
+    def few_keys(self, spans: Sequence[tuple[bytes, bytes]], count_max: int) -> list[bytes] | None:
+        """All keys of the spans, unless they are more than `count_max`, or one is spoiled."""
+        self._check_open()
+        with self.lock:
+            every = chain.from_iterable(_between(self.pairs, start, end, reverse=False) for start, end in spans)
+            keys = list(islice(every, count_max + 1))
+        return keys if len(keys) <= count_max and self.spoiled.isdisjoint(keys) else None
+
     def batches(self, start: bytes, end: bytes, size: int) -> Iterator[list[Pair]]:
         """The pairs of the span in key order, `size` at a time."""
         pairs = self.scan(start, end)

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -545,3 +546,17 @@ def test_versions_are_written_in_their_place_among_the_pairs_and_counted_by_inde
     expected = [mvcc.put_version(first, 8, b"new"), *pairs_of([written])[:2]]
     assert list(engine.scan(b"v", b"w")) == expected
     assert engine.tally(indexes, b"", b"\xff").sizes[1] == len(expected[2][0])
+
+
+def test_few_keys_are_all_keys_of_the_spans_or_none(engine: Engine) -> None:
+    engine.write([(key, b"") for key in (b"a", b"b", b"c", b"d", b"e")])
+    spans = [(b"a", b"c"), (b"d", b"e"), (b"x", b"y")]
+    assert (engine.few_keys(spans, 3), engine.few_keys(spans, 2)) == ([b"a", b"b", b"d"], None)
+
+
+def test_few_keys_are_not_sought_behind_many_removed_ones(shared: SharedMemory, tmp_path: Path) -> None:
+    with closing(RocksEngine(tmp_path / "data", shared)) as engine:
+        keys = [b"k%04d" % number for number in range(1000)]
+        engine.write([(key, b"") for key in keys])
+        engine.write([(key, None) for key in keys[1:-1]])
+        assert engine.few_keys([(b"k", b"l")], 10) is None

@@ -78,6 +78,8 @@ ABSORBED_KEPT = 100
 """A shard remembers this many shards that it has absorbed; older ones are long removed everywhere."""
 COMMITTED_KEYS_MANY = limits.declare(__name__, "COMMITTED_KEYS_MANY", 4000, small=3)
 """A command with more writes consists mostly of index entries, which the cache does not need."""
+CLEARED_KEYS_MAX = limits.declare(__name__, "CLEARED_KEYS_MAX", 2000, small=5)
+"""So many versions are removed one by one, because a range tombstone needs a flush and ends the shard's mirrors."""
 RESOLVED_BYTES_MANY = limits.declare(__name__, "RESOLVED_BYTES_MANY", 4096, small=100)
 RESOLVED_KEYS_MANY = limits.declare(__name__, "RESOLVED_KEYS_MANY", 100, small=2)
 REFUSED_KEPT = 100_000
@@ -347,8 +349,15 @@ class Application:
         return Outcome.APPLIED
 
     def _clear(self, command: Clear) -> Outcome:
+        """Replicas may choose different ways here, which leave the same pairs."""
+        spans = [mvcc.versions_of(start, end) for start, end in command.spans]
+        keys = self._reader.few_keys(spans, CLEARED_KEYS_MAX)
+        if keys is None:
+            self.cleared += spans
+        elif keys:
+            self.batch[:0] = [(key, None) for key in keys]  # before the entry's writes, as `cleared` is
+            self.removed.append(keys)
         for start, end in command.spans:
-            self.cleared.append(mvcc.versions_of(start, end))
             pieces = mvcc.pieces_of(start, end)  # of a load that was given up
             if self._reader.first(*pieces) is not None:
                 self.cleared.append(pieces)

@@ -204,6 +204,12 @@ class RocksReader:
         scans = SparseScans(self.iterator, self.check)
         return scans.backwards(start, end) if reverse else scans.forwards(start, end)
 
+    def few_keys(self, spans: Sequence[tuple[bytes, bytes]], count_max: int) -> list[bytes] | None:
+        """All keys of the spans, if they are found at once."""
+        if self._cleared != self._flushed or self.has_large_values:  # no iterator gives up, or a stub hides the size
+            return None
+        return SparseScans(self.iterator, self.check).few_keys(spans, count_max)
+
     def keys(self, start: bytes, end: bytes) -> Iterator[bytes]:
         """The keys of the span, in order, without reading their values; the state at this call."""
         database = self._database

@@ -7,7 +7,7 @@ and it yields meanwhile.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from shardforge.scheduler.yielding import yield_point
@@ -15,6 +15,8 @@ from shardforge.storage.engine import Pair
 from shardforge.storage.rocksdb.options import until
 
 REMOVED_MAX: Final = 512
+FEW_BYTES: Final = 1 << 20
+"""`few_keys` reads no more bytes of values."""
 _GAVE_UP: Final = "Too many internal keys skipped"
 
 
@@ -70,6 +72,25 @@ class SparseScans:
             elif starts:
                 starts.append(between(starts[-1], end))
             yield_point()
+
+    def few_keys(self, spans: Sequence[tuple[bytes, bytes]], count_max: int) -> list[bytes] | None:
+        """All keys of the spans, without yielding. None: they are many or large, or an iterator has not got through."""
+        keys: list[bytes] = []
+        size = 0
+        for start, end in spans:
+            cursor = self._cursor(until(end))
+            cursor.seek(start)
+            while cursor.valid():
+                keys.append(cursor.key())
+                size += len(cursor.value())
+                if len(keys) > count_max or size > FEW_BYTES:
+                    return None
+                cursor.next()
+            try:
+                cursor.status()
+            except Exception:  # noqa: BLE001 - damage is no error here: a damaged table must be able to go
+                return None
+        return keys
 
     def _is_empty(self, start: bytes, end: bytes) -> bool:
         """False where it takes long to tell."""
