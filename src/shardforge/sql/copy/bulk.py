@@ -51,6 +51,7 @@ from shardforge.sql.copy.lines import LineReader
 from shardforge.sql.ddl.backfill.by_rows import has_rows
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.tables.truncate import is_as_truncated
 from shardforge.sql.execute.fastpath.features import features_of_change, features_of_table
 from shardforge.sql.execute.fastpath.shortcuts import COPY_AS_FILES, COPY_BY_WORKER, COPY_UNREAD, Shortcut
 from shardforge.sql.execute.rows import has_effects
@@ -396,13 +397,18 @@ def _is_private(ddl: Ddl, table: Table) -> bool:
     return known is None or known.storage_id != table.storage_id
 
 
+async def _was_truncated(ddl: Ddl, table: Table) -> bool:
+    """Whether the table is as after a TRUNCATE in this transaction that found nothing to remove."""
+    return not ddl.admits_writers(table) and await is_as_truncated(ddl, table)
+
+
 async def _takes_files(session: SessionState, into: Insertion) -> bool:
     """Whether the rows can go into new storage, which then replaces the table's."""
     ddl = Ddl(SessionDdl(session))
     return (
         _allows(session, COPY_AS_FILES, into)
         and ddl.transaction.isolation is Isolation.READ_COMMITTED
-        and (not session.in_block or _is_private(ddl, into.table))
+        and (not session.in_block or _is_private(ddl, into.table) or await _was_truncated(ddl, into.table))
         and not await has_rows(ddl, into.table)
     )
 

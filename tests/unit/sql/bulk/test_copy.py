@@ -109,6 +109,19 @@ def test_a_load_keeps_its_lines_compressed_in_its_own_folder(tmp_path: Path) -> 
     assert received.around(ROWS) == (ROWS + 1, data[::-1], 0)
 
 
+@pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
+async def test_an_empty_table_that_the_block_has_truncated_gets_a_new_storage(end: str) -> None:
+    async with made() as (node, session):
+        for statement in ("COMMIT", "BEGIN", "TRUNCATE t"):
+            await run(session, statement)
+        [before] = session.catalog.tables()
+        await copied(session, "COPY t FROM STDIN", LINES)
+        assert session.catalog.table_by_id(before.id).storage_id != before.storage_id
+        assert await run(session, SUMS) == EXPECTED
+        await run(session, end)
+        assert await run(session_of(node), "SELECT count(*) FROM t") == [(ROWS if end == "COMMIT" else 0,)]
+
+
 async def test_a_rollback_leaves_nothing(small: list[int]) -> None:
     async with made() as (node, session):
         await run(session, "COMMIT")

@@ -1,5 +1,6 @@
 """TRUNCATE: a new, empty storage for each table; the old rows are removed once the transaction commits.
 
+A table that has nothing stored stays as it is, and so do its plans. Test suites truncate all tables after each test.
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ExecuteTruncate).
 """
 
@@ -9,10 +10,14 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from shardforge.errors import QueryError
+from shardforge.errors import ConsensusError, NoLeaderError, QueryError, StorageError
 from shardforge.sql.bind.inheritance import children_of, is_private
 from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.bulk.amounts import amount_in
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.replication.publishing import publications, published
+from shardforge.sql.ddl.backfill.by_rows import has_rows
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.descriptions import visible_name
 from shardforge.sql.ddl.host import DdlContext
@@ -46,7 +51,8 @@ async def truncate(ddl: Ddl, node: Node) -> str:
         for triggers in firing:
             await triggers.begin(TRUNCATE, run)
     for table in tables.values():
-        await empty(ddl, table)
+        if not await is_as_truncated(ddl, table):
+            await empty(ddl, table)
     if node.get("restart_seqs"):
         for sequence in [one for table in tables.values() for one in ddl.catalog.sequences_of(table)]:
             locked = await ddl.lock_exclusively(sequence)
@@ -96,6 +102,21 @@ async def _referencing(ddl: Ddl, tables: dict[int, Table], *, cascade: bool) -> 
                 await _partitions(ddl, found, other)
             waiting += [table for oid, table in found.items() if oid not in tables]
             tables |= found
+
+
+async def is_as_truncated(ddl: Ddl, table: Table) -> bool:
+    """Whether a new storage would change nothing for a table that the transaction has locked exclusively."""
+    space, coordinator = IndexSpace(table, table.indexes[0]), ddl.store.coordinator
+    if space.place() is not None or ddl.transaction.streamed is not None or coordinator.frozen:
+        return False  # its rows lie among other tables', or may be loaded and not readable yet
+    if any(published(ddl.catalog, one, table) is not None for one in publications(ddl.catalog)):
+        return False  # a subscriber may have rows of its own
+    try:
+        # Old versions count, as an older snapshot may see them. Only the scan waits for commits under way.
+        stored = await amount_in(coordinator, list(space.whole()), enough=1)
+        return not stored.versions and not await has_rows(ddl, table)
+    except (StorageError, ConsensusError, NoLeaderError):  # a new storage needs none of the table's shards
+        return False
 
 
 async def empty_at_commit(ctx: DdlContext, table: Table) -> None:
