@@ -112,6 +112,19 @@ async def a_condition_with_effects_runs_only_up_to_the_claimed_row(cluster: Clus
     assert await far.value("SELECT currval('calls')") == 15 * 5
 
 
+async def a_row_behind_the_claimed_one_raises_no_error(cluster: Cluster) -> None:
+    near, far = await workers(cluster)
+    dividing = NEXT.replace("n = 0", "1 / (1 - n) = 1")
+    for _ in range(15):
+        assert await far.value(dividing) == 5
+        await far.run("ROLLBACK", "BEGIN")
+    await near.run("UPDATE job SET n = 1 WHERE id = 4", "COMMIT", "BEGIN", "SELECT FROM job WHERE id = 1 FOR UPDATE")
+    assert await far.value(dividing) == 2
+    assert await held_jobs(cluster) == [1, 2]
+    await near.run("SELECT FROM job WHERE id = 3 FOR UPDATE")
+    assert await (await cluster.session(2)).outcome(dividing) == "22012"
+
+
 async def a_cluster_of_the_last_version_gets_no_such_call(cluster: Cluster) -> None:
     _, far = await workers(cluster)
     calls = lock_calls(cluster)
@@ -134,6 +147,7 @@ MUTANTS = {
         a_claim_outlives_its_leader,
         a_row_of_the_own_transaction_is_not_skipped,
         a_condition_with_effects_runs_only_up_to_the_claimed_row,
+        a_row_behind_the_claimed_one_raises_no_error,
         a_cluster_of_the_last_version_gets_no_such_call,
         *MUTANTS,
     ],

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from shardforge.errors import TransactionError, serialization_failure
+from shardforge.errors import QueryError, TransactionError, serialization_failure
 from shardforge.scheduler.yielding import each
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor, Rationed
@@ -27,6 +27,8 @@ from shardforge.txn.rows import HeldLock, Isolation, Locked
 
 POLICIES = {"block": WaitPolicy.FOUND, "error": WaitPolicy.ERROR, "skip": WaitPolicy.SKIP}
 RUNS_AVERAGED: Final = 8
+_NOT_OF_A_ROW: Final = ("40", "53", "55", "57")
+"""The classes of SQLSTATE that come from other transactions, from a lack of resources, or from a cancellation."""
 
 
 class Restart(Exception):  # noqa: N818 - not an error: the statement begins again
@@ -41,6 +43,8 @@ class Choices:
         """How the transaction held each of them before the statement."""
         self._wanted: set[bytes] = set()
         self._again = False
+        self.reads_ahead = True
+        """Whether the statement may read candidates that it might not take. It stops when one has raised an error."""
 
     def note(self, keys: Sequence[bytes], transaction: Transaction, *, skips: bool) -> None:
         """The current run is about to lock these rows."""
@@ -153,11 +157,18 @@ class _Locked(Cursor):
         self._operator = operator
         self._source = Rationed(source)
         self._run = run
+        self._choices: Choices | None = run.memo.get(Choices)
+        self._has_read_ahead = False
 
     async def next(self, goal: int) -> list[Row] | None:
         operator, run, skipped = self._operator, self._run, 0
-        while (batch := await self._source.next(goal + self._spare_rows(goal, skipped))) is not None:
-            decided = await operator.lock_first(batch, goal, run) if self._sends_candidates(goal) else []
+        while True:
+            sends = operator.sends_candidates and goal < KEYS_A_CALL and may_lock_first(run.transaction)
+            spare = min(max(int(1.5 * operator.skipped), skipped), KEYS_A_CALL - goal) if sends else 0
+            batch = await self._read(goal, spare)
+            if batch is None:
+                return None
+            decided = await operator.lock_first(batch, goal, run) if sends else []
             count = len(decided) or min(goal, len(batch))
             self._source.put_back(len(batch) - count)
             if decided:
@@ -168,16 +179,20 @@ class _Locked(Cursor):
             if locked:
                 operator.skipped += (skipped - operator.skipped) / RUNS_AVERAGED
                 return locked
-        return None
 
-    def _sends_candidates(self, goal: int) -> bool:
-        return self._operator.sends_candidates and goal < KEYS_A_CALL and may_lock_first(self._run.transaction)
-
-    def _spare_rows(self, goal: int, skipped: int) -> int:
-        """How many rows to read beyond the goal, because others may hold that many."""
-        if not self._operator.sends_candidates or goal >= KEYS_A_CALL:
-            return 0
-        return min(max(int(1.5 * self._operator.skipped), skipped), KEYS_A_CALL - goal)
+    async def _read(self, goal: int, spare: int) -> list[Row] | None:
+        """Read the next rows, and `spare` more because others may hold that many. Raises: Restart."""
+        choices = self._choices
+        if choices is None or not choices.reads_ahead:
+            return await self._source.next(goal)
+        self._has_read_ahead |= spare > 0
+        try:
+            return await self._source.next(goal + spare)
+        except QueryError as error:
+            if not self._has_read_ahead or error.sqlstate.startswith(_NOT_OF_A_ROW):
+                raise
+            choices.reads_ahead = False  # the error may be that of a row which the statement never comes to
+            raise Restart from None
 
     def close(self) -> None:
         self._source.close()
