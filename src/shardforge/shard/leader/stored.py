@@ -21,7 +21,7 @@ def stored_amount(engine: Engine, call: Measure, owns: Owns) -> Amount:
     found = Amount(0, 0, 0)
     for start, end in call.spans:
         yield_point()
-        if found.rows < (call.enough or INFINITY):
+        if found.rows < (call.enough or INFINITY) and engine.first_stub(*mvcc.versions_of(start, end)) is not None:
             part = engine, start, end, owns
             found = found.plus(amount_of([part], rough=call.enough > 0, parts_in_all=call.spans_in_all))
     return found

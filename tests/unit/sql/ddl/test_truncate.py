@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.purge import Purger
 from shardforge.storage import mvcc
 from tests.inprocess import failure, run, run_script, session_of
+from tests.peers import until
 
 TABLE = "CREATE TABLE t (id serial PRIMARY KEY, n int UNIQUE)"
 
@@ -74,3 +76,17 @@ async def test_only_a_large_table_is_removed_by_range_tombstones(node, rows, spa
     machines = [replica.machine for replica in node.host.replicas]
     assert sum(machine.cleared for machine in machines) == spans
     assert sum(len(list(machine.engine.keys(*mvcc.versions_of(b"", b"s")))) for machine in machines) == 2
+
+
+@pytest.mark.parametrize("sharding", ["hash", "range"])
+async def test_an_entry_that_has_lost_its_row_goes_too(node, sharding):
+    session = session_of(node)
+    await run_script(session, f"{TABLE} WITH (sharding = '{sharding}'); INSERT INTO t VALUES (1, 1)")
+    [table] = session.catalog.tables()
+    await until(lambda: not node.metrics()["commit_marks"])
+    for replica in node.host.replicas:
+        for span in IndexSpace(table, table.indexes[0]).whole():
+            engine = replica.machine.engine
+            engine.write([(key, None) for key in engine.keys(*mvcc.versions_of(*span))])
+    await run(session, "TRUNCATE t")
+    assert await run(session, "INSERT INTO t VALUES (2, 1) RETURNING n") == [(1,)]

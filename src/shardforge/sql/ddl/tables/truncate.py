@@ -7,10 +7,13 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ExecuteTruncate).
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge.encoding.keys import prefix_end
 from shardforge.errors import ConsensusError, NoLeaderError, QueryError, StorageError
+from shardforge.ids import Bounds
 from shardforge.sql.bind.inheritance import children_of, is_private
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.bulk.amounts import amount_in
@@ -27,6 +30,9 @@ from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.partitions import lineage
 from shardforge.sql.execute.context import Run
 from shardforge.sql.execute.dml.triggers import TRUNCATE, Triggers, triggers_of
+
+_INDEX_BYTES: Final = 4
+"""The index's number is the last part of a key before its columns."""
 
 
 async def truncate(ddl: Ddl, node: Node) -> str:
@@ -106,17 +112,25 @@ async def _referencing(ddl: Ddl, tables: dict[int, Table], *, cascade: bool) -> 
 
 async def is_as_truncated(ddl: Ddl, table: Table) -> bool:
     """Whether a new storage would change nothing for a table that the transaction has locked exclusively."""
-    space, coordinator = IndexSpace(table, table.indexes[0]), ddl.store.coordinator
-    if space.place() is not None or ddl.transaction.streamed is not None or coordinator.frozen:
-        return False  # its rows lie among other tables', or may be loaded and not readable yet
+    spaces, coordinator = [IndexSpace(table, index) for index in table.indexes], ddl.store.coordinator
+    if any(space.place() is not None for space in spaces):
+        return False  # its rows lie among those of other tables
+    if ddl.transaction.streamed is not None or coordinator.frozen:
+        return False  # loaded rows are not readable before COMMIT, and a damaged shard may hide some
     if any(published(ddl.catalog, one, table) is not None for one in publications(ddl.catalog)):
         return False  # a subscriber may have rows of its own
     try:
         # Old versions count, as an older snapshot may see them. Only the scan waits for commits under way.
-        stored = await amount_in(coordinator, list(space.whole()), enough=1)
+        stored = await amount_in(coordinator, _spans_of_storage(spaces), enough=1)
         return not stored.versions and not await has_rows(ddl, table)
     except (StorageError, ConsensusError, NoLeaderError):  # a new storage needs none of the table's shards
         return False
+
+
+def _spans_of_storage(spaces: Iterable[IndexSpace]) -> list[Bounds]:
+    """The spans with the keys of all indexes. After a recovery, an entry may be there without its row."""
+    prefixes = {start[: space.columns_at() - _INDEX_BYTES] for space in spaces for start, _ in space.whole()}
+    return [(prefix, prefix_end(prefix)) for prefix in sorted(prefixes)]
 
 
 async def empty_at_commit(ctx: DdlContext, table: Table) -> None:
