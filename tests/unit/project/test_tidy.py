@@ -26,6 +26,7 @@ DOORS = {
         "storage/rocksdb/errors.py",
         "storage/rocksdb/memory.py",
         "storage/rocksdb/mirror.py",
+        "storage/rocksdb/native_batch.py",
         "storage/rocksdb/options.py",
         "storage/rocksdb/reader.py",
         "storage/rocksdb/waits.py",

@@ -24,7 +24,7 @@ async def test_a_small_commit_among_many_tables_has_only_the_changed_one_looked_
             await run(session, f"CREATE TABLE t{number} (id int PRIMARY KEY)")
         await until(lambda: len(set(asked)) == 20)
         asked.clear()
-        for statement in ("INSERT INTO t1 VALUES (1)", "DROP TABLE t3", "TRUNCATE t2"):
+        for statement in ("INSERT INTO t1 VALUES (1)", "DROP TABLE t3", "INSERT INTO t2 VALUES (1)", "TRUNCATE t2"):
             await run(session, statement)
         await until(lambda: asked)
         assert asked == ["t2"]

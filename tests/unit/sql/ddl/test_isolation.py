@@ -137,7 +137,7 @@ async def test_unique_keys_hold_in_the_transaction_whose_ddl_has_written_them(
 async def test_a_table_that_another_has_truncated_asks_for_a_retry_also_after_own_ddl(
     node: Node, session: Session
 ) -> None:
-    await run_each(session, "CREATE TABLE t (a int)", "BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT 1")
+    await run_each(session, "CREATE TABLE t AS SELECT 1 AS a", "BEGIN ISOLATION LEVEL REPEATABLE READ", "SELECT 1")
     await run(session_of(node), "TRUNCATE t")
     await run(session, "ALTER TABLE t ADD b int")
     assert await sqlstate_of(session, "SELECT a FROM t") == "40001"
