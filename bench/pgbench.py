@@ -10,6 +10,7 @@ import shutil
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from functools import partial
+from pathlib import Path
 
 from bench.etcd import Etcd
 from bench.load import KEY_TABLE, WORKLOADS, consistent, copy_rate, loaded, rate
@@ -24,9 +25,14 @@ KEY_CLIENTS = (1, 8, 64)
 def main() -> None:
     shape = {"nodes": [1, 3], "scale": 10, "clients": "1,8,32", "mode": "prepared", "workloads": ",".join(WORKLOADS)}
     options = parse(
-        __doc__, seconds=20, rounds=3, profile=(0, "seconds of a profile of threads and functions"), **shape
+        __doc__,
+        seconds=20,
+        rounds=3,
+        profile=(0, "seconds of a profile of threads and functions"),
+        baseline=(Path, "the Python of an environment with another release, which then takes its turn in each round"),
+        **shape,
     )
-    with both_sides(options.nodes) as sides:
+    with both_sides(options.nodes, options.baseline) as sides:
         _transactions(sides, options)
         if options.nodes == 3:
             _keys([side[0] for side in sides], options)

@@ -218,11 +218,18 @@ class Node(Running, NodeProcess):
     name = "ShardForge"
 
     def __init__(
-        self, settings: dict[str, str] | None = None, metrics: bool = False, module: str = "shardforge"
+        self,
+        settings: dict[str, str] | None = None,
+        metrics: bool = False,
+        module: str = "shardforge",
+        baseline: Path | None = None,
     ) -> None:
+        """`baseline` is the interpreter of another environment, whose ShardForge runs in place of this one."""
         self.folder = Path(tempfile.mkdtemp(prefix="shardforge-bench-"))
         super().__init__(self.folder / "data", self.folder / "output", free_port())
         self.settings, self.module = settings or {}, module
+        if baseline is not None:
+            self.name, self.python = "baseline", str(baseline.absolute())
         if metrics:
             self.metrics_port = free_port()
             self.arguments = ("--metrics-port", str(self.metrics_port))
@@ -311,10 +318,12 @@ def started_postgres(count: int, *settings: str) -> Iterator[Servers]:
 
 
 @contextmanager
-def both_sides(count: int, **options: Any) -> Iterator[list[Servers]]:
-    """This many servers of PostgreSQL, if it is installed, and of ShardForge."""
+def both_sides(count: int, baseline: Path | None = None, **options: Any) -> Iterator[list[Servers]]:
+    """This many servers of PostgreSQL, if it is installed, of a `baseline` release, and of ShardForge."""
     with ExitStack() as stack:
         theirs = [stack.enter_context(started_postgres(count))] if postgres_folder() else []
+        if baseline is not None:
+            theirs.append(stack.enter_context(started_nodes(count, baseline=baseline, **options)).running)
         yield [*theirs, stack.enter_context(started_nodes(count, **options)).running]
 
 

@@ -39,7 +39,7 @@ class NodeProcess:
         self.arguments: tuple[str, ...] = ()
         self.prefix: tuple[str, ...] = ()
         """What is put before its commands."""
-        self.module = "shardforge"
+        self.python, self.module = sys.executable, "shardforge"
         self.is_detached = False
         """Whether the terminal's Ctrl-C passes it by."""
         self.process: subprocess.Popen[bytes] | None = None
@@ -86,7 +86,7 @@ class NodeProcess:
         return time.monotonic() - begun
 
     def _launch(self, words: list[str]) -> subprocess.Popen[bytes]:
-        line, env = [*self.prefix, sys.executable, "-m", self.module, *words], os.environ | self.settings
+        line, env = [*self.prefix, self.python, "-m", self.module, *words], os.environ | self.settings
         with self.log.open("ab") as log:
             return subprocess.Popen(
                 line, stdout=subprocess.PIPE, stderr=log, env=env, start_new_session=self.is_detached
