@@ -153,6 +153,12 @@ async def skip_locked_asks_for_several_rows_at_once(s: Stage) -> None:
     assert len(await _rows_after(s, commit, s.hold(Finish), "SELECT n FROM t FOR UPDATE SKIP LOCKED")) == 4
 
 
+async def skip_locked_sends_its_candidates(s: Stage) -> None:
+    commit = s.client.start("BEGIN", lock(s.b), add(s.a), "COMMIT")
+    query = f"SELECT id FROM t WHERE id + 0 = {s.b} LIMIT 1 FOR UPDATE SKIP LOCKED"
+    assert await _rows_after(s, commit, s.hold(Finish), query) == [(s.b,)]
+
+
 async def an_upsert_meets_the_intent_of_a_delete(s: Stage) -> None:
     commit = s.client.start("BEGIN", add(s.a), f"DELETE FROM t WHERE id = {s.b}", "COMMIT")
     upsert = f"INSERT INTO t VALUES ({s.b}, 7) ON CONFLICT DO NOTHING RETURNING n"
@@ -251,6 +257,10 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
     "rows that are locked ahead are refused": (
         skip_locked_asks_for_several_rows_at_once,
         mutated(locking._Offers._take, "_committing_holders(", "False and ("),
+    ),
+    "candidates of committing holders are skipped": (
+        skip_locked_sends_its_candidates,
+        mutated(locking._first_free, "_committing_holders(", "False and ("),
     ),
     "a shard that was not told is not waited for": (
         nowait_meets_a_lock_that_was_not_given_back,
