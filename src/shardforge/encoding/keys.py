@@ -532,6 +532,11 @@ def range_prefix(table_id: int, index_id: int) -> bytes:
     return b"r" + _pack_place(table_id, index_id)
 
 
+def without_index(prefix: bytes) -> bytes:
+    """The part of an index's prefix that the other indexes of its table share."""
+    return prefix[: -len(_pack_place(0, 0)) // 2]
+
+
 @lru_cache(maxsize=1024)
 def bucket_prefixes(table_id: int, index_id: int) -> tuple[bytes, ...]:
     """`hash_prefix` of every bucket of one index."""

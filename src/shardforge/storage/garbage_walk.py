@@ -10,7 +10,6 @@ from typing import Final, final
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Outline, Walk
 
-_AFTER_OLDEST: Final = b"\xff" * 9
 _VERSIONS_END: Final = b"w"
 
 
@@ -31,7 +30,7 @@ class GarbageWalk:
         engine = self._engine
         if engine.has_large_values:  # a walk may have no bound then, and would step over all removed keys behind it
             return mvcc.garbage(Outline(engine), key, key + b"\x00", self._horizon).keys
-        start, end = b"v" + key + self._seen, b"v" + key + _AFTER_OLDEST
+        start, end = b"v" + key + self._seen, b"v" + key + mvcc.AFTER_OLDEST
         # A walk with a bound never gives up, so it would step over all removed keys behind this one too.
         found = self._versions(self._walk, start, end) if self._walk.bound is None else None
         if found is None:

@@ -51,7 +51,8 @@ FRAGMENTS: Final = (b"p", b"q")
 NOTES: Final[tuple[bytes, bytes]] = (b"n", b"o")
 """The engine's span that holds the notes of changed keys. Replicas differ there, so comparisons leave it out."""
 _TOP: Final = (1 << 64) - 1
-_AFTER_OLDEST: Final = b"\xff" * 9
+AFTER_OLDEST: Final = b"\xff" * 9
+"""Behind a key, this sorts after all its versions."""
 _NEWEST: Final = bytes(8)
 
 PORTION_BYTES: Final = limits.declare(__name__, "PORTION_BYTES", 1 << 20, small=400)
@@ -196,7 +197,7 @@ def put_membership(data: bytes) -> Write:
 def version_at(reader: Reader, key: bytes, timestamp: int) -> Version | None:
     """The newest version at or before `timestamp`, a tombstone included."""
     prefix = b"v" + key
-    found = reader.first(prefix + _pack_u64(_TOP - (timestamp << 1 | 1)), prefix + _AFTER_OLDEST)
+    found = reader.first(prefix + _pack_u64(_TOP - (timestamp << 1 | 1)), prefix + AFTER_OLDEST)
     if found is None:
         return None
     packed = _TOP - _unpack_u64(found[0][-8:])[0]
@@ -209,7 +210,7 @@ def change_at(engine: Engine, key: bytes, timestamp: int) -> tuple[bytes | None,
     None: there is no such version, a value is large, or many removed keys are in the way.
     """
     prefix = b"v" + key
-    end = prefix + _AFTER_OLDEST
+    end = prefix + AFTER_OLDEST
     walk = engine.walk(end)
     try:
         walk.seek(prefix + newest_suffix(timestamp), end, False)
@@ -230,7 +231,7 @@ def change_at(engine: Engine, key: bytes, timestamp: int) -> tuple[bytes | None,
 def newest_entry(outline: Outline, key: bytes) -> tuple[int, bytes | None]:
     """The timestamp and the value of the newest version; 0 and None if the key never was, or is collected."""
     prefix = b"v" + key
-    found = outline.first(prefix + _NEWEST, prefix + _AFTER_OLDEST)
+    found = outline.first(prefix + _NEWEST, prefix + AFTER_OLDEST)
     if found is None:
         return 0, None
     packed: int = _TOP - _unpack_u64(found[0][-8:])[0]
@@ -240,7 +241,7 @@ def newest_entry(outline: Outline, key: bytes) -> tuple[int, bytes | None]:
 def read(reader: Reader, key: bytes, timestamp: int) -> bytes | None:
     """The value that a reader at `timestamp` sees; None if there is none."""
     prefix = b"v" + key
-    found = reader.first(prefix + _pack_u64(_TOP - (timestamp << 1 | 1)), prefix + _AFTER_OLDEST)
+    found = reader.first(prefix + _pack_u64(_TOP - (timestamp << 1 | 1)), prefix + AFTER_OLDEST)
     if found is None or not found[0][-1] & 1:  # complemented: an even byte is a tombstone's
         return None
     return found[1]
@@ -293,7 +294,7 @@ def newest_of_run(reader: Reader, run: Sequence[bytes]) -> dict[bytes, Version]:
     One seek answers for all keys before the one that it finds, so new keys behind all others cost one seek together.
     """
     found: dict[bytes, Version] = {}
-    end, at = b"v" + run[-1] + _AFTER_OLDEST, b""
+    end, at = b"v" + run[-1] + AFTER_OLDEST, b""
     pair: Pair | None = None
     for key in run:
         if at < key:
@@ -316,7 +317,7 @@ def _suffixed_pairs(reader: Reader, kind: bytes, start: bytes, end: bytes, *, re
     A key that is a proper prefix of `start` or `end` lies on the other side of it once its suffix is
     added. `end` = key + b"\\0" is such a case: the engine's span is widened. Callers compare keys.
     """
-    engine_end = kind + end[:-1] + _AFTER_OLDEST if end.endswith(b"\x00") else kind + end
+    engine_end = kind + end[:-1] + AFTER_OLDEST if end.endswith(b"\x00") else kind + end
     return reader.scan(kind + start, engine_end, reverse=reverse)
 
 
@@ -412,7 +413,7 @@ def records(reader: Reader, start: bytes, end: bytes) -> Iterator[Record]:
 
 def history_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
     """The engine's span with every version of the keys of [start, end); at its edges may be some of neighbours."""
-    return b"v" + start, b"v" + (end[:-1] + _AFTER_OLDEST if end.endswith(b"\x00") else end)
+    return b"v" + start, b"v" + (end[:-1] + AFTER_OLDEST if end.endswith(b"\x00") else end)
 
 
 def key_of(engine_key: bytes) -> bytes:

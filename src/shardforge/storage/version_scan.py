@@ -27,7 +27,6 @@ LOOKED_MAX: Final = limits.declare(__name__, "LOOKED_MAX", 1024, small=8)
 """A read ends with the key that brings the versions it has looked at to this number: less than a millisecond."""
 PROBE_ROWS: Final = 2
 """A scan among other tables' rows reads this many after a seek. It doubles them until it meets a long run."""
-_AFTER_OLDEST: Final = b"\xff" * 9
 
 Onward: TypeAlias = Callable[[bytes, bool], bytes | None]
 """None for a key that a scan wants. For any other key, a bound behind it before which no key is wanted.
@@ -156,7 +155,7 @@ class VersionScan:
                 repeats += 1
                 if repeats > STEPS or (self._seeks > 0 and key == decided):
                     self._count_seek(repeats)
-                    walk.seek(b"v" + key + (_AFTER_OLDEST if key == decided else seen), high, False)
+                    walk.seek(b"v" + key + (mvcc.AFTER_OLDEST if key == decided else seen), high, False)
                     repeats = 0
                 elif self.looked < LOOKED_MAX or not begun or decided < start:
                     step()
@@ -266,7 +265,7 @@ class VersionScan:
     def _passes(self, walk: Walk, found: list[Pair], key: bytes) -> bool:
         """Going backwards, be done with a key by a seek, or else be `stuck`; whether the key is a part of a gap."""
         prefix = b"v" + key
-        walk.seek(prefix + self._seen, prefix + _AFTER_OLDEST, False)
+        walk.seek(prefix + self._seen, prefix + mvcc.AFTER_OLDEST, False)
         here: bytes | None = walk.key()
         if here is None and walk.gave_up():
             self.stuck = True
@@ -280,7 +279,7 @@ class VersionScan:
     def _is_dead(self, walk: Walk, key: bytes) -> bool:
         """Whether the newest version of a key is a tombstone that this reader sees."""
         prefix = b"v" + key
-        walk.seek(prefix, prefix + _AFTER_OLDEST, False)
+        walk.seek(prefix, prefix + mvcc.AFTER_OLDEST, False)
         here: bytes | None = walk.key()
         return here is not None and here[:-8] == prefix and here[-8:] >= self._seen and not here[-1] & 1
 

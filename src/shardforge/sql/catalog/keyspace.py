@@ -414,6 +414,11 @@ class IndexSpace:
             return [(b"g", b"h")]
         return self.spans()
 
+    def storage(self) -> list[Bounds]:
+        """The keys of all the table's indexes that lie beside this one. It must not be colocated."""
+        prefixes = [keys.without_index(prefix) for prefix in self._prefixes((), None)]
+        return [(prefix, prefix_end(prefix)) for prefix in prefixes]
+
     def order_prefix(self) -> int:
         """The number of leading bytes to skip so that keys sort in index order across spans."""
         return 3 if self.kind == "hash" else 0

@@ -7,13 +7,10 @@ Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ExecuteTruncate).
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
 
 from msgspec.structs import replace
 
-from shardforge.encoding.keys import prefix_end
 from shardforge.errors import ConsensusError, NoLeaderError, QueryError, StorageError
-from shardforge.ids import Bounds
 from shardforge.sql.bind.inheritance import children_of, is_private
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.bulk.amounts import amount_in
@@ -30,9 +27,6 @@ from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.partitions import lineage
 from shardforge.sql.execute.context import Run
 from shardforge.sql.execute.dml.triggers import TRUNCATE, Triggers, triggers_of
-
-_INDEX_BYTES: Final = 4
-"""The index's number is the last part of a key before its columns."""
 
 
 async def truncate(ddl: Ddl, node: Node) -> str:
@@ -121,16 +115,11 @@ async def is_as_truncated(ddl: Ddl, table: Table) -> bool:
         return False  # a subscriber may have rows of its own
     try:
         # Old versions count, as an older snapshot may see them. Only the scan waits for commits under way.
-        stored = await amount_in(coordinator, _spans_of_storage(spaces), enough=1)
+        # After a recovery, an entry may be there without its row, so all indexes are asked.
+        stored = await amount_in(coordinator, sorted({span for one in spaces for span in one.storage()}), enough=1)
         return not stored.versions and not await has_rows(ddl, table)
     except (StorageError, ConsensusError, NoLeaderError):  # a new storage needs none of the table's shards
         return False
-
-
-def _spans_of_storage(spaces: Iterable[IndexSpace]) -> list[Bounds]:
-    """The spans with the keys of all indexes. After a recovery, an entry may be there without its row."""
-    prefixes = {start[: space.columns_at() - _INDEX_BYTES] for space in spaces for start, _ in space.whole()}
-    return [(prefix, prefix_end(prefix)) for prefix in sorted(prefixes)]
 
 
 async def empty_at_commit(ctx: DdlContext, table: Table) -> None:
