@@ -260,18 +260,20 @@ class Coordinator:
         """The value of `newest`."""
         return (await self.newest(key))[1]
 
-    async def clear(self, spans: Sequence[tuple[bytes, bytes]], horizon: Timestamp) -> None:
+    async def clear(self, groups: Sequence[Sequence[tuple[bytes, bytes]]], horizon: Timestamp) -> None:
         """Remove the keys of spans that nobody reads or writes any more. Stale reads below `horizon` are refused.
 
+        Each group of spans is one command for a shard, and all commands are sent at once.
         Raises: ConsensusError 57P03 when a shard is lost on the way; what was removed stays so.
         """
-        while spans:
-            parts: dict[Shard, list[tuple[bytes, bytes]]] = {}
-            for start, end in spans:
-                for shard, low, high in self.router.shards_of(start, end):
-                    parts.setdefault(shard, []).append((low, high))
-            answers = await ask_all([(shard, Order(Clear(some, horizon))) for shard, some in parts.items()])
-            spans = [span for some, done in zip(parts.values(), answers, strict=True) if done is None for span in some]
+        while groups:
+            parts: dict[tuple[Shard, int], list[tuple[bytes, bytes]]] = {}
+            for number, spans in enumerate(groups):
+                for start, end in spans:
+                    for shard, low, high in self.router.shards_of(start, end):
+                        parts.setdefault((shard, number), []).append((low, high))
+            answers = await ask_all([(part[0], Order(Clear(some, horizon))) for part, some in parts.items()])
+            groups = [some for some, done in zip(parts.values(), answers, strict=True) if done is None]
 
     # ---- the end of a transaction ----------------------------------------------------------------
 

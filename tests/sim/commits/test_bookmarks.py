@@ -65,7 +65,7 @@ async def backdated_versions_are_waited_for(cluster: Cluster) -> None:
 async def purged_keys_are_refused(cluster: Cluster) -> None:
     client, store = await spread(cluster), cluster[1].store
     bookmark = await bookmark_of(cluster)
-    await store.coordinator.clear(space_of(cluster).whole(), await store.oracle.next())
+    await store.coordinator.clear([space_of(cluster).whole()], await store.oracle.next())
     await client.run("INSERT INTO t SELECT generate_series(100, 110), 0")
     assert await changes_since(cluster, bookmark) is None
 

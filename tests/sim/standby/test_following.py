@@ -207,8 +207,9 @@ async def test_reindex_leaves_the_guards_of_a_deferrable_key(pair: Pair) -> None
         index.constraint_oid for index in next(pair.standby.instance.catalog.current("shardforge").tables()).indexes
     }
     here = [call.args[1] for call in removals.call_args_list if call.args[0] is pair.standby.coordinator]
-    assert here
-    assert guards.isdisjoint(space.index.number for dropped in here for space in purge.spaces_of(dropped))
+    emptied = {space.index.number for due in here for spaces in due.values() for space in spaces}
+    assert emptied
+    assert guards.isdisjoint(emptied)
     await pair.promote()
     with pytest.raises(DatabaseError, match="duplicate key"):
         await pair.standby.execute("INSERT INTO t VALUES (1)")

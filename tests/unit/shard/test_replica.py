@@ -257,7 +257,7 @@ def test_a_span_that_is_emptied_after_much_work_is_followed_by_a_flush(tmp_path,
             await put_rows(store, {A: bytes((2 << 20) if much else 100)})
             replica = store.router.shard_of(A).leader.replica
             with patch.object(replica.compactions, "cleared"):  # the compactor flushes too, whenever its thread runs
-                await store.coordinator.clear([(A, A + b"\0")], 0)
+                await store.coordinator.clear([[(A, A + b"\0")]], 0)
                 await replica.drain()
             await replica.flusher.wait_until_idle()
             engine = replica.machine.engine

@@ -36,6 +36,8 @@ from shardforge.txn.store import Store
 
 _BATCH: Final = limits.declare(__name__, "_BATCH", 1000, small=3)
 _KEYS_A_ROUND: Final = limits.declare(__name__, "_KEYS_A_ROUND", 100_000, small=20)
+_TABLES_AT_ONCE: Final = limits.declare(__name__, "_TABLES_AT_ONCE", 8, small=2)
+"""They share their log entries and syncs. A replica takes up to some milliseconds to empty each."""
 PAUSE_SECONDS: Final = 1.0
 """The time that dropped rows stay for follower reads on other nodes. It exceeds their usual lag."""
 
@@ -107,26 +109,35 @@ class Purger:
         spared.update(*(await peers.ask(BUILDING, None)).values())
         await peers.clock.sleep(pause_seconds)
         held_from, removed = await self._store.protected_timestamps.oldest(INFINITY), 0
-        for key, dropped in markers:
-            if key in spared:
-                self._wanted.set()
-                continue
-            placed, marker = await coordinator.newest(key)  # its builder may have committed before it was asked
-            if marker is not None and placed <= held_from:
-                removed += await _remove(coordinator, dropped, horizon, _KEYS_A_ROUND - removed)
-                if removed >= _KEYS_A_ROUND:
-                    break
-                await _remove_marker(coordinator, key)
+        if any(key in spared for key, _ in markers):
+            self._wanted.set()
+        for first in range(0, len(markers), _TABLES_AT_ONCE):
+            due: dict[bytes, list[IndexSpace]] = {}
+            for key, dropped in markers[first : first + _TABLES_AT_ONCE]:
+                if key not in spared:
+                    placed, marker = await coordinator.newest(key)  # its builder may have committed before it was asked
+                    if marker is not None and placed <= held_from:
+                        due[key] = list(spaces_of(dropped))
+            removed += await _remove(coordinator, due, horizon, _KEYS_A_ROUND - removed)
+            if removed >= _KEYS_A_ROUND:
+                break
         return removed
 
 
-async def _remove(coordinator: Coordinator, dropped: codec.Dropped, horizon: Timestamp, limit: int) -> int:
-    removed = 0
-    for space in spaces_of(dropped):
-        if space.place() is None:
-            await coordinator.clear(list(space.whole()), horizon)
-        else:
-            removed += await _remove_among_others(coordinator, space, limit - removed)
+async def _remove(coordinator: Coordinator, due: dict[bytes, list[IndexSpace]], horizon: Timestamp, limit: int) -> int:
+    """Empty the spaces of some markers, and remove the markers whose work is done. Return the count of shared keys."""
+    own = [tuple(span for one in spaces if one.place() is None for span in one.whole()) for spaces in due.values()]
+    await coordinator.clear(list(dict.fromkeys(own)), horizon)
+    removed, done = 0, []
+    for key, spaces in due.items():
+        for space in spaces:
+            if space.place() is not None:
+                removed += await _remove_among_others(coordinator, space, limit - removed)
+        if removed >= limit:
+            break
+        done.append(key)
+    if done:
+        await _remove_markers(coordinator, done)
     return removed
 
 
@@ -184,11 +195,12 @@ async def _delete(coordinator: Coordinator, keys: list[bytes]) -> None:
     await transaction.commit()
 
 
-async def _remove_marker(coordinator: Coordinator, key: bytes) -> None:
+async def _remove_markers(coordinator: Coordinator, keys: list[bytes]) -> None:
     transaction = coordinator.begin(Isolation.READ_COMMITTED)
     try:
-        await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
-        transaction.delete(key)
+        await transaction.lock(keys, LockStrength.UPDATE, WaitPolicy.BLOCK)
+        for key in keys:
+            transaction.delete(key)
     except BaseException:
         await transaction.rollback()
         raise

@@ -67,15 +67,28 @@ async def test_a_snapshot_loses_the_rows_that_another_transaction_has_deleted(no
     assert await run(session, "SELECT id FROM t") == []
 
 
-@pytest.mark.parametrize(("rows", "spans"), [(20, 0), (2001, 2)])
-async def test_only_a_large_table_is_removed_by_range_tombstones(node, rows, spans):
+@pytest.mark.parametrize(("rows", "clearings"), [(20, 0), (2001, 1)])
+async def test_only_a_large_table_is_removed_by_range_tombstones(node, rows, clearings):
     session = session_of(node)
     await run_script(session, f"{TABLE}; INSERT INTO t SELECT g, g FROM generate_series(1, {rows}) g")
     await run_script(session, "TRUNCATE t; INSERT INTO t VALUES (1, 1)")
     await Purger(node.instance.catalog, node.instance.store).purge()
     machines = [replica.machine for replica in node.host.replicas]
-    assert sum(machine.cleared for machine in machines) == spans
+    assert sum(machine.cleared for machine in machines) == clearings
     assert sum(len(list(machine.engine.keys(*mvcc.versions_of(b"", b"s")))) for machine in machines) == 2
+
+
+async def test_the_old_rows_of_many_tables_go_in_few_entries(node):
+    session, names = session_of(node), [f"t{number}" for number in range(16)]
+    for name in names:
+        await run_script(session, f"CREATE TABLE {name} (id int PRIMARY KEY, n int UNIQUE)")
+        await run(session, f"INSERT INTO {name} VALUES (1, 1)")
+    await run(session, f"TRUNCATE {', '.join(names)}")
+    machines = [replica.machine for replica in node.host.replicas]
+    before = sum(machine.applied for machine in machines)
+    await Purger(node.instance.catalog, node.instance.store).purge()
+    assert sum(machine.applied for machine in machines) - before < len(names)
+    assert not any(list(machine.engine.keys(*mvcc.versions_of(b"", b"s"))) for machine in machines)
 
 
 @pytest.mark.parametrize("sharding", ["hash", "range"])
