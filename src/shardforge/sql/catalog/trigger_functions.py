@@ -22,6 +22,7 @@ _FUNCTIONS: Final = {
     "suppress_redundant_updates_trigger": _SUPPRESSING,
     "moddatetime": _MODIFIED,
 }
+_NAMES: Final = {oid: name for name, oid in _FUNCTIONS.items()}
 _PG_CATALOG: Final = 11
 _TRIGGER: Final = 2279
 
@@ -38,7 +39,7 @@ def trigger_function(name: str, source: str = "") -> Routine | None:
 
 def function_name(trigger: Trigger) -> str | None:
     """The name of a trigger's function, if that is built in."""
-    return next((name for name, oid in _FUNCTIONS.items() if oid == trigger.routine), None)
+    return _NAMES.get(trigger.routine)
 
 
 def function_for(trigger: Trigger, table: str) -> Routine | None:

@@ -13,7 +13,7 @@ from shardforge.sql.bind import BindEnvironment, bind_statement, walk
 from shardforge.sql.bind.dml.view_columns import Ruled
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.partition_maps import Kept
-from shardforge.sql.bind.tree import BoundStatement, OutputColumn
+from shardforge.sql.bind.tree import BoundStatement, OutputColumn, Update
 from shardforge.sql.bind.typenames import type_below_domain
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -25,6 +25,7 @@ from shardforge.sql.plan import plan
 from shardforge.sql.plan.partition_scans import Reading, numbered, spread_scans, with_partitions_read
 from shardforge.sql.plan.planner import INLINE_FUNCTIONS, switched_off
 from shardforge.sql.routines.inlining import calls_sql, inline_functions
+from shardforge.sql.routines.stamps import with_stamps
 from shardforge.sql.session.plan_cache.outline import Outline
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.tables_used import reads_rows, tables_used
@@ -144,6 +145,8 @@ def planned(
 ) -> Prepared:
     """Plan and compile a bound statement."""
     catalog = _recording(environment)
+    if isinstance(bound, Update) and bound.table.triggers and settings.fast_paths and not settings.replica:
+        bound = with_stamps(bound, environment, catalog.unrecorded())
     parts = list(walk.nodes(bound))
     if calls_sql(parts, catalog) and INLINE_FUNCTIONS not in switched_off(settings.planner_off):
         bound = inline_functions(bound, environment)

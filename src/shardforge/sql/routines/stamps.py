@@ -1,0 +1,133 @@
+"""A trigger that only *stamps* a row with the time becomes a part of its UPDATE, which then takes the fast paths.
+
+    BEGIN NEW.changed := now(); RETURN NEW; END   and   UPDATE t SET n = 1   ->   UPDATE t SET n = 1, changed = now()
+
+The statement gets a copy of its table without those triggers. So no other tenant copies its plan, which is right:
+another tenant's trigger may call another function.
+
+Invariant: a stamp reads no row and no variable, and has no effect. So nothing can tell when it is computed.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from msgspec.structs import replace as replace_struct
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind import BindEnvironment, bind_value, tree
+from shardforge.sql.bind.definitions import BARE_SELECT
+from shardforge.sql.bind.inheritance import is_whole
+from shardforge.sql.bind.scope import Scope, Shared
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Routine, Table, Trigger
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.trigger_functions import function_for
+from shardforge.sql.parse import checked, parse
+from shardforge.sql.routines import syntax
+from shardforge.sql.routines.conversion import cast
+from shardforge.sql.routines.triggers import trigger_body
+
+INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+
+SOURCE_MAX: Final = 1000
+"""A longer body is hardly a stamp, and reading it would make each plan dearer."""
+_CLOCKS: Final = (1299, 2647, 2648)
+"""now, transaction_timestamp and statement_timestamp."""
+_NEW: Final = 0
+"""The slot of NEW."""
+
+
+def with_stamps(update: tree.Update, environment: BindEnvironment, unrecorded: CatalogSnapshot) -> tree.Update:
+    """The statement with the work of its BEFORE triggers, if all of them are stamps. Otherwise it stays as it is.
+
+    A plan that fires its triggers does not depend on their functions, so those are first read in `unrecorded`.
+    """
+    table = update.table
+    firing = [one for one in table.triggers if "u" in one.events and one.enabled in ("O", "A")]
+    before = sorted((one for one in firing if one.row and one.timing == "b"), key=lambda one: one.name)
+    if not before or table.partitioning is not None or table.bound is not None or is_whole(table):
+        return update
+    if any(one.columns for one in firing):  # UPDATE OF asks which columns the statement itself sets
+        return update
+    stamps: dict[int, Expression] = {}
+    for trigger in before:
+        found = _stamps_of(trigger, table, environment, unrecorded)
+        if found is None:
+            return update
+        stamps |= found
+    if not all(_may_be_skipped(value) for attnum, value in update.assignments if attnum in stamps):
+        return update
+    for trigger in before:
+        environment.catalog.routines.get(trigger.routine)  # from here on, the plan ends with its definition
+    rest = replace_struct(table, triggers=tuple(one for one in firing if one not in before))
+    return replace(update, table=rest, assignments=tuple((dict(update.assignments) | stamps).items()))
+
+
+def _stamps_of(
+    trigger: Trigger, table: Table, environment: BindEnvironment, unrecorded: CatalogSnapshot
+) -> dict[int, Expression] | None:
+    """The values that a trigger gives to columns. None: it does more, or has a fault that only firing may tell."""
+    try:
+        known = unrecorded.routines.get(trigger.routine)
+        routine = function_for(trigger, table.name) or (None if known is None else known.routine)
+        if routine is None or trigger.condition is not None or not _is_plain(routine):
+            return None
+        block = trigger_body(routine, replace(environment, catalog=unrecorded), trigger, table).block
+        if block is None or block.declared or block.handlers or not block.body or not _returns_new(block.body[-1]):
+            return None
+        stamps: dict[int, Expression] = {}
+        for statement in block.body[:-1]:
+            stamp = _stamp(statement, table, environment) if isinstance(statement, syntax.Assign) else None
+            if stamp is None:
+                return None
+            stamps[stamp[0]] = stamp[1]
+    except QueryError:
+        return None
+    return stamps
+
+
+def _is_plain(routine: Routine) -> bool:
+    """Whether its body runs with its caller's role and settings. No plan's key has standard_conforming_strings."""
+    is_readable = routine.language == "plpgsql" and len(routine.source) <= SOURCE_MAX and "\\" not in routine.source
+    return is_readable and not routine.security_definer and not routine.settings
+
+
+def _returns_new(statement: syntax.Statement) -> bool:
+    value = statement.value if isinstance(statement, syntax.Return) else None
+    return value is not None and value.text.strip().lower() == "new"
+
+
+def _stamp(assign: syntax.Assign, table: Table, outer: BindEnvironment) -> tuple[int, Expression] | None:
+    """The column and the value of `NEW.column := time`. It is bound without variables, so any of them is an error."""
+    target = assign.target
+    column = next((one for one in table.columns if (one.name,) == target.fields and not one.dropped), None)
+    if target.slot != _NEW or target.subscripts or column is None or column.hidden or column.domain or column.generated:
+        return None
+    select = checked(parse(f"SELECT {assign.value.text}")[0]).node["SelectStmt"]
+    if select.keys() - BARE_SELECT != {"targetList"} or len(select["targetList"]) != 1:
+        return None
+    environment = BindEnvironment(outer.catalog, outer.search_path, outer.settings)
+    found = bind_value(select["targetList"][0]["ResTarget"]["val"], environment)
+    if found is None or environment.needs.listed():
+        return None
+    value = cast(Scope(Shared(environment)), found.expression, column.type_oid, column.typmod)
+    return (column.id, value) if _is_time(value) else None
+
+
+def _is_time(value: Expression) -> bool:
+    """Whether built-in functions compute a value from the clock and from constants."""
+    if isinstance(value, tree.Relabel | tree.LengthCoercion):
+        return _is_time(value.arg)
+    if not isinstance(value, tree.Call) or value.proc >= FIRST_USER_OID:
+        return False
+    operands = [one for one in value.args if not isinstance(one, tree.Const)]
+    return value.proc in _CLOCKS or (value.volatile != "v" and bool(operands) and all(map(_is_time, operands)))
+
+
+def _may_be_skipped(value: Expression) -> bool:
+    """Whether a value that a stamp overwrites has neither an effect nor an error."""
+    return isinstance(value, tree.Const | tree.Param | tree.ColumnRef) or (
+        isinstance(value, tree.Call) and value.proc in _CLOCKS
+    )
