@@ -193,6 +193,31 @@ def test_rows_that_all_have_many_old_versions_are_passed_by_seeks(engine: Engine
     assert shard.looked < 3 * rows
 
 
+def test_a_backward_scan_learns_not_to_pass_the_collected_versions_of_hot_rows(engine: Engine) -> None:
+    shard, rows = Shard(engine), 40
+    for _ in range(100):
+        shard.write(range(rows), b"%d" % (shard.now + 1))
+    shard.collect(60)
+    for _ in range(3):  # the second may begin at a gap that the first has noted
+        shard.looked = shard.thorough = 0
+        found = shard.scan(shard.key(0), shard.key(rows), shard.now, rows, reverse=True)
+    assert found == [(shard.key(number), b"100") for number in reversed(range(rows))]
+    assert (shard.thorough, shard.looked) == (0, 2 * rows)
+
+
+def test_a_backward_scan_sees_what_has_happened_between_hot_rows(engine: Engine) -> None:
+    choice, shard = random.Random(1), Shard(engine)
+    for _ in range(300):
+        for _ in range(choice.choice([1, 1, 12])):
+            shard.write(choice.sample(range(20), choice.choice([1, 5])), choice.choice([None, b"%d" % shard.now]))
+        if choice.random() < 0.1:
+            shard.collect(choice.randint(shard.horizon, shard.now))
+        for at in (shard.now, choice.randint(shard.horizon, shard.now)):
+            start, end = (shard.key(number) + choice.choice([b"", b"\x00"]) for number in (choice.randrange(5), 19))
+            expected = [(key, value) for key, _, value in mvcc.scan(engine, start, end, at)][::-1]
+            assert shard.scan(start, end, at, 99, reverse=True) == expected
+
+
 @pytest.mark.parametrize("removes", [False, True])
 def test_scans_that_lose_time_among_removed_keys_have_the_memtable_flushed(tmp_path, removes: bool) -> None:
     with closing(RocksEngine(tmp_path / "data", SharedMemory(8 << 20, 64 << 20))) as engine:

@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from shardforge import limits
+from shardforge.storage.hot_rows import HotRows
 
 GAPS_MAX: Final = limits.declare(__name__, "GAPS_MAX", 512, small=4)
 """At this number, gaps that touch are joined, and only half as many are kept: those that were used last."""
@@ -42,6 +43,8 @@ class Gaps:
         self._notes = 0
         self.is_paused = False
         """Whether a thread is writing the engine. No gap is noted meanwhile."""
+        self.hot_rows = HotRows()
+        """What else scans remember of this shard."""
 
     def after(self, start: bytes, timestamp: int) -> bytes:
         """Where a scan at `timestamp` that would begin at `start` may begin."""

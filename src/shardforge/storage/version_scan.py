@@ -1,6 +1,7 @@
 """The rows of a span that a reader sees, a list at a time, from an iterator over the engine's versions (`mvcc`). PURE.
 
 It seeks past the versions of a row that its reader does not need, and jumps over deleted rows by the shard's `Gaps`.
+Backwards, it reaches the rows with many versions by the shard's `HotRows`.
 Where tables lie between each other, it seeks past the rows of the other tables too.
 Each read begins with a seek, so many scans may take turns on one iterator.
 """
@@ -15,6 +16,7 @@ from shardforge.scheduler.yielding import unbroken, yield_point
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Pair, Walk
 from shardforge.storage.gaps import Gaps
+from shardforge.storage.hot_rows import HotRows
 from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
 
 STEPS: Final = limits.declare(__name__, "STEPS", 8, small=2)
@@ -107,10 +109,10 @@ class VersionScan:
                 self._jumped, self.start = start is not self.start, min(start, self.end)
             passed, self.stuck = PASSED_MIN if self.stuck else 0, False
             if self.start < self.end:
-                if self._reverse:
-                    self._backwards(walk, gaps, found, count, passed)
-                else:
+                if not self._reverse:
                     self._forwards(walk, gaps, found, count, passed)
+                elif not self._takes_hot_row(walk, gaps.hot_rows, found):
+                    self._backwards(walk, gaps, found, count, passed)
             if self.start >= self.end or len(found) >= count or self.stuck or self.is_due:
                 return found
 
@@ -249,6 +251,7 @@ class VersionScan:
             repeats += 1
             if repeats > STEPS:
                 if key < end:
+                    gaps.hot_rows.note(key, self.end)
                     if not self._passes(walk, found, key):
                         if passed >= PASSED_MIN:
                             self._note(walk, gaps, key + b"\x00", edge)
@@ -261,6 +264,23 @@ class VersionScan:
             else:
                 version, value = here, value_here() if here[-1] & 1 else None
             step()
+
+    def _takes_hot_row(self, walk: Walk, hot_rows: HotRows, found: list[Pair]) -> bool:
+        """Going backwards, be done with the next key by seeks forwards, if it was hot and is still the next one."""
+        end, count = self.end, len(found)
+        key = hot_rows.before(end)
+        if key is None or key < self.start:
+            return False
+        self.looked += 2
+        high = mvcc.history_span(key, end)[1]
+        walk.seek(b"v" + key + mvcc.AFTER_OLDEST, high, False)
+        here: bytes | None = walk.key()
+        is_next = not walk.gave_up() if here is None else here >= high or here[1:-8] >= end
+        if is_next:
+            self._passes(walk, found, key)
+        if len(found) == count:  # deleted rows need the steps that find their gap
+            hot_rows.forget(end)
+        return is_next
 
     def _passes(self, walk: Walk, found: list[Pair], key: bytes) -> bool:
         """Going backwards, be done with a key by a seek, or else be `stuck`; whether the key is a part of a gap."""

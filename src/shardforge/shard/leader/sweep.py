@@ -64,8 +64,11 @@ class Sweep:
 
     def _next_garbage(self, horizon: Timestamp) -> list[bytes]:
         found = self._look(horizon)
-        others = [key for key in each(found) if not is_stone(mvcc.key_of(key), self._draw)]
-        keys = others if self.is_much(len(others)) else found
+        keys = found
+        if self.is_much(len(found)):
+            stones = {key for key in each({mvcc.key_of(one) for one in each(found)}) if is_stone(key, self._draw)}
+            others = [one for one in each(found) if mvcc.key_of(one) not in stones]
+            keys = others if self.is_much(len(others)) else found
         # One of several commands may be lost, and a tombstone must not go before what it hides.
         if len(keys) > 2 * self._pairs_max:
             keys = [key for key in each(keys) if mvcc.is_row(key)]
