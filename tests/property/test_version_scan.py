@@ -208,10 +208,10 @@ def test_a_backward_scan_learns_not_to_pass_the_collected_versions_of_hot_rows(e
 def test_a_backward_scan_sees_what_has_happened_between_hot_rows(engine: Engine) -> None:
     choice, shard = random.Random(1), Shard(engine)
     for _ in range(300):
-        for _ in range(choice.choice([1, 1, 12])):
-            shard.write(choice.sample(range(20), choice.choice([1, 5])), choice.choice([None, b"%d" % shard.now]))
-        if choice.random() < 0.1:
-            shard.collect(choice.randint(shard.horizon, shard.now))
+        shard.write(range(0, 20, 2), b"%d" % shard.now)
+        shard.write([choice.randrange(20)], choice.choice([None, None, b"between"]))
+        if choice.random() < 0.2:
+            shard.collect(max(shard.horizon, shard.now - choice.choice([5, 30])))
         for at in (shard.now, choice.randint(shard.horizon, shard.now)):
             start, end = (shard.key(number) + choice.choice([b"", b"\x00"]) for number in (choice.randrange(5), 19))
             expected = [(key, value) for key, _, value in mvcc.scan(engine, start, end, at)][::-1]
