@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Sequence
-from functools import lru_cache
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError
@@ -30,8 +29,11 @@ NO_DATA: Final = b"n\0\0\0\x04"
 PARSE_COMPLETE = b"1\0\0\0\x04"
 PORTAL_SUSPENDED = b"s\0\0\0\x04"
 COPY_DONE = b"c\0\0\0\x04"
-READY: dict[str, bytes] = {status: b"Z\0\0\0\x05" + status.encode() for status in "ITE"}
+READY: Final = {status: b"Z\0\0\0\x05" + status.encode() for status in "ITE"}
 """ReadyForQuery by transaction status: idle, in a transaction, in a failed one."""
+_COMPLETE: Final[dict[str, bytes]] = {}
+"""CommandComplete by its tag. Compiled code reaches an `lru_cache` only by a slow call."""
+_TAGS_KEPT: Final = 256
 
 
 def message(kind: bytes, body: bytes) -> bytes:
@@ -59,10 +61,14 @@ def backend_key_data(process_id: int, secret: bytes) -> bytes:
     return message(b"K", struct.pack("!I", process_id) + secret)
 
 
-@lru_cache(maxsize=256)
 def command_complete(tag: str) -> bytes:
     """A statement is done; the transaction may not be."""
-    return message(b"C", tag.encode() + b"\0")
+    found = _COMPLETE.get(tag)
+    if found is None:
+        if len(_COMPLETE) >= _TAGS_KEPT:
+            _COMPLETE.clear()
+        found = _COMPLETE[tag] = message(b"C", tag.encode() + b"\0")
+    return found
 
 
 def parameter_description(types: Sequence[int]) -> bytes:

@@ -304,9 +304,9 @@ def split_bind(body: bytes) -> tuple[bytes, list[bytes | None]]:
         at = 0
         while body[at]:
             at += 1
-        at = body.find(b"\0", at + 1)
-        if at < 0:
-            raise malformed("a Bind message that ends early")
+        at += 1
+        while body[at]:  # names are short, and a call of `find` costs as much as hundreds of compiled steps
+            at += 1
         at += 3 + 2 * (body[at + 1] << 8 | body[at + 2])
         before, count = at, body[at] << 8 | body[at + 1]
         at += 2

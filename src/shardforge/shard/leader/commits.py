@@ -40,6 +40,10 @@ from shardforge.storage.engine import EngineClosedError
 
 A = TypeVar("A", bound=Answer)
 
+# Compiled code looks the members of these enumerations up at each use.
+_APPLIED: Final = Outcome.APPLIED
+_PREWRITTEN: Final = Phase.PREWRITTEN
+
 
 class _CommitCall(Writer, Generic[A]):
     """The state and the steps that `Prewrite` and the deciding calls share, from a call's arrival to its answer."""
@@ -157,7 +161,7 @@ class _Prewriting(_CommitCall[Done | Prewritten]):
         commit = self._try_prewrite(call.writes)
         if commit is None:
             return 0
-        if commit.phase is Phase.PREWRITTEN and call.anchor not in leader.descriptor.span:
+        if commit.phase is _PREWRITTEN and call.anchor not in leader.descriptor.span:
             commit.prepare(call.anchor)
         if commit.phase is Phase.PREPARED and commit.values is None:
             self._holder.busy += 1
@@ -182,7 +186,7 @@ class _Prewriting(_CommitCall[Done | Prewritten]):
         leader = self.leader
         self._holder.busy -= 1
         leader.changed.send()
-        if outcome is not Outcome.APPLIED or leader.over:
+        if outcome is not _APPLIED or leader.over:
             self.fail(leader.failure(outcome))
             return
         commit = leader.pending.commits.get(self._holder.txn)
@@ -239,7 +243,7 @@ class Decision(_CommitCall[Decided]):
         # A scan without a snapshot does not wait for a commit above the last timestamp that its process has heard of
         # (rule R2). So the process must hear of this timestamp before the pending commit shows it.
         # A commit with intents here shows only its floor until `Finish`, because its timestamp may be a reserved one.
-        if commit.phase is Phase.PREWRITTEN:
+        if commit.phase is _PREWRITTEN:
             self.leader.oracle.hear(self._timestamp)
             commit.timestamp = self._timestamp
         if reads is None or try_check_reads(self.leader, commit.txn, reads, self._timestamp):
@@ -276,7 +280,7 @@ class Decision(_CommitCall[Decided]):
             self._local.unrecorded = timestamp
             leader.propose(Commit(holder.txn, timestamp, leader.term, holder.writes), self._on_outcome)
         else:
-            writes = holder.writes if commit.phase is Phase.PREWRITTEN else ()
+            writes = holder.writes if commit.phase is _PREWRITTEN else ()
             record = CommitRecord(holder.txn, timestamp, leader.term, self._call.anchor, (), writes)
             leader.propose(record, self._on_outcome, self._answer_early if self._call.early else None)
 
@@ -295,16 +299,16 @@ class Decision(_CommitCall[Decided]):
         commit = None if leader.over else leader.pending.commits.get(holder.txn)
         if outcome is Outcome.UNKNOWN:
             leader.renew()  # the entry may still be applied, and only the next tenure can tell
-        elif commit is not None and commit.phase is Phase.PREWRITTEN:
-            if outcome is Outcome.APPLIED:
+        elif commit is not None and commit.phase is _PREWRITTEN:
+            if outcome is _APPLIED:
                 announce(leader, holder, commit)
             leader.pending.remove(commit)
             holder.writes = ()
-            if outcome is Outcome.APPLIED and len(holder.locks) <= LOCKS_A_TURN:
+            if outcome is _APPLIED and len(holder.locks) <= LOCKS_A_TURN:
                 leader.dismiss(holder.txn)
                 leader.release(holder)
         leader.changed.send()
-        if outcome is Outcome.APPLIED:
+        if outcome is _APPLIED:
             self._answer.settle(Decided(self._timestamp, True, holder.txn not in leader.holders))
         elif self._local is not None and self._local.unrecorded is not None:
             self.fail(leader.failure(outcome))

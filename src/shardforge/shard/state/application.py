@@ -13,7 +13,7 @@ PURE.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -72,7 +72,9 @@ from shardforge.storage.batches import Versions
 from shardforge.storage.change_notes import Stretch
 from shardforge.storage.engine import Engine, Outline, Write
 
-_encoder = msgspec.msgpack.Encoder()
+_encoder: Final = msgspec.msgpack.Encoder()
+_APPLIED: Final = Outcome.APPLIED
+"""Compiled code would look the member up at each use."""
 
 ABSORBED_KEPT = 100
 """A shard remembers this many shards that it has absorbed; older ones are long removed everywhere."""
@@ -221,7 +223,7 @@ class Application:
             return Outcome.REFUSED
         self._put_versions(command.writes, command.timestamp)
         self.is_bulk = self.is_bulk or command.backdated
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _commit_each(self, command: CommitEach) -> Outcome:
         if command.term != self._named or not self._holds(command.writes):
@@ -231,7 +233,7 @@ class Application:
             self._add(Versions([write], timestamps[place]))
         self.batch.append(command.receipt)
         self.dirt = self.dirt.after_writes(command.writes, self.batch)
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _prepare(self, command: Prepare) -> Outcome:
         if command.term != self._named or not self._holds(command.writes):
@@ -242,7 +244,7 @@ class Application:
             self._intents[key] = data
             self.batch.append(mvcc.put_intent(key, data))
             self.promised += len(value or b"")
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _commit_record(self, command: CommitRecord) -> Outcome:
         if command.term != self._named or not self._holds(command.writes):
@@ -251,13 +253,13 @@ class Application:
             return Outcome.REFUSED
         self._put_record(command.anchor, command.txn, Record(command.timestamp, command.participants))
         self._put_versions(command.writes, command.timestamp)
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _abort_record(self, command: AbortRecord) -> Outcome:
         if not self._may_record(command.anchor, command.txn):
             return Outcome.REFUSED
         self._put_record(command.anchor, command.txn, Record(Timestamp(0)))
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _prepare_file(self, command: PrepareFile) -> Outcome:
         if command.term != self._named or not self._holds(((command.first, None), (command.last, None))):
@@ -266,7 +268,7 @@ class Application:
         data = self._intents[command.first] = encode_intent(intent)
         self.batch.append(mvcc.put_intent(command.first, data))
         self.stretches.append((command.timestamp, command.first, command.last))  # `Link` does not know the last key
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _resolve(self, command: Resolve | Link) -> Outcome:
         before = self.promised
@@ -274,7 +276,7 @@ class Application:
         self.is_bulk = self.is_bulk or len(command.keys) > RESOLVED_KEYS_MANY
         if before - self.promised >= RESOLVED_BYTES_MANY:  # fewer are mostly removed before they reach a file
             self.removed.append([mvcc.put_intent(key, None)[0] for key in command.keys])
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _resolve_intents(self, command: Resolve | Link) -> None:
         values = self._prepared(command.txn)
@@ -317,7 +319,7 @@ class Application:
     def _forget(self, command: Forget) -> Outcome:
         self._records[command.anchor, command.txn] = None
         self.batch.append(mvcc.put_record(command.anchor, command.txn, None))
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _collect(self, command: Collect) -> Outcome:
         self.batch += [(key, None) for key in command.engine_keys]
@@ -330,23 +332,23 @@ class Application:
                 if remembered is not None:
                     self.batch.append(remembered)
         self._keep_from(command.horizon, Ledger(command.horizon))
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _age(self, command: Age) -> Outcome:
         if command.follows != self.dirt.number:
             return Outcome.REFUSED
         self.dirt = self.dirt.aged(command.clean, self.batch)
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _soil(self, command: Soil) -> Outcome:
         self.dirt = self.dirt.widened(command.prefixes, self.batch)
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _window(self, command: Window) -> Outcome:
         data = self._record(command.anchor, WINDOW_RECORD)
         if data is None or decode_record(data).timestamp < command.bound:
             self._put_record(command.anchor, WINDOW_RECORD, Record(command.bound))
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _clear(self, command: Clear) -> Outcome:
         """Replicas may choose different ways here, which leave the same pairs."""
@@ -362,7 +364,7 @@ class Application:
             if self._reader.first(*pieces) is not None:
                 self.cleared.append(pieces)
         self._keep_from(command.horizon, Ledger())
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _present_ledger(self) -> Ledger:
         return self.ledger or ledger_of(self._reader)
@@ -375,14 +377,14 @@ class Application:
         ledger = self._present_ledger().joined(Ledger(missed=dict.fromkeys(command.incarnations, command.lock_epoch)))
         missed = {one: lock_epoch for one, lock_epoch in ledger.missed.items() if one not in command.dead}
         self._put_ledger(replace(ledger, missed=missed))
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _enrol(self, command: Enrol) -> Outcome:
         ledger = self._present_ledger()
         if command.follows != ledger.roster.version:
             return Outcome.REFUSED
         self._put_ledger(replace(ledger, roster=command.roster))
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _keep_from(self, horizon: Timestamp, further: Ledger) -> None:
         # Replicas replay different parts of an old log, so only the `Miss` of a first tenure begins a ledger.
@@ -396,14 +398,14 @@ class Application:
         if self.divided is None or command.term != self.term:
             return Outcome.REFUSED
         self.batch += self.divided
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _seal(self, command: Seal) -> Outcome:
         if command.merge_attempt != self.merge_attempt or self.shard is None:
             return Outcome.REFUSED
         self.sealed = command.sealed
         self.batch.append(put_description(self.shard, sealed=self.sealed))
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _absorb(self, command: Absorb) -> Outcome:
         span = command.span
@@ -415,7 +417,7 @@ class Application:
             self.cleared += spans
         self.batch += command.pairs
         self.stretches += _absorbed(command)
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _merge(self, command: Merge) -> Outcome:
         shard = self.shard
@@ -430,14 +432,14 @@ class Application:
         self.dirt = self.dirt.widened(command.dirty, self.batch)
         self._keep_from(command.gc_threshold, command.ledger or Ledger(command.gc_threshold))
         self.batch.append(put_description(self.shard))
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _piece(self, command: Piece) -> Outcome:
         if command.term != self._named or not self._holds(((command.first, None),)):
             return Outcome.REFUSED
         self.batch.append(mvcc.put_piece(command.first, command.number, command.data))
         self.has_pieces = True
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _ingest(self, command: Ingest) -> Outcome:
         if command.term != self._named or not self._holds(((command.first, None), (command.last, None))):
@@ -450,7 +452,7 @@ class Application:
         newest = mvcc.newest_entry(Outline(self._reader), command.first)[0]
         self.stretches.append((newest or INFINITY, command.first, command.last))
         self.batch += [mvcc.put_piece(command.first, number, None) for number in range(command.pieces)]
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _fragment(self, command: Fragment) -> Outcome:
         if command.term != self._named:
@@ -461,7 +463,7 @@ class Application:
         self.batch.append((mvcc.fragment_key(command.term, command.name, command.number), command.data))
         if command.target:
             self.ahead.append(command)
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _assemble(self, command: Assemble) -> Outcome:
         """Apply a command whose large value came in fragments. These are in the engine, as they were applied before."""
@@ -497,7 +499,7 @@ class Application:
             return Outcome.REFUSED
         if command.merge_attempt > self.merge_attempt:
             self.merge_attempt, self.number, self.refused = command.merge_attempt, 0, ()
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _run(self, command: Run) -> Outcome:
         """Apply those of a run's commands that were not applied before. Refuse the run if an earlier one is missing."""
@@ -506,11 +508,11 @@ class Application:
         self._named = self.merge_attempt
         for one in command.commands[self.number + 1 - command.first :]:
             self.number += 1
-            if self.apply(one) is not Outcome.APPLIED:
+            if self.apply(one) is not _APPLIED:
                 kept = (n for n in self.refused if n > self.number - REFUSED_KEPT)
                 self.refused = (*kept, self.number)
         self._named = self.term
-        return Outcome.APPLIED
+        return _APPLIED
 
     def _put_versions(self, writes: Sequence[KeyValue], timestamp: Timestamp) -> None:
         if writes:

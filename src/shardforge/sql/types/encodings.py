@@ -10,7 +10,7 @@ import codecs
 from collections.abc import Callable
 from functools import cache
 from itertools import chain
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.sliced import PIECE, changed, decoded, encoded, grown, joined, slices, translated
@@ -65,7 +65,7 @@ _CODECS = {
 }
 """Python's codec of each character set, in the order of their numbers; empty: there is none."""
 NAMES = tuple(_CODECS)
-UTF8 = "UTF8"
+UTF8: Final = "UTF8"
 _AS_UTF8 = (UTF8, "SQL_ASCII")
 """Character sets whose bytes are the database's own."""
 
