@@ -41,7 +41,9 @@ def _given(bound: tree.Insert | tree.Update | tree.Delete) -> frozenset[int]:
     if isinstance(bound, tree.Insert):
         assignments = (bound.conflict and bound.conflict.assignments) or ()
         return frozenset(bound.targets).union(attnum for attnum, _ in assignments)
-    return frozenset(attnum for attnum, _ in (bound.assignments if isinstance(bound, tree.Update) else ()))
+    if isinstance(bound, tree.Update):
+        return frozenset(attnum for attnum, _ in bound.assignments) - bound.implied
+    return frozenset()
 
 
 class ChangePlanner:

@@ -5,13 +5,13 @@
 The statement gets a copy of its table without those triggers. So no other tenant copies its plan, which is right:
 another tenant's trigger may call another function.
 
-Invariant: a stamp reads no row and no variable, and has no effect. So nothing can tell when it is computed.
+Invariant: a stamp reads no row and no variable, and has no effect. It may read settings, so it is computed last.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final
+from typing import Final, TypeAlias
 
 from msgspec.structs import replace as replace_struct
 
@@ -38,6 +38,9 @@ _CLOCKS: Final = (1299, 2647, 2648)
 _NEW: Final = 0
 """The slot of NEW."""
 
+Stamp: TypeAlias = tuple[int, Expression]
+"""A column and its value."""
+
 
 def with_stamps(update: tree.Update, environment: BindEnvironment, unrecorded: CatalogSnapshot) -> tree.Update:
     """The statement with the work of its BEFORE triggers, if all of them are stamps. Otherwise it stays as it is.
@@ -51,23 +54,28 @@ def with_stamps(update: tree.Update, environment: BindEnvironment, unrecorded: C
         return update
     if any(one.columns for one in firing):  # UPDATE OF asks which columns the statement itself sets
         return update
-    stamps: dict[int, Expression] = {}
+    stamps: list[Stamp] = []
     for trigger in before:
         found = _stamps_of(trigger, table, environment, unrecorded)
         if found is None:
             return update
-        stamps |= found
-    if not all(_may_be_skipped(value) for attnum, value in update.assignments if attnum in stamps):
+        stamps += found
+    stamped = {attnum for attnum, _ in stamps}
+    overwritten = [value for attnum, value in update.assignments if attnum in stamped]
+    if len(stamped) < len(stamps) or not all(_may_be_skipped(value, update) for value in overwritten):
         return update
     for trigger in before:
         environment.catalog.routines.get(trigger.routine)  # from here on, the plan ends with its definition
     rest = replace_struct(table, triggers=tuple(one for one in firing if one not in before))
-    return replace(update, table=rest, assignments=tuple((dict(update.assignments) | stamps).items()))
+    assignments = (*[one for one in update.assignments if one[0] not in stamped], *stamps)
+    return replace(
+        update, table=rest, assignments=assignments, implied=frozenset(stamped - {*dict(update.assignments)})
+    )
 
 
 def _stamps_of(
     trigger: Trigger, table: Table, environment: BindEnvironment, unrecorded: CatalogSnapshot
-) -> dict[int, Expression] | None:
+) -> list[Stamp] | None:
     """The values that a trigger gives to columns. None: it does more, or has a fault that only firing may tell."""
     try:
         known = unrecorded.routines.get(trigger.routine)
@@ -77,12 +85,12 @@ def _stamps_of(
         block = trigger_body(routine, replace(environment, catalog=unrecorded), trigger, table).block
         if block is None or block.declared or block.handlers or not block.body or not _returns_new(block.body[-1]):
             return None
-        stamps: dict[int, Expression] = {}
+        stamps: list[Stamp] = []
         for statement in block.body[:-1]:
             stamp = _stamp(statement, table, environment) if isinstance(statement, syntax.Assign) else None
             if stamp is None:
                 return None
-            stamps[stamp[0]] = stamp[1]
+            stamps.append(stamp)
     except QueryError:
         return None
     return stamps
@@ -96,10 +104,10 @@ def _is_plain(routine: Routine) -> bool:
 
 def _returns_new(statement: syntax.Statement) -> bool:
     value = statement.value if isinstance(statement, syntax.Return) else None
-    return value is not None and value.text.strip().lower() == "new"
+    return value is not None and value.text.strip().lower() == "new" and value.names.find(["new"]) == (_NEW, [])
 
 
-def _stamp(assign: syntax.Assign, table: Table, outer: BindEnvironment) -> tuple[int, Expression] | None:
+def _stamp(assign: syntax.Assign, table: Table, outer: BindEnvironment) -> Stamp | None:
     """The column and the value of `NEW.column := time`. It is bound without variables, so any of them is an error."""
     target = assign.target
     column = next((one for one in table.columns if (one.name,) == target.fields and not one.dropped), None)
@@ -126,8 +134,8 @@ def _is_time(value: Expression) -> bool:
     return value.proc in _CLOCKS or (value.volatile != "v" and bool(operands) and all(map(_is_time, operands)))
 
 
-def _may_be_skipped(value: Expression) -> bool:
+def _may_be_skipped(value: Expression, update: tree.Update) -> bool:
     """Whether a value that a stamp overwrites has neither an effect nor an error."""
-    return isinstance(value, tree.Const | tree.Param | tree.ColumnRef) or (
-        isinstance(value, tree.Call) and value.proc in _CLOCKS
-    )
+    if isinstance(value, tree.ColumnRef):
+        return value.column in update.old.values()  # any other column may be computed in FROM
+    return isinstance(value, tree.Const | tree.Param) or (isinstance(value, tree.Call) and value.proc in _CLOCKS)

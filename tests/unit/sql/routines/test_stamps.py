@@ -6,7 +6,7 @@ import pytest
 
 from shardforge.sql.session.session import Session
 from tests.fixtures import session_after
-from tests.inprocess import answer, run, run_each, run_script
+from tests.inprocess import answer, failure, run, run_each, run_script
 
 OLD = "'2001-01-01'"
 session = session_after(
@@ -68,6 +68,8 @@ async def test_an_update_by_key_takes_the_fast_path_and_stamps_its_row(session: 
         "UPDATE t SET at = now() - interval '1 day' WHERE id = 2",
         "UPDATE t SET at = (1 / n)::text::timestamptz WHERE id = 2",
         "UPDATE t SET n = t.n + owner.id FROM owner WHERE owner.id = t.owner",
+        "UPDATE t SET at = v.at FROM (SELECT id, to_timestamp(1 / n) AS at FROM t) v WHERE v.id = t.id",
+        "UPDATE t SET utc = NULL, n = length(set_config('timezone', 'UTC', true)) WHERE id = 2",
         "UPDATE t SET id = 9 WHERE id = 2",
         "UPDATE t SET owner = 2 WHERE id = 2",
         "UPDATE t SET n = 100 WHERE id = 2",
@@ -96,6 +98,7 @@ async def test_the_results_are_those_of_the_trigger(session: Session, update: st
         ("NEW.at := OLD.at; RETURN NEW;", "", "UPDATE", "", []),
         ("NEW.at := now() WHERE false; RETURN NEW;", "", "UPDATE", "", []),
         (f"IF NEW.n = 7 THEN {STAMP} END IF; RETURN NEW;", "", "UPDATE", "", []),
+        ("NEW.at := now(); NEW.at := now(); RETURN NEW;", "", "UPDATE", "", [(1,)]),
         (STAMP, "SET timezone = 'Asia/Tokyo'", "UPDATE", "", [(1,)]),
         (STAMP, "", "UPDATE OF owner", "", []),
         (STAMP, "", "UPDATE", "WHEN (NEW.n = 7)", []),
@@ -109,6 +112,21 @@ async def test_any_other_trigger_fires(
     assert not await is_fast(session)
     await run(session, BY_KEY)
     assert await stamped(session) == expected
+
+
+async def test_new_may_be_an_alias_for_old(session: Session) -> None:
+    body = "DECLARE new ALIAS FOR old; BEGIN RETURN new; END"
+    await run(session, f"CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS '{body}'")
+    await attach(session)
+    assert await run(session, f"{BY_KEY} RETURNING n") == [(0,)]
+
+
+async def test_an_error_does_not_show_a_stamp_to_a_role_that_may_not_read_it(session: Session) -> None:
+    await define(session, STAMP)
+    await attach(session)
+    await run_each(session, "CREATE ROLE r", "GRANT UPDATE (n), SELECT (id) ON t TO r", "SET ROLE r")
+    error = await failure(session, "UPDATE t SET n = 100 WHERE id = 1")
+    assert error.detail == "Failing row contains (id, n) = (1, 100)."
 
 
 async def test_a_fault_of_the_body_is_told_only_when_a_row_comes(session: Session) -> None:

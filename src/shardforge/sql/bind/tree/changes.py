@@ -105,6 +105,8 @@ class Update:
     """The tests of each changed row, over `row`."""
     met: tuple[RowTest, ...] = ()
     """MERGE's tests of each row as it was, over `old`."""
+    implied: frozenset[int] = frozenset()
+    """The columns of `assignments` that only a trigger sets."""
 
 
 @tree_node
