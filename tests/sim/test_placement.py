@@ -97,6 +97,7 @@ def test_a_busy_leader_gives_half_away_until_the_load_ends(monkeypatch: pytest.M
 
     run_scene(
         scene,
+        nodes=4,
         shards=1,
         settings=DEFAULTS,
         configure=sharding(max_shard_load=2500, merge_after_sec=1, initial_shard_count=1),

@@ -25,7 +25,7 @@ from shardforge.ids import NodeId
 from shardforge.node.membership.record import SupersededError
 from shardforge.node.node import DRAIN_SECONDS, Node
 from shardforge.scheduler.waiting import Tasks
-from shardforge.server.handover import NO_ROOM, Intake, Links
+from shardforge.server.handover import FULL_LEADER, NO_ROOM, Intake, Links
 from shardforge.server.siblings import Siblings
 from shardforge.storage.process_folders import is_foreign, number_of, retire
 
@@ -133,7 +133,9 @@ class Child:
         _ = self._tasks.spawn(self._leave())
 
     def _clients(self) -> int:
-        return NO_ROOM if self._node.sessions.refusal() else self._server.client_count()
+        if self._node.sessions.refusal():
+            return NO_ROOM
+        return self._server.client_count() + (FULL_LEADER if self._node.host.turns.gathers_most else 0)
 
     def _is_spared(self) -> bool:
         """Whether the machine is large. All its processes wait for the snapshots that this one gives or fetches."""

@@ -27,15 +27,16 @@ DUES_MAX = 4 / 3
 
 Its halves lie around one due, so each process gets about one busy shard. More would only cost log entries.
 """
-BUSY_AMONG_SEVERAL = 0.5
-"""The first split makes commits cross shards. Later ones cost less, so they come at this share of a process's time."""
+PRESSED = 0.5
+"""While a process is busy for this share of its time, the loaded shards are placed by their work."""
+FULL = 0.85
+IDLE_CORES_MIN = 2.0
+"""A split needs this much idle time of the other processes: for a second leader, and for the clients that it serves."""
 BUSY_LOAD_MIN = 250.0
 """Fewer requests a second take about a tenth of a leader's time at most, so a split would not relieve it.
 
 Such a process is busy with its own clients, or waits for a core of an overloaded machine.
 """
-UNEVEN = 1.25
-"""A process can take work from one that computes this many times as much."""
 OWN_SHARE = 0.75
 """A leader whose own clients send more of a shard's requests would only pay for messages if another led a part."""
 
@@ -57,7 +58,7 @@ def lone_shard(shards: Sequence[ShardState]) -> tuple[ShardState, NodeId] | None
 
 def placed_by_work(view: View, shards: Sequence[ShardState], small_bytes: int) -> list[ShardState]:
     """The meta shard, which only counts, and the shards that move for their work."""
-    pressed = any(use.busy >= BUSY_AMONG_SEVERAL for use in view.use.values())
+    pressed = any(use.busy >= PRESSED for use in view.use.values())
     loaded = max(IDLE_LOAD, sum(shard.load for shard in shards) / max(1, 2 * len(shards)))
     return [s for s in shards if s.id == META_SHARD or s.size_bytes < small_bytes or (pressed and s.load > loaded)]
 
@@ -173,22 +174,29 @@ def fair_load(view: View, shards: Sequence[ShardState], load_max: float) -> floa
 
 
 def overloaded(view: View, shards: Sequence[ShardState], load_max: float) -> list[ShardState]:
-    """The shards that a split would relieve, the heaviest first. `load_max` is `sharding.max_shard_load`."""
-    fair, lone = fair_load(view, shards, load_max), lone_shard(shards)
+    """The shards whose leaders are full while others could help, the heaviest first.
+
+    Their `Forecast` decides whether they are split. `load_max` is `sharding.max_shard_load`.
+    """
+    fair = fair_load(view, shards, load_max)
     found = []
     for shard in shards:
         leader = shard.leader
         if shard.id == META_SHARD or leader is None or not load_max or shard.load <= fair:
             continue
-        takers = [n for n in view.carriers - {leader} if n in shard.members.voters or view.allows(shard, leader, n)]
-        use = view.use_of(leader)
-        too_many = shard.load > load_max and lone != (shard, leader)
-        too_busy = (
+        others = view.carriers - {leader}
+        is_full = (
             shard.load > BUSY_LOAD_MIN
             and shard.own_share < OWN_SHARE
-            and use.busy >= (BUSY if lone else BUSY_AMONG_SEVERAL)
-            and any(view.use_of(node).running * UNEVEN < use.running for node in takers)
+            and view.use_of(leader).busy >= FULL
+            and sum(1 - view.use_of(node).busy for node in others) >= IDLE_CORES_MIN
         )
-        if takers and (too_many or too_busy):
+        has_taker = any(node in shard.members.voters or view.allows(shard, leader, node) for node in others)
+        if has_taker and (is_full or is_beyond(shard, shards, load_max)):
             found.append(shard)
     return sorted(found, key=lambda shard: -shard.load)
+
+
+def is_beyond(shard: ShardState, shards: Sequence[ShardState], load_max: float) -> bool:
+    """Whether a shard counts as full by `sharding.max_shard_load`. The controller's only one never does."""
+    return shard.load > load_max and lone_shard(shards) != (shard, shard.leader)

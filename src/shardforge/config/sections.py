@@ -255,10 +255,10 @@ class ShardingConfig:
         SYSTEM,
     )
     max_shard_load: int = key(
-        2500,
+        1_000_000,
         values.integer(0, 1_000_000),
         "an integer from 0 to 1000000",
-        "Shards are split above this many requests a second, until each process has one. 0: never for their load.",
+        "Above this many requests a second a shard counts as full, and is split if that pays. 0: never for its load.",
         SYSTEM,
     )
     merge_after_sec: int = key(

@@ -7,8 +7,10 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
+from shardforge.cluster.forecast import Forecast, cut_for_size, forecast
 from shardforge.cluster.goal import nodes_of
-from shardforge.cluster.splitpoint import Survey, choose, halving
+from shardforge.cluster.splitpoint import Survey
+from shardforge.cluster.usage import LOAD_MIN
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking
@@ -19,7 +21,7 @@ from shardforge.scheduler.waiting import Signal, settle
 from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.pauses import loads_paused
-from shardforge.shard.locks.claims import is_claim
+from shardforge.shard.leader.work_sample import Piece, WorkSample
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.shard.state.command import Absorb, BeginMerge, Merge, Outcome, Seal, Split
@@ -27,6 +29,7 @@ from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair, Snapshot, Sparse
 from shardforge.storage.files import off_loop
+from shardforge.versions import ClusterVersion
 
 SURVEY_PAIRS = 3_000
 """The number of pairs that are examined on a thread at a time."""
@@ -37,6 +40,8 @@ DEAD_SHARE = 0.4
 PAGE_BYTES = 256 * 1024
 LOADS_SECONDS = 3.0
 """How long a split or merge waits for a large transaction that its client keeps open."""
+SAMPLE_SECONDS = 1.0
+"""How long a leader samples its work before a split."""
 
 
 class Balance(NamedTuple):
@@ -52,6 +57,8 @@ CATCH_UP = Method("catch-up", tuple[ShardId, int], NOTHING, 1.0)
 SPARE = Method("spare-replica", tuple[ShardId, NodeId], int, 2.0)
 SURVEY = Method("survey", ShardId, Balance, 60.0)
 HALVE = Method("halve", ShardId, bytes, 2.0)
+"""A controller of release 0.5.0 asks by this where to split a busy shard."""
+FORECAST = Method("forecast", ShardId, Forecast, SAMPLE_SECONDS + 3, since=ClusterVersion.V0_6)
 ORDER = Method("reshape.order", tuple[ShardId, BeginMerge | Seal | Absorb | Merge], ShardDescriptor, 2.0)
 CUT = Method("reshape.cut", tuple[ShardId, int, bytes, ShardId], ShardDescriptor, 60.0)
 SEAL = Method("reshape.seal", tuple[ShardId, int, int], Merge, LOADS_SECONDS + 1)
@@ -72,6 +79,7 @@ class ShardLeaders:
         calls.answer(SPARE, self._spare)
         calls.answer(SURVEY, self._survey)
         calls.answer(HALVE, self._halve)
+        calls.answer(FORECAST, self._forecast)
         calls.answer(ORDER, self._order)
         calls.answer(SEAL, self._seal)
         calls.answer(PAGE, self._page)
@@ -145,18 +153,31 @@ class ShardLeaders:
         return replica.machine.applied
 
     async def _halve(self, shard: ShardId) -> bytes:
-        """The key at which a shard's requests halve; empty if there is none."""
+        found = await self._forecast(shard)
+        return found.at if found.pays(is_ordered=False) else b""
+
+    async def _forecast(self, shard: ShardId) -> Forecast:
         leader = self._leader(shard)
-        span = leader.descriptor.span
-        sample = [key for key in leader.load.sample() if key in span and not is_claim(key)]  # no cut inside a key
-        return halving(sample, span.start, span.end) or b""
+        sample, span = await self._sample(leader), leader.descriptor.span
+        predict = partial(forecast, sample, span.start, span.end, gathers_most=self._host.turns.gathers_most)
+        return await run_preemptible(predict)
+
+    async def _sample(self, leader: Leader) -> list[Piece]:
+        sample = leader.load.sample = leader.load.sample or WorkSample()
+        try:
+            await self._leaders.clock.sleep(SAMPLE_SECONDS)
+        finally:
+            leader.load.sample = None
+        return sample.pieces()
 
     async def _survey(self, shard: ShardId) -> Balance:
         """Where the bytes of a shard are, by the sizes of its files, once its loads have become versions."""
+        leader = self._leader(shard)
+        sample = await self._sample(leader) if leader.load.requests > LOAD_MIN and not leader.occupied else []
         async with loads_paused(self._leader(shard), LOADS_SECONDS):
-            return await self._balance(self._led(shard))
+            return await self._balance(self._led(shard), sample)
 
-    async def _balance(self, replica: Replica) -> Balance:
+    async def _balance(self, replica: Replica, sample: list[Piece]) -> Balance:
         span = replica.descriptor.span
         start, end = mvcc.versions_of(span.start, span.end)
         await replica.flusher.flush()
@@ -169,7 +190,8 @@ class ShardLeaders:
             survey.add(mvcc.key_of(key), weight)
         if weights is not None and survey.total < size * (1 - DEAD_SHARE):
             replica.compactions.want([(b"", b"\xff")])
-        return Balance(survey.total, choose(survey.candidates, survey.total, span.start, span.end) or b"")
+        at = await run_preemptible(cut_for_size, sample, survey.candidates, survey.total, span.start, span.end)
+        return Balance(survey.total, at or b"")
 
     async def _survey_pairs(self, replica: Replica, survey: Survey) -> None:
         """Show every version of a small shard to the survey."""

@@ -19,6 +19,8 @@ REPORT = Struct("!II")
 """A process's report to the first one: the clients that it was ever handed over this link, and those it has now."""
 NO_ROOM = 2**32 - 1
 """A process that would refuse clients says that it has this many, and gets none while another takes them."""
+FULL_LEADER = 2**24
+"""A full leader says that it has this many more, so it gets clients only if all others are full leaders too."""
 REPORT_SECONDS = 0.1
 """How often it does, if something has changed."""
 READ_BYTES = 512 * REPORT.size

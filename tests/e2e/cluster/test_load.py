@@ -16,13 +16,13 @@ from tests.e2e.clusters import ClusterProcesses
 pytestmark = pytest.mark.e2e
 
 ROWS = 20_000
-CHANGED = 2_000
-"""By each statement."""
+CHANGED = 500
+"""Each by a transaction of its own, so that a cut divides none."""
 SECONDS_MAX = 120.0
 SETTINGS = {
     "SHARDFORGE_SECURITY_AUTHENTICATION": "trust",
     "SHARDFORGE_SHARDING_INITIAL_SHARD_COUNT": "2",
-    "SHARDFORGE_SHARDING_MAX_SHARD_LOAD": "100",
+    "SHARDFORGE_SHARDING_MAX_SHARD_LOAD": "20",
     "SHARDFORGE_SHARDING_REBALANCE_THRESHOLD": "1.0",
 }
 
@@ -53,7 +53,8 @@ def test_a_shard_that_is_asked_much_is_split(cluster: ClusterProcesses) -> None:
         tried += CHANGED
         try:
             with cluster.connect() as connection:
-                connection.execute("UPDATE big SET amount = amount + 1 WHERE id = ANY(%s)", (chosen,))
+                for row in chosen:
+                    connection.execute("UPDATE big SET amount = amount + 1 WHERE id = %s", (row,))
         except psycopg.OperationalError:  # the outcome is unknown
             continue
         acknowledged += CHANGED

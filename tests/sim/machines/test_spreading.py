@@ -9,10 +9,11 @@ from typing import Any
 
 import pytest
 
-from shardforge.cluster import splitpoint, usage, work
+from shardforge.cluster import forecast, usage, work
 from shardforge.cluster.placement import View
 from shardforge.node.controller import splits
 from shardforge.shard.leader.request_rate import RequestRate
+from shardforge.shard.replica.turns import Turns
 from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
@@ -33,20 +34,25 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(work, "BUSY_LOAD_MIN", usage.LOAD_MIN)
 
 
-async def write_for(seconds: float, client: SceneClient) -> int:
-    """Change 30 accounts and append 8 entries, twice a second; how often. Accounts get 60 % of the requests."""
+@pytest.fixture
+def full(monkeypatch: pytest.MonkeyPatch, impatient: None) -> None:
+    """Virtual time has no full cores, so no leader's turns would reach their longest gap."""
+    monkeypatch.setattr(Turns, "gathers_most", True)
+
+
+async def write_for(seconds: float, client: SceneClient, *, together: bool) -> int:
+    """Change 6 accounts and append 3 entries, in one transaction or in two, ten times a second; how often."""
     end, random = now() + seconds, Random(1)
     for done in count():
         if now() > end:
             break
-        ids = ", ".join(map(str, random.sample(range(1, ACCOUNTS + 1), 30)))
-        await client.run(
-            "BEGIN",
+        ids = ", ".join(map(str, random.sample(range(1, ACCOUNTS + 1), 6)))
+        changes = (
             f"UPDATE account SET n = n + 1 WHERE id IN ({ids})",
-            f"INSERT INTO entry SELECT g, g % 7, g % 5 FROM generate_series({8 * done}, {8 * done + 7}) g",
-            "COMMIT",
+            f"INSERT INTO entry SELECT g, g % 7, g % 5 FROM generate_series({3 * done}, {3 * done + 2}) g",
         )
-        await asyncio.sleep(0.5)
+        await client.run(*(("BEGIN", *changes, "COMMIT") if together else changes))
+        await asyncio.sleep(0.1)
     return done
 
 
@@ -56,43 +62,72 @@ def holders(cluster: Cluster) -> set[int]:
     return {node for one in replicas if one.id and one.led_term for node in one.group.members.voters}
 
 
-async def writes_beside_a_busy_controller(cluster: Cluster) -> None:
+async def write_beside_a_busy_controller(cluster: Cluster, seconds: float, *, together: bool) -> SceneClient:
     client = await cluster.session(4)
     await client.run(*TABLES)
-    keep_busy(cluster, 1, 0.9)
+    keep_busy(cluster, 1, 0.95)
     assert cluster.leader_of(1) == 1, "the only shard is the controller's"
-    done = await write_for(16, client)
+    done = await write_for(seconds, client, together=together)
+    assert await client.rows("SELECT sum(n), (SELECT count(*) FROM entry) FROM account") == [(6 * done, 3 * done)]
+    return client
+
+
+async def separate_writes(cluster: Cluster) -> None:
+    client = await write_beside_a_busy_controller(cluster, 21, together=False)
     assert len(events(cluster, "is split for its load")) == 1, "not split"
     entries = b"r" + (await client.value("SELECT 'entry'::regclass::oid::bigint")).to_bytes(4)
     assert entries.startswith(cluster[1].controller.map.find(2).span.start), "a table is cut"
     assert len(holders(cluster) - {1}) == 2, "the controller keeps data"
-    assert await client.rows("SELECT sum(n), (SELECT count(*) FROM entry) FROM account") == [(30 * done, 8 * done)]
 
 
-def play_writes() -> None:
+async def joint_writes(cluster: Cluster) -> None:
+    await write_beside_a_busy_controller(cluster, 15, together=True)
+    assert not events(cluster, "is split"), "every commit crosses"
+
+
+async def separate_writes_with_headroom(cluster: Cluster) -> None:
+    await write_beside_a_busy_controller(cluster, 15, together=False)
+    assert not events(cluster, "is split"), "the leader was not full"
+
+
+def play(scene: Any) -> None:
     configure = sharding(max_shard_load=2500, initial_shard_count=1)
-    run_scene(writes_beside_a_busy_controller, nodes=6, processes=6, shards=1, settings=DEFAULTS, configure=configure)
+    run_scene(scene, nodes=6, processes=6, shards=1, settings=DEFAULTS, configure=configure)
 
 
 @pytest.mark.interpreted
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("full")
 def test_writes_split_the_only_shard_between_tables_and_both_halves_leave_the_controller() -> None:
-    play_writes()
+    play(separate_writes)
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+@pytest.mark.usefixtures("full")
+def test_a_shard_stays_whole_if_its_commits_would_cross() -> None:
+    play(joint_writes)
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+@pytest.mark.usefixtures("impatient")
+def test_a_shard_stays_whole_while_its_leader_can_gather_more_commits() -> None:
+    play(separate_writes_with_headroom)
 
 
 @pytest.mark.mutant
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("full")
 @pytest.mark.parametrize(
-    ("function", "old", "new", "noticed"),
+    ("function", "old", "new", "scene", "noticed"),
     [
-        (RequestRate.count_all, "passed = 0", "passed, keys = 0, keys[:1]", "not split|a table is cut"),
-        (splitpoint.halving, "(between, NEAR), ", "", "a table is cut"),
-        (View.__init__, ">= RESERVING_PROCESSES", "> RESERVING_PROCESSES", "the controller keeps data"),
+        (RequestRate.count_commit, "add_commit(keys, locked)", "add_requests(keys)", joint_writes, "crosses"),
+        (forecast.Forecast.pays, "self.gain >= GAIN_MIN", "bool(self.at)", joint_writes, "crosses"),
+        (View.__init__, ">= RESERVING_PROCESSES", "> RESERVING_PROCESSES", separate_writes, "keeps data"),
     ],
 )
-def test_a_build_that_spreads_badly_is_noticed(function: Any, old: str, new: str, noticed: str) -> None:
+def test_a_build_that_spreads_badly_is_noticed(function: Any, old: str, new: str, scene: Any, noticed: str) -> None:
     with mutated(function, old, new), pytest.raises(AssertionError, match=noticed):
-        play_writes()
+        play(scene)
 
 
 @pytest.mark.slow

@@ -105,7 +105,7 @@ def test_smaller_machines_reserve_no_process(machines: int, processes: int) -> N
 def test_the_only_data_shard_stays_with_a_reserved_controller_until_it_is_split() -> None:
     seen, hot = crammed(3, 8, 1, 0).view(), shard(1, 2, 3, load=9000)
     assert planned(seen, [META, hot], History()) == ({}, [], [])
-    seen.use = {NodeId(1): ProcessUse(0.8, 0.8)}
+    seen.use = {NodeId(1): ProcessUse(0.9, 0.9)}
     assert split(seen, hot) == [1]
     halves = [hot, hot._replace(id=ShardId(2))]
     assert planned(seen, [META, *halves], History()).moves == [(1, 2, 5), (2, 2, 8)], "the leader's replica goes last"
@@ -193,26 +193,24 @@ def test_a_user_has_sent_most_requests_without_a_break() -> None:
     assert [user(3, little), user(3.5, much), user(5, much._replace(sender=NodeId(3)))] == [None] * 3
 
 
-def split(seen: View, *shards: ShardState, most: int = 2500) -> list[int]:
+def split(seen: View, *shards: ShardState, most: int = 1_000_000) -> list[int]:
     return [one.id for one in overloaded(seen, [META, *shards], most)]
 
 
-def test_the_only_shard_is_split_when_its_leader_is_busy_and_others_can_help() -> None:
+def test_a_split_is_considered_when_the_leader_is_full_and_two_cores_are_idle() -> None:
     hot = shard(1, 2, 3, load=9000)
-    assert split(busy(0.8, 0.4, 0.4), hot) == [1]
-    assert split(busy(0.6, 0.2, 0.2), hot) == []
-    assert split(busy(0.9, 0.9, 0.9), hot) == [], "nobody has time"
-    assert split(busy(0.9, 0, 0), hot._replace(load=10)) == [], "it is busy with something else"
-    assert split(busy(0.9, 0, 0), hot._replace(own_share=1.0)) == [], "its own clients keep it busy"
-    assert split(busy(0.8, 0.4, 0.4), hot, most=0) == []
+    assert split(busy(0.9, 0.3, 0.3, 0.3), hot) == [1]
+    assert split(busy(0.8, 0, 0, 0), hot) == []
+    assert split(busy(0.9, 0.4, 0.4, 0.4), hot) == [], "the others have too little time"
+    assert split(busy(0.9, 0, 0, 0), hot._replace(load=60)) == [], "it is busy with something else"
+    assert split(busy(0.9, 0, 0, 0), hot._replace(own_share=1.0)) == [], "its own clients keep it busy"
+    assert split(busy(0.9, 0, 0, 0), hot, most=0) == []
 
 
-def test_a_busy_process_keeps_a_shard_whose_few_requests_are_not_the_cause() -> None:
-    starved, quiet = busy(0, 0, 0), shard(1, 2, 3, load=60)
-    starved.use = {node: ProcessUse(0.2 if node == 1 else 0.1, 0.9) for node in starved.use}
-    for seen in (starved, busy(0.9, 0.5, 0.5)):
-        assert split(seen, quiet) == split(seen, quiet, shard(2, 1, 3, number=2)) == []
-        assert split(seen, quiet._replace(load=600)) == [1]
+def test_a_process_that_waits_for_a_core_is_not_idle() -> None:
+    starved = busy(*[0] * 8)
+    starved.use = dict.fromkeys(starved.use, ProcessUse(0.2, 0.9))
+    assert split(starved, shard(1, 2, 3, load=9000)) == []
 
 
 def test_splits_end_at_one_shard_for_each_process() -> None:
@@ -221,13 +219,13 @@ def test_splits_end_at_one_shard_for_each_process() -> None:
 
     assert len(split(busy(0.9, *[0.3] * 7), *even(4, 900))) == 4
     assert split(busy(0.9, *[0.3] * 7), *even(8, 900)) == []
-    assert len(split(busy(0, 0, 0), *even(2, 2600))) == 2, "max_shard_load"
-    assert split(busy(0, 0, 0), *even(3, 2600)) == []
+    assert len(split(busy(0, 0, 0), *even(2, 2600), most=2500)) == 2, "max_shard_load"
+    assert split(busy(0, 0, 0), *even(3, 2600), most=2500) == []
 
 
 def test_nothing_is_split_where_no_other_process_can_lead() -> None:
-    assert split(busy(1), shard(1, load=9000), shard(1, number=2)) == []
-    assert split(busy(1, 0), shard(1, learners=(2,), load=9000), shard(1, learners=(2,), number=2)) == []
+    assert split(busy(1), shard(1, load=9000), shard(1, number=2), most=100) == []
+    assert split(busy(1, 0), shard(1, learners=(2,), load=9000), shard(1, learners=(2,), number=2), most=100) == []
 
 
 def test_shards_are_not_compared_while_their_load_rises_or_falls() -> None:

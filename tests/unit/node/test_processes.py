@@ -21,7 +21,7 @@ from shardforge.config import MIB, Config, ConfigError, load
 from shardforge.config.resources import core_count, fitting_processes
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId
-from shardforge.server.handover import NO_ROOM, REPORT, Intake, Links, Share
+from shardforge.server.handover import FULL_LEADER, NO_ROOM, REPORT, Intake, Links, Share
 from shardforge.server.listener import Callers, Listener, is_clients
 from shardforge.server.server import Server
 from shardforge.server.siblings import Siblings
@@ -313,6 +313,17 @@ async def test_a_process_that_would_refuse_clients_gets_none(loop: str) -> None:
         two.intake._clients = lambda: NO_ROOM
         await until(lambda: share.clients)
         assert [await two.client() for _ in range(3)] == ["1"] * 3
+
+
+@pytest.mark.parametrize("loop", LOOPS)
+async def test_a_full_leader_gets_clients_only_before_a_spared_process(loop: str) -> None:
+    async with machine() as two:
+        [share] = two.links._shares.values()
+        two.intake._clients = lambda: FULL_LEADER
+        await until(lambda: share.clients)
+        assert [await two.client() for _ in range(3)] == ["1"] * 3
+        two.is_spared = True
+        assert await two.client() == "2"
 
 
 @pytest.mark.parametrize("loop", LOOPS)

@@ -1,38 +1,41 @@
 """How much is asked of a shard's leader, by whom, and of which keys."""
 
-from collections import Counter
-
-import pytest
-
-from shardforge.shard.leader.request_rate import GAP_MAX, SAMPLE, RequestRate
+from shardforge.shard.leader.request_rate import RequestRate
+from shardforge.shard.leader.work_sample import KEYS_MAX, PIECES_MAX, Piece, WorkSample
 
 
-def test_the_sample_has_the_latest_keys_in_their_order() -> None:
-    load, keys = RequestRate(), [b"h%05d" % number for number in range(2 * SAMPLE + 9)]
-    for key in keys:
-        load.asked(key)
-    assert load.sample() == keys[-SAMPLE:]
-
-
-def test_the_counts_begin_again_and_the_sample_stays() -> None:
+def test_each_key_is_a_request_and_the_counts_begin_again() -> None:
     load = RequestRate()
-    load.asked(b"h", 8)
+    load.count(b"a")
+    load.count_all([b"b", b"c"])
+    load.count_commit([b"d"], [b"e"])
     load.called(2, 3)
     load.called(2, 1)
-    assert (load.requests, load.callers) == (8, {2: 4})
+    assert (load.requests, load.callers) == (4, {2: 4})
     load.restart()
-    assert (load.requests, load.callers, load.sample()) == (0, {}, [b"h"])
+    assert (load.requests, load.callers) == (0, {})
 
 
-@pytest.mark.parametrize("steps", [2, 3, 4, 7, 8, 15, 16])
-def test_the_sample_shows_every_step_of_a_transaction_that_is_repeated(steps: int) -> None:
-    singly, together, keys = RequestRate(), RequestRate(), [bytes([step]) for step in range(steps)]
-    rounds = 10 * SAMPLE // steps
-    for _ in range(rounds):
-        together.count_all(keys)
-        for key in keys:
-            singly.count(key)
-    assert (together.requests, together.sample()) == (singly.requests, singly.sample())
-    assert rounds * steps - GAP_MAX < together.requests <= rounds * steps
-    seen = Counter(together.sample())
-    assert all(0.5 < seen[key] * steps / SAMPLE < 1.5 for key in keys), seen
+def test_a_commit_stays_whole_in_the_sample() -> None:
+    load = RequestRate()
+    load.sample = WorkSample()
+    load.count(b"a")
+    load.count_all([])
+    load.count_commit([b"d", b"b"], [b"e", b"b"])
+    assert load.sample.pieces() == [Piece([b"a"], 1), Piece([b"b", b"d"], 1, [b"b", b"e"])]
+
+
+def test_the_sample_is_bounded_and_spread_over_its_whole_time() -> None:
+    sample, count = WorkSample(), 20 * PIECES_MAX
+    for number in range(count):
+        sample.add_requests([number.to_bytes(4)])
+    kept = [int.from_bytes(piece.keys[0]) for piece in sample.pieces()]
+    assert (len(kept), kept) == (PIECES_MAX, sorted(kept))
+    assert 0.4 < kept[PIECES_MAX // 2] / count < 0.6
+
+
+def test_some_keys_of_a_large_commit_stand_for_all() -> None:
+    sample, keys = WorkSample(), [number.to_bytes(4) for number in range(10 * KEYS_MAX)]
+    sample.add_commit(keys, keys)
+    [piece] = sample.pieces()
+    assert (len(piece.keys), len(piece.locked), piece.weight) == (KEYS_MAX, KEYS_MAX, 10)

@@ -1,7 +1,7 @@
 """The controller's watch over large and busy shards.
 
 A shard that passes `sharding.max_shard_size` is split where its bytes halve. One that stays overloaded (`cluster.work`)
-is split where its requests halve, so that different processes can lead the halves. `shard_map` makes the cut.
+is split if a cut promises enough gain (`cluster.forecast`). `shard_map` makes the cut.
 A restore announces its rows, so their shard is cut while it is empty, and no file has to be rewritten.
 Every node that holds the shard gets the new one too, so each of them needs room for its files.
 """
@@ -15,16 +15,17 @@ from typing import TYPE_CHECKING
 from shardforge.cluster.goal import nodes_of
 from shardforge.cluster.placement import ShardState
 from shardforge.cluster.splitpoint import before_filling
-from shardforge.cluster.work import overloaded
+from shardforge.cluster.work import is_beyond, overloaded
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.controller.overview import ShardSight
-from shardforge.node.shard_leaders import CUT, HALVE, SURVEY
+from shardforge.node.shard_leaders import CUT, FORECAST, SURVEY
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.shard.host.rest import Lull
 from shardforge.storage.open_files import no_room
+from shardforge.versions import VersionGate
 
 if TYPE_CHECKING:
     from shardforge.node.controller.loop import ClusterController
@@ -55,8 +56,9 @@ log = logging.getLogger("shardforge.cluster")
 class ShardSplitter:
     """Splits large and busy shards, one at a time."""
 
-    def __init__(self, controller: ClusterController, clock: Clock) -> None:
+    def __init__(self, controller: ClusterController, clock: Clock, gate: VersionGate) -> None:
         self._controller = controller
+        self._gate = gate
         self._map = controller.map
         self._clock = clock
         self._lull = Lull()
@@ -87,8 +89,10 @@ class ShardSplitter:
         self._rests = {shard: until for shard, until in self._rests.items() if until > now}
         while large := next(filter(self._too_large, self._controller.shards()), None):
             await self._try(large.state.id, self._by_size(large.state))
-        for busy in self._too_busy([sight.state for sight in self._controller.shards()]):
-            await self._try(busy.id, self._by_load(busy))
+        shards = [sight.state for sight in self._controller.shards()]
+        for busy in self._too_busy(shards):
+            is_ordered = is_beyond(busy, shards, self._controller.config.sharding.max_shard_load)
+            await self._try(busy.id, self._by_load(busy, is_ordered=is_ordered))
 
     async def _try(self, shard: ShardId, work: Awaitable[None]) -> None:
         try:
@@ -129,10 +133,17 @@ class ShardSplitter:
         self._futile.pop(shard.id, None)
         await self._split(shard.id, balance.at)
 
-    async def _by_load(self, shard: ShardState) -> None:
+    async def _by_load(self, shard: ShardState, *, is_ordered: bool) -> None:
         del self._busy[shard.id]
-        if at := await self._map.ask(shard.id, HALVE, shard.id):
-            await self._split(shard.id, at, why=f" for its load, {shard.load:.0f} requests a second")
+        if not self._gate.allows(FORECAST.since):
+            return
+        found = await self._map.ask(shard.id, FORECAST, shard.id)
+        if found.pays(is_ordered=is_ordered):
+            why = f" for its load, {shard.load:.0f} requests a second, with a predicted gain of {found.gain:.1f}"
+            await self._split(shard.id, found.at, why=why)
+        else:
+            why = "its leader can gather more commits" if found.has_headroom else "no cut would gain enough"
+            log.info("shard %d stays whole, because %s (the predicted gain is %.1f)", shard.id, why, found.gain)
 
     async def announce(self, marks: Sequence[tuple[bytes, int]]) -> None:
         """Cut the shard that the next rows go to, if they would overfill it. They do not depend on that."""

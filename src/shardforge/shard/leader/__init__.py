@@ -12,7 +12,7 @@ A tenure, and the ways to it:
     reclaim          asks every process for its locks (rule R6)
     inbox            takes the calls of other nodes
     local            lets transactions of the same process take short steps without a call
-    request_rate     measures the shard's load
+    request_rate     measures the shard's load; work_sample shows where it lies
 
 Reads:
 

@@ -85,7 +85,7 @@ class _CommitCall(Writer, Generic[A]):
         if holder.busy or (may_conflict and not is_way_clear(leader, holder, keys, resolved=False)):
             self._in_task(partial(self._retry_when_clear, keys))
             return None
-        leader.load.count_all(keys)
+        leader.load.count_commit(keys, holder.locks)
         holder.writes = writes
         commit = pending.commits.get(holder.txn)
         if commit is None:

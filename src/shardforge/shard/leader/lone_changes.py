@@ -148,6 +148,8 @@ class Batch(Writer):
         for key, value in draft.writes:
             self.values[key] = value
         self._drafts.append(draft)
+        if self.leader.load.sample is not None:
+            self.leader.load.sample.add_commit([write[0] for write in draft.writes], ())
         if wait is not None:  # last, or a waiter behind it could get a lock that conflicts with those above
             wait.close()
 

@@ -172,7 +172,7 @@ async def _read_keys_slowly(leader: Leader, call: ReadKeys) -> Found:
 
 def run_query(leader: Leader, call: RunQuery) -> QueryRows | ChangeDeclined:
     """Answer in one step, or decline. It is one request of its sender, so its keys must not count as local ones."""
-    leader.load.asked(call.prefix)
+    leader.load.count(call.prefix)
     requests = leader.load.requests
     try:
         return run_or_decline(leader.sql.query, call.query)

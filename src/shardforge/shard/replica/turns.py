@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from shardforge.ports import Clock
 from shardforge.shard.replica.pacing import (
+    GAP_NS_MAX,
     STEP_NS,
     TICK_NS,
     UNPACED_NS,
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
 PATIENCE_NS: Final = 2_000_000
 """While commands keep coming a turn is put off, but for this long at most."""
+FULL_NS: Final = 1_000_000_000
 
 
 class Turns:
@@ -49,8 +51,14 @@ class Turns:
         self._wanted_ns = self._turn_ns = self._tick_ns = self._vain_waits = 0
         self._commands = self._commands_before = 0
         """The number of commands that have asked for the next turn, and for the last one."""
+        self._full_until_ns = 0
         self._reading = (0, 0)
         """When the busy time was last read, and how much it was."""
+
+    @property
+    def gathers_most(self) -> bool:
+        """Whether the gap has been at its longest within the last second. The process is then a full leader."""
+        return self._clock.monotonic_ns() < self._full_until_ns
 
     def want(self) -> None:
         """Have a turn begin soon."""
@@ -108,6 +116,8 @@ class Turns:
             share = (self._reading[1] - before[1]) / (now_ns - before[0])
         self.gap_ns = next_gap_ns(self.gap_ns, now_ns - self._tick_ns, share, late_company=self._late_company)
         self._tick_ns, self._late_company = now_ns, False
+        if self.gap_ns == GAP_NS_MAX:
+            self._full_until_ns = now_ns + FULL_NS
 
     def _end_gap(self) -> None:
         self._vain_waits = self._vain_waits + 1 if self._commands == self._commands_before else 0
