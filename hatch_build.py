@@ -87,7 +87,10 @@ COMPILED: Final = {
     "sql.statistics": "changes",
     "sql.types": "cells integers",
     "sql.types.json": "jsonb stored_text tree_text",
-    "storage": "batches change_notes gaps garbage_walk hot_rows mvcc neighbours newest_cache tally version_scan",
+    "storage": (
+        "batches change_notes gaps garbage_walk hot_rows mvcc neighbours newest_cache recent_versions tally "
+        "version_scan"
+    ),
     "storage.rocksdb": "engine memory mirror native_batch reader snapshot walk",
     "storage.rows": "fields key_columns packing rowcodec",
     "storage.wal": "format index log",

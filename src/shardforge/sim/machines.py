@@ -65,6 +65,7 @@ class MemoryMirror:
     def __init__(self, primary: Engine, machine: SimMachine) -> None:
         assert isinstance(primary, MemoryEngine)
         self.damage: DamageError | None = None
+        self.files = 0
         self._machine = machine
         self._primary = primary
         self._pairs = primary.pairs
@@ -108,9 +109,9 @@ class MemoryMirror:
         self._machine.reads += 1
         return _MirrorWalk(self._state, lambda: self._state)
 
-    def usage(self) -> tuple[int, int]:
-        """It has no memory and no files of its own."""
-        return 0, 0
+    def memory(self) -> int:
+        """It has no memory of its own."""
+        return 0
 
     def close(self) -> None:
         """Its snapshot ends when the last scan has let go of it."""

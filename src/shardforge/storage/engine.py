@@ -173,8 +173,13 @@ class MirrorEngine(Readable, Protocol):
         """Take over what was written since. After False, nothing may be read before a further call returns True."""
         ...
 
-    def usage(self) -> tuple[int, int]:
-        """Return the bytes of memory that it holds, and the number of its open files."""
+    @property
+    def files(self) -> int:
+        """The number of its open files."""
+        ...
+
+    def memory(self) -> int:
+        """Return the bytes of memory that it holds."""
         ...
 
     def close(self) -> None:

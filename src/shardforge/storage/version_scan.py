@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 from shardforge import limits
 from shardforge.scheduler.yielding import unbroken, yield_point
 from shardforge.storage import mvcc
-from shardforge.storage.engine import Engine, Pair, Walk
+from shardforge.storage.engine import Engine, Pair, Walk, Write
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.hot_rows import HotRows
 from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
@@ -78,6 +78,11 @@ class VersionScan:
         found = self._read(walk, gaps, count) if onward is None else self._read_wanted(walk, gaps, count, onward)
         walk.end_read(self.looked - looked)
         return found
+
+    def wanted(self, writes: list[Write]) -> list[Write]:
+        """Those of some writes whose keys `read` would not leave out."""
+        onward = self._onward
+        return writes if onward is None else [write for write in writes if onward(write[0], self._reverse) is None]
 
     def _read_wanted(self, walk: Walk, gaps: Gaps, count: int, onward: Onward) -> list[Pair]:
         found: list[Pair] = []

@@ -54,7 +54,7 @@ async def count_spans(
             written = view.writes.touches(start, end)
             alone = view.reads is None and view.streamed is None and not written
             reader = view.replica_of(start, end, timestamp) if alone else None
-            if reader is not None and reader.knows_span(start, end, timestamp):
+            if reader is not None and reader.stores_span(start, end, timestamp):
                 with suppress(DamageError):  # `scan` knows what to do
                     counted = await _count_keys(reader, start, end, timestamp)
                     if counted is not None:

@@ -28,7 +28,7 @@ from shardforge.storage.engine import Compression
 from shardforge.storage.engines import Engines, RocksEngines
 from shardforge.storage.files import failure
 from shardforge.storage.layout import DataDirectory
-from shardforge.storage.open_files import budget_of_process
+from shardforge.storage.open_files import FilePool, budget_of_process
 from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.storage.rocksdb.mirror import RocksMirror
 from shardforge.txn.lost_metadata import make_metadata_anew
@@ -60,10 +60,11 @@ def replica_options(config: Config) -> ReplicaOptions:
 
 
 def engine_memory(config: Config) -> SharedMemory:
-    """The block cache and the memtables' budget of one process."""
+    """The block cache, the memtables' budget and the open files of one process."""
     storage = apportioned(config).storage
-    data_files = budget_of_process(config.sql.max_connections).data_files
-    return SharedMemory(storage.block_cache_size - newest_cache_bytes(config), storage.write_buffer_size, data_files)
+    budget = budget_of_process(config.sql.max_connections)
+    files = FilePool(budget.data_files, budget.pool)
+    return SharedMemory(storage.block_cache_size - newest_cache_bytes(config), storage.write_buffer_size, files)
 
 
 def rocksdb_engines(config: Config, memory: SharedMemory | None = None) -> RocksEngines:

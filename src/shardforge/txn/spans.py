@@ -1,8 +1,8 @@
 """A transaction's scan of spans, part by part: a part is what one shard holds of a span.
 
-Over the versions of a part lie the transaction's own writes. A replica on this machine is read with one iterator for
-all its spans, if it has every commit that concerns the reader. Any other part is asked of its leader, together with the
-later spans of the same shard, a page of rows a call.
+Over the versions of a part lie a mirror's recent versions, and over those the transaction's own writes. A replica on
+this machine is read with one iterator for all its spans, if it has every commit that concerns the reader. Any other
+part is asked of its leader, together with the later spans of the same shard, a page of rows a call.
 Invariant: the iterator shows a moment at which no pending commit hid anything of the part from this reader. Whatever is
 prewritten later allocates a timestamp above the reader's, so one look at the pending commits is enough.
 """
@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final, cast
 
+from shardforge import limits
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import takes_long, yield_now, yield_point
@@ -39,6 +40,8 @@ if TYPE_CHECKING:
 _KEY: Final = itemgetter(0)
 SEEK_STEPS: Final = 8
 """A span counts as this many versions that were looked at."""
+RECENT_KEYS_MIN: Final = limits.declare(__name__, "RECENT_KEYS_MIN", 16, small=1)
+"""A step takes this many of a mirror's recent keys though fewer rows are wanted, because they may be deleted."""
 
 
 class SpanScan(Scan):
@@ -234,6 +237,10 @@ class SpanScan(Scan):
                 low = self._overlay[-count][0]
             else:
                 high = self._overlay[-count - 1][0]
+        recent: list[KeyValue] | None = None
+        if reader.recent is not None and reader.recent.count:
+            low, high = reader.recent.narrowed(low, high, max(count, RECENT_KEYS_MIN), self.reverse)
+            recent = reader.recent.overlay(low, high, self._timestamp, self.reverse)
         try:
             walk = self._walk
             if walk is None:
@@ -247,7 +254,10 @@ class SpanScan(Scan):
             return False
         # Amid many deleted rows, only a walk over the present state can note their gap.
         outdated = not rows and versions.is_due and not walk.is_current()
-        self._take(found, rows, versions.end if self.reverse else versions.start)
+        reached = versions.end if self.reverse else versions.start
+        if recent:
+            rows = overlaid(rows, versions.wanted(recent), reached, self.reverse)
+        self._take(found, rows, reached)
         if versions.stuck or outdated:
             versions.stuck = versions.stuck and self._first < self._last
             self._drop_walk()

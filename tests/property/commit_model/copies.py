@@ -42,6 +42,7 @@ class Copy:
         self.world, self.broken, self.board, self.leads = board.leader.world, board.leader.broken, board, leads
         self.applied = len(board.states) - 1  # by the replica, as far as the reader knows
         self.engine = self.applied  # the mirror's own state, which moves only when it catches up
+        self.dropped = self.engine  # the notes' versions are kept from this state on
         self.proven, self.pending = -1, []  # the replica has all commits up to this timestamp, except for these
 
     def prove(self, txn, key, at):
@@ -71,9 +72,14 @@ class Copy:
         if any(its == key and floor < at for its, floor in self.pending) and not lacks:
             return None
         states = self.board.states
-        if states[self.engine][key] != states[self.applied][key] and not self.broken("mirrors do not catch up"):
-            self.engine = self.applied
-        return newest(states[self.engine][key], at)
+        if (self.applied + at) % 3 == 0:  # now and then, by the clock. The owner may be amid its last batch.
+            self.engine = max(self.engine, self.applied - 1)
+            self.dropped = self.applied if self.broken("mirrors drop versions that their engine lacks") else self.engine
+        recent = [version for version in states[self.applied][key] if version not in states[self.dropped][key]]
+        if self.broken("mirrors lose deletions"):
+            recent = [version for version in recent if version.exists]
+        seen = [version for version in recent if version.at <= at or self.broken("mirrors ignore timestamps")]
+        return seen[-1] if seen else newest(states[self.engine][key], at)
 
 
 @dataclass

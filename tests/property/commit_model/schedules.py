@@ -39,6 +39,7 @@ THEMES = {
     ),
     "reads": Theme(3 * CHANGES + READS),
     "copies": Theme(CHANGES + COPIES, (*TENURES, World.change_controller), blocks=(4, 8, 12), lone=(0, 4)),
+    "mirrors": Theme((("insert", UNIQUE), ("delete", UNIQUE), ("read_copies", UNIQUE, A), *CHANGES), blocks=(8, 12)),
     "loads": Theme(
         (*COPIES, ("change", A), ("load", UNIQUE), ("load", CHILD)), (*TENURES, World.change_controller), blocks=(4, 8)
     ),

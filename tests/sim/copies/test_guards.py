@@ -21,7 +21,9 @@ from shardforge.shard.sharing.read_indexes import READ_INDEX
 from shardforge.shard.sharing.rounds import Rounds
 from shardforge.shard.sharing.snapshots import SNAPSHOT as PASSED_ON
 from shardforge.sim.network import RAFT
+from shardforge.storage.recent_versions import RecentVersions
 from shardforge.txn.coordinator import Coordinator
+from shardforge.txn.spans import SpanScan
 from tests.sim.copies.stage import ADD, BY_KEY, SCAN, SNAPSHOT, TABLE, Stage, play
 from tests.sim.mutation import mutated
 from tests.sim.scenes import SceneClient, until
@@ -140,6 +142,45 @@ async def a_row_changes(s: Stage, node: int, query: str) -> None:
         assert await reader.value(query) == count
 
 
+async def a_row_changes_before_a_catch_up(s: Stage) -> None:
+    reader = await s.warm_reader(4)
+    await s.writer.run(ADD)
+    s.copy_at(4).catch_up()
+    assert await reader.value(BY_KEY) == 1
+
+
+async def a_large_row_changes(s: Stage, query: str) -> None:
+    await s.writer.run("ALTER TABLE t ADD body text")
+    reader = await s.warm_reader(4)
+    await s.writer.run("UPDATE t SET n = 1, body = repeat('x', 2000) WHERE id = 1")
+    assert await reader.value(query) == 1
+
+
+async def a_row_changes_under_a_snapshot(s: Stage, query: str) -> None:
+    reader, company = await s.warm_reader(4), await s.warm_reader(4)
+    await s.writer.run(ADD)
+    await reader.run(SNAPSHOT, "SELECT n FROM t WHERE id = 2")
+    await s.writer.run(ADD)
+    assert (await company.value(query), await reader.value(query)) == (2, 1)
+
+
+async def a_row_is_deleted(s: Stage, query: str) -> None:
+    reader = await s.warm_reader(4)
+    await reader.run(query)
+    await s.writer.run("DELETE FROM t WHERE id = 1")
+    assert await reader.rows(query) in ([(2,)], [(2,), (3,)], [(3,), (2,)])
+
+
+async def a_catch_up_comes_before_the_batch_of_a_note(s: Stage) -> None:
+    """The owner is amid its write, so the mirror's engine gets nothing new."""
+    reader, mirror = await s.warm_reader(4), s.copy_at(4)
+    applied = mirror.catch_up()
+    await s.writer.run(ADD)
+    with patch.object(mirror, "_follow_files", return_value=applied):
+        mirror.catch_up()
+    assert await reader.value(BY_KEY) == 1
+
+
 async def more_rows_change_than_a_note_holds(s: Stage) -> None:
     reader = await s.warm_reader(4)
     await s.writer.run("BEGIN", ADD, "INSERT INTO t SELECT generate_series(4, 150)", "COMMIT")
@@ -150,6 +191,7 @@ async def a_row_comes_into_a_gap(s: Stage) -> None:
     await s.writer.run("INSERT INTO t SELECT generate_series(4, 100)", "DELETE FROM t WHERE id > 3")
     reader = await s.warm_reader(4)
     await s.writer.run("INSERT INTO t VALUES (50, 1)")
+    s.copy_at(4).catch_up()
     assert await reader.value(SCAN) == 1
 
 
@@ -214,6 +256,8 @@ async def a_dead_reader_outlives_its_versions(s: Stage) -> None:
     while s.cluster[1].host.find(1).machine.collected < replaced:
         await s.writer.run("UPDATE t SET n = 1 WHERE id = 2")  # versions grow old by the timestamps after them
         await asyncio.sleep(0.1)
+    if (mirror := s.copy_at(4)) is not None:
+        mirror.catch_up()  # as it does every few seconds
     assert await answers_soon(reader, "SELECT count(*) FROM t WHERE id < 2") in ([], [1])
 
 
@@ -276,17 +320,45 @@ GUARDS = {
         a_commit_is_under_way_when_the_mirror_opens,
         partial(mutated, loans.Loans._on_lend, "machine.applied, commits", "machine.applied, []"),
     ),
-    "the catch-up for a key": (
+    "the recent version of a key": (
         partial(a_row_changes, node=4, query=BY_KEY),
+        partial(mutated, Mirror.try_version, "self._recent.version(key, timestamp) or ", ""),
+    ),
+    "the recent versions of a span": (
+        partial(a_row_changes, node=5, query=SCAN),
+        partial(mutated, SpanScan._read_here, "if recent:", "if False:"),
+    ),
+    "a mirror with recent versions is counted after a catch-up": (
+        partial(a_row_is_deleted, query="SELECT count(*) FROM t"),
+        partial(mutated, Mirror.stores_span, "not has_key_in(self._recent.keys, start, end)", "True"),
+    ),
+    "the timestamp of a recent version": (
+        partial(a_row_changes_under_a_snapshot, query=BY_KEY),
+        partial(mutated, RecentVersions.version, "entry[0] <= timestamp", "True"),
+    ),
+    "the timestamp of a recent version in a span": (
+        partial(a_row_changes_under_a_snapshot, query=SCAN),
+        partial(mutated, RecentVersions.overlay, "version(key, timestamp)", "version(key, 1 << 62)"),
+    ),
+    "a recent deletion": (
+        partial(a_row_is_deleted, query="SELECT id FROM t WHERE id < 9 ORDER BY id DESC"),
+        partial(mutated, RecentVersions.overlay, "entry is not None", "entry is not None and entry[1]"),
+    ),
+    "recent versions stay until the engine has them": (
+        a_catch_up_comes_before_the_batch_of_a_note,
+        partial(mutated, RecentVersions.drop, "batch[0] > applied", "False"),
+    ),
+    "the catch-up for a key": (
+        partial(a_large_row_changes, query=BY_KEY),
         partial(mutated, Mirror.knows, "not needed", "True"),
     ),
     "the catch-up for a span": (
-        partial(a_row_changes, node=5, query=SCAN),
-        partial(mutated, Mirror.knows_span, "not is_behind", "True"),
+        partial(a_large_row_changes, query=SCAN),
+        partial(mutated, Mirror.knows_span, "has_key_in(self._behind_in_order, start, end)", "False"),
     ),
     "changed keys leave the cache": (
-        partial(a_row_changes, node=4, query=BY_KEY),
-        partial(mutated, Mirror.catch_up, "self.cache.forget(self._behind)", "pass"),
+        a_row_changes_before_a_catch_up,
+        partial(mutated, Mirror.catch_up, "self.cache.forget(changed)", "pass"),
     ),
     "a note about all keys empties the cache": (
         more_rows_change_than_a_note_holds,
@@ -294,7 +366,7 @@ GUARDS = {
     ),
     "changed keys divide gaps": (
         a_row_comes_into_a_gap,
-        partial(mutated, Mirror.catch_up, "for key in self._behind]", "for key in ()]"),
+        partial(mutated, Mirror.catch_up, "for key in changed]", "for key in ()]"),
     ),
     "the follower has the read index": (
         the_follower_lags,
@@ -327,6 +399,12 @@ def play_guard(guard: str) -> None:
 @pytest.mark.interpreted
 @pytest.mark.parametrize("guard", GUARDS)
 def test_no_read_is_stale(guard: str) -> None:
+    play_guard(guard)
+
+
+@pytest.mark.parametrize("guard", ["the recent version of a key", "a recent deletion"])
+def test_the_compiled_build_reads_recent_versions(guard: str) -> None:
+    """It checks the types of what the notes bring."""
     play_guard(guard)
 
 

@@ -192,7 +192,7 @@ async def test_writes_without_values_count_towards_a_catch_up(s: Stage) -> None:
     mirror.catch_up()
     await s.writer.run("DELETE FROM t")
     mirror.read_notes()
-    assert mirror.behind_bytes >= 20 * WRITE_BYTES
+    assert mirror._behind_bytes >= 20 * WRITE_BYTES
 
 
 @given_by(play, machines=1)
@@ -214,7 +214,7 @@ async def test_mirrors_that_mostly_follow_writes_stay_closed_for_longer_each_tim
 def test_a_mirror_that_ends_on_an_internal_error_is_followed_by_another() -> None:
     async def scene(s: Stage) -> None:
         await s.warm_reader(2)
-        with patch.object(s.copy_at(2).engine, "usage", side_effect=KeyError("a mistake")):
+        with patch.object(s.copy_at(2).engine, "memory", side_effect=KeyError("a mistake")):
             await until(lambda: s.copy_at(2) is None)
         await asyncio.sleep(PAUSES.first)
         assert await (await s.warm_reader(2)).value(SCAN) == 0

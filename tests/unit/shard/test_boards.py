@@ -8,7 +8,7 @@ import pytest
 
 from shardforge.ids import NodeId
 from shardforge.shard.calls.copies import Lent
-from shardforge.shard.copies.boards import BOARDS, WRITING, Board, Page
+from shardforge.shard.copies.boards import BOARDS, WRITING_MUCH, Board, Page
 from shardforge.shard.copies.mirror import Mirror
 from shardforge.shard.state.command import Applied, encode_applied
 from shardforge.storage import mvcc
@@ -26,7 +26,7 @@ def a_slow_reader_gets_the_right_notes_or_none() -> None:
     chance, memory = random.Random(1), bytearray(BOARDS * 512)
     board, position, unread, taken, lost = board_in(memory), 0, [], 0, 0
     for number in range(3000):
-        note = WRITING, number, 0, [chance.randbytes(chance.randrange(30)) for _ in range(chance.randrange(3))]
+        note = WRITING_MUCH, number, 0, [chance.randbytes(chance.randrange(30)) for _ in range(chance.randrange(3))]
         end = board.end
         board.post(*note)
         if chance.random() < 0.2:
@@ -50,7 +50,7 @@ def board_amid_note(memory: bytearray, end: int) -> Board:
 def a_board_with_another_use_gives_nothing() -> None:
     board = board_in(bytearray(BOARDS * 512))
     board.begin(1)
-    board.post(WRITING, 1, 0, [b"key"])
+    board.post(WRITING_MUCH, 1, 0, [b"key"])
     assert board.notes(0, 0, board.end) is None
 
 
@@ -59,6 +59,7 @@ class Secondary(MemoryEngine):
 
     def __init__(self, *states: tuple[int, bool]) -> None:
         super().__init__()
+        self.files = 0
         self._states = list(states)
 
     def catch_up(self) -> bool:
@@ -106,5 +107,5 @@ def test_a_build_without_the_guard_is_noticed(scene) -> None:
 
 def test_a_note_with_too_many_keys_is_about_all_keys() -> None:
     board = board_in(bytearray(BOARDS * 512))
-    board.post(WRITING, 7, 9, [bytes(100)] * 2)
-    assert board.notes(0, 0, board.end) == [(WRITING, 7, 9, None)]
+    board.post(WRITING_MUCH, 7, 9, [bytes(100)] * 2)
+    assert board.notes(0, 0, board.end) == [(WRITING_MUCH, 7, 9, None)]

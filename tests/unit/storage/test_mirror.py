@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import random
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from shardforge.errors import StorageError
 from shardforge.scheduler.sliced import PIECE
 from shardforge.storage.damage import DamageError
+from shardforge.storage.open_files import FilePool
 from shardforge.storage.rocksdb.checks import FileChecks
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.memory import SharedMemory
@@ -102,7 +105,7 @@ def test_a_new_mirror_replays_a_short_history_of_files(engine) -> None:
     assert manifest.stat().st_size < 100_000
 
 
-def test_a_mirror_ends_when_another_manifest_counts_though_the_old_one_is_not_yet_removed(
+def test_a_mirror_follows_another_manifest_though_the_old_one_is_not_yet_removed(
     engine, mirror, tmp_path: Path
 ) -> None:
     first = (engine.path / "CURRENT").read_text()
@@ -111,8 +114,41 @@ def test_a_mirror_ends_when_another_manifest_counts_though_the_old_one_is_not_ye
     for number in range(30):
         flush_long_key(engine, number)
     assert (engine.path / "CURRENT").read_text() != first
-    with pytest.raises(DamageError):
+    engine.write([(b"c", b"3")])
+    assert [mirror.catch_up(), mirror.catch_up()] == [False, True]
+    assert pairs(mirror) == pairs(engine)
+
+
+def open_files() -> int:
+    return len(list(Path("/dev/fd").iterdir()))
+
+
+def test_a_mirror_lets_go_of_the_files_of_former_manifests(engine, mirror) -> None:
+    chance, before = random.Random(1), open_files()
+    for number in range(120):
+        engine.write([(b"b%d" % chance.randrange(50), chance.choice((None, b"%d" % number))) for _ in range(5)])
+        flush_long_key(engine, number)
+        if number % 10 == 9:
+            engine.compact(b"a", b"e")
+        engine.write([(b"c", b"%d" % number)])
+        if chance.random() < 0.4 and (mirror.catch_up() or mirror.catch_up()):
+            assert pairs(mirror) == pairs(engine)
+    assert mirror.catch_up() or mirror.catch_up()
+    assert (mirror.files, pairs(mirror)) == (len(engine._database.live_files()), pairs(engine))
+    assert open_files() < before + 10
+
+
+def test_a_mirror_has_only_as_many_files_as_the_pool_has_left(engine, tmp_path: Path) -> None:
+    memory = SharedMemory(1 << 20, 1 << 20, FilePool(size=1))
+    mirror = RocksMirror(engine.path, tmp_path / "mirrors", memory)
+    with pytest.raises(StorageError, match="open files") as refused:
+        RocksMirror(engine.path, tmp_path / "mirrors", memory)
+    assert refused.value.sqlstate == "53000"
+    flush_long_key(engine, 1)
+    with pytest.raises(DamageError, match="open files"):
         mirror.catch_up()
+    mirror.close()
+    assert memory.files.left == 1
 
 
 def test_opening_a_mirror_brings_no_folder_back(tmp_path: Path) -> None:

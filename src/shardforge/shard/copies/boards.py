@@ -26,12 +26,14 @@ PREWRITTEN: Final = 0
 REMOVED: Final = 1
 """The note that a transaction's pending commit is gone."""
 WRITING: Final = 2
-"""The note of a batch that the engine is about to take: its last entry, its bytes, and the keys of its versions."""
+"""The note of a batch that the engine is about to take: its last entry, its bytes, and its `Commits`."""
 PREWRITTEN_MANY: Final = 3
 """As `PREWRITTEN`, with the commit's footprint in place of its keys."""
+WRITING_MUCH: Final = 4
+"""As `WRITING`, with only the keys of the versions."""
 
-Note: TypeAlias = tuple[int, int, int, Sequence[bytes] | None]
-"""The kind, two numbers, and keys. None stands for all keys."""
+Note: TypeAlias = tuple[int, int, int, Any]
+"""The kind, two numbers, and a list. None in place of a list of keys stands for all keys."""
 
 _WORD_BYTES: Final = 8
 _HEAD_BYTES: Final = 64
@@ -44,7 +46,9 @@ _LEASE_US: Final = 2
 _LAST: Final = 3
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder().decode
+_Item: TypeAlias = bytes | tuple[int, list[tuple[bytes, bytes | None]]]
+_decode: Final = msgspec.msgpack.Decoder(tuple[int, int, int, list[_Item] | None]).decode
+"""Compiled code takes no list in place of a tuple, so the decoder has to know the types."""
 
 
 class Board:
@@ -98,10 +102,10 @@ class Board:
         if not self.try_post(kind, first, second, keys):
             self.try_post(kind, first, second, None)
 
-    def try_post(self, kind: int, first: int, second: int, keys: Sequence[bytes] | None) -> bool:
-        """Add a note, or return False if its keys would take too much of the ring."""
-        body: bytes = _encode((kind, first, second, keys))
-        if keys is not None and _LENGTH_BYTES + len(body) > self._note_bytes_max:
+    def try_post(self, kind: int, first: int, second: int, items: Sequence[object] | None) -> bool:
+        """Add a note, or return False if its list would take too much of the ring."""
+        body: bytes = _encode((kind, first, second, items))
+        if items is not None and _LENGTH_BYTES + len(body) > self._note_bytes_max:
             return False
         data, end = len(body).to_bytes(_LENGTH_BYTES, "little") + body, self.end
         at = end % self._size
@@ -128,8 +132,7 @@ class Board:
         while at < size:
             begin = at + _LENGTH_BYTES
             at = begin + int.from_bytes(data[at:begin], "little")
-            note: Any = _decode(data[begin:at])
-            found.append((note[0], note[1], note[2], note[3]))
+            found.append(_decode(data[begin:at]))
         return found
 
 

@@ -1,9 +1,10 @@
 """A *mirror* is another process's replica, read through that replica's files and its board.
 
-Catching up with the files costs as much as a call. So a mirror notes the keys in which its engine is *behind*, and
-catches up only when somebody reads one of them.
+Catching up with the files costs as much as a call, and far more where they are many. So the notes bring the new
+versions, reads lay these over the engine's, and the engine catches up by the clock. The note of a large batch has only
+keys. In those the mirror is *behind*, and catches up when somebody reads one of them.
 
-Invariant: the owner posts a batch's keys before it writes them, and the mirror reads the notes after each catch-up. So
+Invariant: the owner posts a batch before it writes it, and the mirror reads the notes after each catch-up. So
 the mirror knows every key in which its engine has changed, or has yet to. Its cache and gaps describe its engine.
 """
 
@@ -17,7 +18,7 @@ from shardforge import limits
 from shardforge.ids import INFINITY, NodeId
 from shardforge.ports import Clock
 from shardforge.shard.calls.copies import Lent
-from shardforge.shard.copies.boards import PREWRITTEN, PREWRITTEN_MANY, REMOVED, Board
+from shardforge.shard.copies.boards import PREWRITTEN, PREWRITTEN_MANY, REMOVED, WRITING, Board, Note
 from shardforge.shard.copies.copy import Copy
 from shardforge.shard.copies.pending_keys import PendingKeys, has_key_in
 from shardforge.shard.replica.reader import LargeRowError
@@ -27,13 +28,19 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import MirrorEngine
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import Entry, NewestCache
+from shardforge.storage.recent_versions import Commits, RecentVersions
 
 CATCH_UPS_MAX: Final = 3
 """Each catch-up is repeated if the owner has flushed or compacted meanwhile."""
-BEHIND_KEYS_MAX: Final = limits.declare(__name__, "BEHIND_KEYS_MAX", 4_000, small=4)
-"""Beyond this, the mirror counts as behind in all keys."""
-BEHIND_BYTES_MAX: Final = limits.declare(__name__, "BEHIND_BYTES_MAX", 4 << 20, small=1000)
+BEHIND_KEYS_MAX: Final = limits.declare(__name__, "BEHIND_KEYS_MAX", 8_000, small=8)
+"""Beyond this many keys and recent versions, the mirror counts as behind in all keys."""
+LOOKED_MIN: Final = limits.declare(__name__, "LOOKED_MIN", 200, small=6)
+LOOKED_A_FILE: Final = 4
+"""A catch-up takes as long as scans do for `LOOKED_MIN` recent keys, and for this many more for each file."""
+BEHIND_BYTES_MAX: Final = limits.declare(__name__, "BEHIND_BYTES_MAX", 4 << 20, small=50_000)
 """Catching up with more would keep the event loop, so the mirror is given up."""
+DUE_BYTES: Final = BEHIND_BYTES_MAX // 16
+"""A mirror that is this far behind catches up before a statement has to."""
 
 
 class Mirror(Copy):
@@ -49,13 +56,15 @@ class Mirror(Copy):
 
         The steps of a large commit do not count. They come to an end, and meanwhile the leader has no time for calls.
         """
-        self.behind_bytes = 0
+        self._recent = self.recent = RecentVersions()
+        self._looked_max = LOOKED_MIN
+        self._behind_bytes = 0
         self._board = board
         self._position: int = lent.position
         self._noted: int = lent.applied
         """The last entry that the notes have told of."""
         self._behind: dict[bytes, int] = {}
-        """The keys whose newest version the engine may lack, each with the entry that brings it."""
+        """The keys with a version that neither the engine nor `recent` may have, each with the entry that brings it."""
         self._behind_in_order: list[bytes] = []
         self._all_behind: int = lent.applied
         """Until the engine has this entry, it may lack a version of any key. It is 0 afterwards."""
@@ -65,6 +74,14 @@ class Mirror(Copy):
     @property
     def is_usable(self) -> bool:
         return not self._is_lost and self.engine.damage is None
+
+    @property
+    def is_due(self) -> bool:
+        """Whether it should catch up though nobody needs that yet."""
+        return self._behind_bytes > DUE_BYTES or 2 * self._noted_keys() > BEHIND_KEYS_MAX
+
+    def _noted_keys(self) -> int:
+        return len(self._behind) + self._recent.count
 
     def give_up(self) -> None:
         """Let nobody read the mirror any more."""
@@ -90,15 +107,24 @@ class Mirror(Copy):
             self.give_up()
             return
         self._position = end
-        for kind, first, second, keys in notes:
+        try:
+            self._take(notes)
+        except BaseException:  # a note is lost
+            self.give_up()
+            raise
+
+    def _take(self, notes: list[Note]) -> None:
+        for kind, first, second, items in notes:
             if kind == PREWRITTEN:
-                self._note_pending(first, second, keys, None)
+                self._note_pending(first, second, items, None)
             elif kind == PREWRITTEN_MANY:
-                self._note_pending(first, second, None, keys)
+                self._note_pending(first, second, None, items)
             elif kind == REMOVED:
                 self._note_removed(first)
+            elif kind == WRITING:
+                self._note_versions(first, second, items)
             else:
-                self._note_batch(first, second, keys)
+                self._note_keys(first, second, items)
 
     def _note_pending(
         self, txn: int, floor: int, keys: Sequence[bytes] | None, footprint: Sequence[bytes] | None
@@ -108,29 +134,36 @@ class Mirror(Copy):
     def _note_removed(self, txn: int) -> None:
         """As `_note_pending`."""
 
-    def _note_batch(self, index: int, size: int, keys: Sequence[bytes] | None) -> None:
-        self._noted = index
-        self.behind_bytes += size
-        if keys is None:
-            self.keys_noted += BEHIND_KEYS_MAX
-        elif not self._pending.has_large:
-            self.keys_noted += len(keys)
-        if self.behind_bytes > BEHIND_BYTES_MAX:
-            self.give_up()
-        elif keys is None or len(self._behind) + len(keys) > BEHIND_KEYS_MAX:
-            self._all_behind = index
-        else:
-            behind = self._behind
-            for key in keys:
-                if key not in behind:
+    def _note_versions(self, index: int, size: int, commits: Commits) -> None:
+        count = sum([len(commit[1]) for commit in commits])
+        if self._has_room_for(index, size, count) and count:
+            self._recent.add(index, commits)
+
+    def _note_keys(self, index: int, size: int, keys: Sequence[bytes] | None) -> None:
+        if self._has_room_for(index, size, BEHIND_KEYS_MAX + 1 if keys is None else len(keys)):
+            for key in keys or ():
+                if key not in self._behind:
                     insort(self._behind_in_order, key)
-                behind[key] = index
+                self._behind[key] = index
+
+    def _has_room_for(self, index: int, size: int, count: int) -> bool:
+        """Count a batch of `count` versions. If they are too many to remember, the mirror is behind in all keys."""
+        self._noted = index
+        self._behind_bytes += size
+        if count > BEHIND_KEYS_MAX or not self._pending.has_large:
+            self.keys_noted += count
+        if self._behind_bytes > BEHIND_BYTES_MAX:
+            self.give_up()
+        if self._noted_keys() + count <= BEHIND_KEYS_MAX:
+            return True
+        self._all_behind = index
+        return False
 
     # ---- the engine ------------------------------------------------------------------------------
 
     @property
     def is_quiet(self) -> bool:
-        return self._pending.is_empty and not self._behind and not self._all_behind
+        return self._pending.is_empty and not self._noted_keys() and not self._all_behind
 
     def knows(self, key: bytes, timestamp: int) -> bool:
         if self._pending.hides(key, timestamp):
@@ -138,11 +171,20 @@ class Mirror(Copy):
         needed = max(self._all_behind, self._behind.get(key, 0))
         return not needed or self._reaches(needed, timestamp)
 
+    def try_version(self, key: bytes, timestamp: int) -> Entry:
+        return self._recent.version(key, timestamp) or super().try_version(key, timestamp)
+
     def knows_span(self, start: bytes, end: bytes, timestamp: int) -> bool:
         if self._pending.hides_span(start, end, timestamp):
             return False
-        is_behind = self._all_behind > 0 or has_key_in(self._behind_in_order, start, end)
-        return not is_behind or self._reaches(self._noted, timestamp)
+        if self._all_behind > 0 or has_key_in(self._behind_in_order, start, end):
+            return self._reaches(self._noted, timestamp)
+        return self._recent.looked <= self._looked_max or self._reaches(1, timestamp)
+
+    def stores_span(self, start: bytes, end: bytes, timestamp: int) -> bool:
+        if not self.knows_span(start, end, timestamp):
+            return False
+        return not has_key_in(self._recent.keys, start, end) or self._reaches(self._noted, timestamp)
 
     def _reaches(self, index: int, timestamp: int) -> bool:
         """Catch up, and return whether the engine has an entry, and still has the versions of a timestamp."""
@@ -159,14 +201,16 @@ class Mirror(Copy):
         if self._all_behind:
             self.cache.clear()
             self.gaps.clear()
-        self.cache.forget(self._behind)
-        self.gaps.wrote([(key, b"") for key in self._behind])
+        changed = self._behind_in_order + self._recent.keys
+        self.cache.forget(changed)
+        self.gaps.wrote([(key, b"") for key in changed])
         # The owner may be amid its last batch.
+        self._recent.drop(applied)
         self._behind = {key: index for key, index in self._behind.items() if index > applied}
         self._behind_in_order = sorted(self._behind)
         if self._all_behind <= applied:
             self._all_behind = 0
-        self.behind_bytes = 0
+        self._behind_bytes, self._looked_max = 0, LOOKED_MIN + LOOKED_A_FILE * self.engine.files
         return applied
 
     def _follow_files(self) -> int:
@@ -250,6 +294,6 @@ class LeaderMirror(Mirror):
             return None
         self.reads += 1
         try:
-            return self.newest(key)
+            return self.try_version(key, INFINITY)
         except (DamageError, LargeRowError):
             return None

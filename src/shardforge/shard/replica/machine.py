@@ -66,8 +66,8 @@ class WriteWatcher:
     """Somebody who keeps other processes informed of a replica's writes."""
 
     @abstractmethod
-    def writing(self, index: int, keys: list[bytes], size: int) -> None:
-        """The entries up to `index` are about to be written in `size` bytes, with new versions of these keys."""
+    def writing(self, index: int, application: Application, size: int) -> None:
+        """The entries up to `index` are about to be written in `size` bytes."""
 
     @abstractmethod
     def written(self, index: int) -> None:
@@ -299,7 +299,7 @@ class StateMachine:
             self.watcher.end()
         else:
             count = len(writes) - len(application.versions) + len(application.keys)
-            self.watcher.writing(index, application.keys, size_of(writes) + WRITE_BYTES * count)
+            self.watcher.writing(index, application, size_of(writes) + WRITE_BYTES * count)
 
     def _end_watch(self) -> None:
         if self.watcher is not None:
@@ -397,6 +397,7 @@ class StateMachine:
 
     def exchange(self, other: Engine) -> None:
         """Go on with the contents of another engine, which gets the present ones. Readers notice nothing."""
+        self._end_watch()
         self.engine.exchange(other)
         self.notes = ChangeNotes(self.engine)
 

@@ -21,6 +21,7 @@ from shardforge.storage import mvcc, neighbours
 from shardforge.storage.engine import Engine, Outline, Pair, Readable, Snapshot, Sparse
 from shardforge.storage.gaps import Gaps
 from shardforge.storage.newest_cache import ABSENT, Entry, NewestCache
+from shardforge.storage.recent_versions import RecentVersions
 from shardforge.storage.rocksdb.large_values import STUB_BYTES, is_stub
 
 
@@ -67,6 +68,8 @@ class VersionReader:
     def __init__(self, readable: Readable, cache: NewestCache, gaps: Gaps) -> None:
         self.readable = readable
         self.gaps = gaps
+        self.recent: RecentVersions | None = None
+        """The versions that a scan has to lay over the engine's. Only a mirror has them."""
         self._outline = Outline(readable)
         self._cache = cache
 
@@ -77,11 +80,15 @@ class VersionReader:
 
     @abstractmethod
     def knows(self, key: bytes, timestamp: int) -> bool:
-        """Whether the engine has every commit on a key up to a timestamp, or can get it without waiting."""
+        """Whether the engine or `recent` has every commit on a key up to a timestamp, or can get it at once."""
 
     @abstractmethod
     def knows_span(self, start: bytes, end: bytes, timestamp: int) -> bool:
         """As `knows`, for all keys of a span. An iterator from before the call shows them only if it is current."""
+
+    def stores_span(self, start: bytes, end: bytes, timestamp: int) -> bool:
+        """As `knows_span`, for a reader of the engine alone."""
+        return self.knows_span(start, end, timestamp)
 
     def newest(self, key: bytes) -> Entry:
         """Return the timestamp and value of the newest applied version, or (0, None). Raises LargeRowError."""
@@ -96,7 +103,7 @@ class VersionReader:
         return entry
 
     def try_version(self, key: bytes, timestamp: int) -> Entry:
-        """The version in the engine as of `timestamp`."""
+        """The version as of `timestamp`."""
         entry = self._cache.get(key) or self.newest(key)
         if entry[0] <= timestamp:
             return entry

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from shardforge import limits
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import ShardId, TxnId
 from shardforge.ports import Blocking, Clock
@@ -15,13 +16,14 @@ from shardforge.rpc.calls import NOTHING, Calls, Method
 from shardforge.scheduler.waiting import Tasks
 from shardforge.scheduler.yielding import unbroken
 from shardforge.shard.calls.copies import Lent
-from shardforge.shard.copies.boards import PREWRITTEN, PREWRITTEN_MANY, REMOVED, WRITING, Board, Page
+from shardforge.shard.copies.boards import PREWRITTEN, PREWRITTEN_MANY, REMOVED, WRITING, WRITING_MUCH, Board, Page
 from shardforge.shard.copies.pending_keys import listed_keys, running
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.locks.pending import Pending, PendingCommit, PendingWatcher
 from shardforge.shard.replica.machine import WriteWatcher
 from shardforge.shard.replica.replica import Replica
+from shardforge.shard.state.application import Application
 
 LEND: Final = Method("copies.lend", tuple[ShardId, int, int], Lent, 2.0)
 """Asks for a replica of a shard in an epoch. The last number is the tenure in which it has to lead, or 0."""
@@ -31,6 +33,8 @@ LOAN_SECONDS: Final = 10
 """A loan ends this long after the last word of its readers."""
 UNFLUSHED_BYTES_MAX: Final = 1 << 20
 """A new mirror reads all that is not flushed, and keeps its event loop meanwhile."""
+NOTED_BYTES_MAX: Final = limits.declare(__name__, "NOTED_BYTES_MAX", 64 << 10, small=600)
+"""The note of a larger batch has no values, or a few such notes would fill the ring."""
 
 
 class Loan:
@@ -70,8 +74,13 @@ class _Writes(WriteWatcher):
     def __init__(self, loan: Loan) -> None:
         self._loan = loan
 
-    def writing(self, index: int, keys: list[bytes], size: int) -> None:
-        self._loan.board.post(WRITING, index, size, keys)
+    def writing(self, index: int, application: Application, size: int) -> None:
+        board = self._loan.board
+        # A bulk's versions may be older than the engine's, and an assembled value may be a stub.
+        is_small = size <= NOTED_BYTES_MAX and not application.is_bulk and not application.assembled
+        commits = [(versions.timestamp, versions.writes) for versions in application.versions] if is_small else None
+        if commits is None or not board.try_post(WRITING, index, size, commits):
+            board.post(WRITING_MUCH, index, size, application.keys)
 
     def written(self, index: int) -> None:
         self._loan.board.post_written(index)

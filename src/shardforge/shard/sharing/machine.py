@@ -13,7 +13,7 @@ from shardforge.storage.engine import MirrorEngine
 NAME_BITS: Final = 62
 
 OpenMirror: TypeAlias = Callable[[NodeId, ShardId, str], MirrorEngine]
-"""Opens the engine that an owner shows under a name. It blocks, and raises DamageError."""
+"""Opens the engine that an owner shows under a name. It blocks, and raises StorageError."""
 
 
 class Machine:

@@ -25,12 +25,8 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import NewestCache
 
 MIRRORS_MAX: Final = 32
-FILES_MAX: Final = 500
-"""The open files of all mirrors of a process. `storage/open_files.py` leaves twice as many for such uses."""
 LOOK_SECONDS: Final = 0.1
 """A mirror reads its notes this often, so that the ring does not overtake it."""
-BEHIND_BYTES: Final = 256 << 10
-"""It then catches up if it is this far behind, so that no statement has to read much."""
 PERIOD_LOOKS: Final = 30
 """After this many looks it renews its loan, lets go of files that were removed, and is judged."""
 IDLE_PERIODS_MAX: Final = 10
@@ -81,8 +77,8 @@ class Mirrors:
         self._busy: set[Shard] = set()
         """The shards whose mirrors are open, are being opened, or must not be opened yet."""
         self._places = MIRRORS_MAX
-        self._usage: dict[Mirror, tuple[int, int]] = {}
-        """The bytes and the files of each open mirror."""
+        self._usage: dict[Mirror, int] = {}
+        """The bytes of each open mirror."""
 
     @property
     def count(self) -> int:
@@ -92,7 +88,7 @@ class Mirrors:
     @property
     def memory(self) -> int:
         """The bytes of all mirrors, and of this process's page."""
-        return self._with.machine.bytes + sum(size for size, _ in self._usage.values())
+        return self._with.machine.bytes + sum(self._usage.values())
 
     def want(self, shard: Shard) -> None:
         """Begin to open a mirror of a shard, if there is room for one."""
@@ -108,6 +104,7 @@ class Mirrors:
             is_wanted = owner is not None and await self._keep(shard, await self._open(shard, owner))
         except (DatabaseError, OSError) as error:
             log.debug("shard %d has no mirror here: %s", shard.id, error)
+            is_wanted = not isinstance(error, DatabaseError) or error.sqlstate != "53000"  # open files stay short
         except Exception:  # the shard must still get another mirror later
             log.exception("the mirror of shard %d has ended on an internal error", shard.id)
             is_wanted = False
@@ -147,9 +144,7 @@ class Mirrors:
                 shard.copy = mirror
             idle_periods = 0
             while shard.copy is mirror and mirror.is_usable and idle_periods < IDLE_PERIODS_MAX:
-                self._usage[mirror] = mirror.engine.usage()
-                if sum(files for _, files in self._usage.values()) > FILES_MAX:
-                    return False
+                self._usage[mirror] = mirror.engine.memory()
                 reads, keys = mirror.reads, mirror.keys_noted
                 await self._follow(shard, mirror)
                 if mirror.keys_noted - keys > FREE_KEYS + KEYS_A_READ * (mirror.reads - reads):
@@ -172,10 +167,10 @@ class Mirrors:
         for look in range(1, PERIOD_LOOKS + 1):
             await self._clock.sleep(LOOK_SECONDS)
             mirror.read_notes()
-            if mirror.behind_bytes > BEHIND_BYTES or look == PERIOD_LOOKS:
+            if mirror.is_due or look == PERIOD_LOOKS:
                 mirror.catch_up()
             if shard.copy is not mirror or not mirror.is_usable:
                 return
-            self._usage[mirror] = usage = mirror.engine.usage()
+            self._usage[mirror] = usage = mirror.engine.memory()
             if self.memory > self._with.bytes_max and usage == max(self._usage.values()):
                 mirror.give_up()  # the owner flushes for the next one, which then begins small

@@ -91,16 +91,19 @@ class RocksEngine(RocksReader):
         """
         self._shared = shared
         memory = shared.write_buffer_size * (ROOMY if roomy else 1)
-        if not (path / "CURRENT").exists() and any(path.glob("*.sst")):  # else RocksDB starts empty, and deletes them
+        tables = len(list(path.glob("*.sst")))
+        if tables and not (path / "CURRENT").exists():  # else RocksDB starts empty, and deletes them
             raise DamageError(f'data is damaged: "{path / "CURRENT"}" is missing')
+        self._pooled = shared.files.take_for_shard(tables)
         try:
             self._anchor = new_anchor(path)
             remove_logs(path)
-            files = file_size(OS_FILES.measure(path).total)
-            options = options_of(shared, memory, compression, files, damaged=damaged)
+            size, open_files = file_size(OS_FILES.measure(path).total), shared.files.data_files + self._pooled
+            options = options_of(shared, memory, compression, size, open_files, damaged=damaged)
             # Without the second mention an existing database gets the options of its first day, and a small cache.
             database = rocksdict.Rdict(f"{self._anchor}/..", options, {"default": options})
         except Exception as error:
+            shared.files.give_back(self._pooled)
             raise failure(error, f"open {path}") from error
         super().__init__(path, database)
         self._logged = False
@@ -421,6 +424,7 @@ class RocksEngine(RocksReader):
         """Go on with the database of another engine, which has this one's then."""
         self.path, other.path = other.path, self.path
         self._anchor, other._anchor = other._anchor, self._anchor
+        self._pooled, other._pooled = other._pooled, self._pooled
         self._retired, other._retired = other._retired, self._retired
         self._database, other._database = other._database, self._database
         self._get, other._get = other._get, self._get
@@ -456,4 +460,5 @@ class RocksEngine(RocksReader):
         self._cursors = []
         self._shared.remove(self)
         waits.close(self._database)
+        self._shared.files.give_back(self._pooled)
         remove_anchor(self._anchor)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import rocksdict
 
 from shardforge.storage.engine import EngineClosedError
-from shardforge.storage.open_files import DATA_FILES_MAX
+from shardforge.storage.open_files import FilePool
 
 if TYPE_CHECKING:
     from shardforge.storage.rocksdb.engine import RocksEngine
@@ -19,11 +19,10 @@ ROOMY: Final = 16
 
 
 class SharedMemory:
-    """Block cache and memtable budget of one node, shared by its shards' engines."""
+    """Block cache, memtable budget and open files of one node, shared by its shards' engines."""
 
-    def __init__(self, block_cache_size: int, write_buffer_size: int, data_files: int = DATA_FILES_MAX) -> None:
-        self.data_files = data_files
-        """The files that each engine may keep open."""
+    def __init__(self, block_cache_size: int, write_buffer_size: int, files: FilePool | None = None) -> None:
+        self.files = files or FilePool()
         self.cache = rocksdict.Cache(block_cache_size)
         self.write_buffer_size = write_buffer_size
         self.write_buffers = rocksdict.WriteBufferManager(write_buffer_size, False)

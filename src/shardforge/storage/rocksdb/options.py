@@ -87,6 +87,7 @@ def options_of(
     write_buffer_size: int,
     compression: Compression,
     file_size: int,
+    open_files: int,
     *,
     damaged: bool,
 ) -> rocksdict.Options:
@@ -112,7 +113,7 @@ def options_of(
     options.set_level_zero_stop_writes_trigger(_NEVER)
     options.set_soft_pending_compaction_bytes_limit(0)
     options.set_hard_pending_compaction_bytes_limit(0)
-    options.set_max_open_files(shared.data_files + _NOT_FOR_DATA)
+    options.set_max_open_files(open_files + _NOT_FOR_DATA)
     options.set_table_cache_num_shard_bits(1)  # in the default 64 parts, a file is closed when five fall into one
     options.set_max_background_jobs(_BACKGROUND_JOBS_MAX)
     options.set_avoid_unnecessary_blocking_io(True)  # else the last reader of old files removes them, on the event loop
