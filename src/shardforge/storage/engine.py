@@ -43,6 +43,16 @@ class EngineError(StorageError):
     """The engine could not do something, and may refuse everything until it is opened again."""
 
 
+class DataFile(NamedTuple):
+    """One of an engine's files, with its first and its last key."""
+
+    first: bytes
+    last: bytes
+    size: int
+    removed: int = 0
+    """The removals that it holds."""
+
+
 class Removals(NamedTuple):
     """What an engine's files say was removed, and is not compacted yet."""
 
@@ -292,6 +302,10 @@ class Engine(Readable, Protocol):
         """Flush, and return about how many bytes the files still hold of each of these emptied spans; blocks."""
         ...
 
+    def data_files(self) -> list[DataFile]:
+        """Flush, and list the files; blocks."""
+        ...
+
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
         """The spans of files in which nothing counts any more; blocks."""
         ...
@@ -320,7 +334,11 @@ class Engine(Readable, Protocol):
         ...
 
     def statistics(self) -> dict[str, int]:
-        """The engine's metrics, by name; the names are the implementation's."""
+        """The engine's metrics, by name; the names are the implementation's. Some look at every file."""
+        ...
+
+    def figure(self, name: str) -> int:
+        """One of the `statistics`, or 0 if the engine has none of that name."""
         ...
 
     def keep_files(self) -> None:

@@ -21,7 +21,7 @@ from shardforge.encoding.accounts import account_of
 from shardforge.storage.batches import Batch, pairs_of
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import EngineClosedError, Pair, Removals, Write
+from shardforge.storage.engine import DataFile, EngineClosedError, Pair, Removals, Write
 from shardforge.storage.mvcc import NOTES
 from shardforge.storage.sst.writer import read_pairs
 from shardforge.storage.tally import Tally, count_pair, user_key_at
@@ -375,6 +375,10 @@ class MemoryEngine:
         """No bytes: removed keys hold no space."""
         return [0] * len(spans)
 
+    def data_files(self) -> list[DataFile]:
+        """No files."""
+        return []
+
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
         """No spans: memory has no files."""
         return []
@@ -443,6 +447,10 @@ class MemoryEngine:
             "snapshots": len(self._snapshots),
             "unflushed_batches": len(self._unflushed),
         }
+
+    def figure(self, name: str) -> int:
+        """One of the metrics, or 0."""
+        return self.statistics().get(name, 0)
 
     def close(self) -> None:
         """Drop every pair that no restart needs."""

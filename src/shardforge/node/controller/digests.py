@@ -60,7 +60,7 @@ async def flush_ahead(machine: StateMachine, blocking: Blocking) -> None:
     """
     for _ in range(FLUSHES_MAX):
         await off_loop(blocking, machine.engine.flush, "flush a shard")
-        if machine.statistics().get("memtable_bytes", 0) <= UNFLUSHED_BYTES:
+        if machine.figure("memtable_bytes") <= UNFLUSHED_BYTES:
             return
 
 

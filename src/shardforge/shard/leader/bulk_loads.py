@@ -272,7 +272,7 @@ async def order(leader: Leader, call: Order) -> Done:
     if present:
         await _note_repetition(leader, command, present)
     if isinstance(command, Piece):  # only the load waits for compactions, not the shard's other writers
-        await unpatched.sleep(len(command.data) / rate_at(leader.machine.statistics().get("level0_files", 0)))
+        await unpatched.sleep(len(command.data) / rate_at(leader.machine.figure("level0_files")))
     return DONE
 
 

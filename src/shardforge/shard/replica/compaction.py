@@ -6,8 +6,8 @@ split shard, dropped tables, and deleted rows. So a compaction is asked for:
     at once       after a split
     by bytes      when the emptied spans together hold an eighth of the files, or 8 MB; on a nearly full disk, after any
     by count      when versions and intents were removed, half as many as stay; on a nearly full disk, after any
-    when idle     after many were removed, as scans have to step over them until then; by count for small shards too;
-                  and where the files are small for the number of removed versions, which may have been the wide ones
+    when idle     for files that are dense with removed keys, which slow scans down; by count for small shards too;
+                  and where all files are small for the number of removed versions, which may have been the wide ones
     at the start  for files in which nothing counts any more, as a stop may have come before one of the others
 
 The counts outlive a restart, and come with a copied state: the files keep a mark of each removal until its compaction.
@@ -27,6 +27,7 @@ from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.shard.disk.full_disk import lacks_room
 from shardforge.shard.replica.context import ReplicaContext
 from shardforge.shard.replica.machine import StateMachine
+from shardforge.storage.removed_keys import RemovedKeys
 
 AGAIN_SECONDS: Final = 1.0
 REST: Final = 4
@@ -78,6 +79,10 @@ class Compactor:
         self._removed = 0
         self._removed_spans: dict[bytes, Bounds] = {}
         """The first and the last removed key of each kind."""
+        self._sample = RemovedKeys()
+        self._unjudged = 0
+        """The keys that were removed since the last look for dense files."""
+        self._wants_dense = False
 
     @property
     def busy(self) -> bool:
@@ -86,8 +91,8 @@ class Compactor:
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether all but a few of the removed keys are compacted."""
-        return self._removed < MANY_KEYS and not self.busy
+        """Whether all but a few of the removed keys are compacted, or lie too far apart for that."""
+        return self._unjudged < MANY_KEYS and not self.busy
 
     def want(self, spans: Sequence[Bounds]) -> None:
         """Have spans of the engine compacted in the background."""
@@ -104,8 +109,11 @@ class Compactor:
         self._looked = False
         self.cleared(self._machine.outside)
 
+    def _has_work(self) -> bool:
+        return self._wants_dense or bool(self._wanted or self._emptied)
+
     def _begin(self) -> None:
-        if (self._wanted or self._emptied) and not self.busy:
+        if self._has_work() and not self.busy:
             self._task = spawn(self._run(), name=f"tidy-{self._machine.id}")
 
     def removed(self, keys: Sequence[bytes]) -> None:
@@ -113,6 +121,8 @@ class Compactor:
         kind = keys[0][:1]
         low, high = self._removed_spans.get(kind, (keys[0], keys[0]))
         self._removed += len(keys)
+        self._unjudged += len(keys)
+        self._sample.add(keys)
         self._removed_spans[kind] = min(low, *keys), max(high, *keys)
 
     async def tick(self, *, lacks_space: bool) -> None:
@@ -125,18 +135,21 @@ class Compactor:
         idle, self._applied = self._applied == self._machine.applied, self._machine.applied
         if not self._removed or self.busy:
             return
-        metrics, collected = self._machine.statistics(), _VERSIONS in self._removed_spans
-        ended, size = idle and collected, metrics.get("sst_bytes", 0)
+        figure, collected = self._machine.figure, _VERSIONS in self._removed_spans
+        ended, size = idle and collected, figure("sst_bytes")
         worthwhile = size > (WORTHWHILE_IDLE_BYTES if ended else WORTHWHILE_BYTES)
-        much = worthwhile and 2 * self._removed > metrics.get("keys_estimate", 0)
+        much = worthwhile and 2 * self._removed > figure("keys_estimate")
         if self._clock.monotonic_ns() < self._rest_until_ns and not (ended and much):
             return
         if much and collected and not lacks_space:  # the intents of deletions have no values, and were not counted
             self._removed_spans[_INTENTS] = _INTENTS, _INTENTS + b"\xff"
         cheap = ended and worthwhile and size <= BYTES_A_KEY * self._removed
-        if much or cheap or lacks_space or (idle and self._removed >= MANY_KEYS):
+        if much or cheap or lacks_space:
             self.want([(low, high + b"\x00") for low, high in self._removed_spans.values()])
-            self._removed, self._removed_spans = 0, {}
+            self._removed, self._removed_spans, self._sample, self._unjudged = 0, {}, RemovedKeys(), 0
+        elif idle and self._unjudged >= MANY_KEYS:
+            self._wants_dense = True
+            self._begin()
 
     async def _recall(self) -> None:
         """Count what was removed before this engine was opened."""
@@ -146,11 +159,12 @@ class Compactor:
         self.cleared(found.spans)
         if found.keys:
             self._removed = max(self._removed, found.keys)  # the files may have some that the log has brought again
+            self._unjudged = self._removed
             low, high = self._removed_spans.get(_VERSIONS, found.around_keys)
             self._removed_spans[_VERSIONS] = min(low, found.around_keys[0]), max(high, found.around_keys[1])
 
     async def _run(self) -> None:
-        while self._wanted or self._emptied:
+        while self._has_work():
             began = self._clock.monotonic_ns()
             failure = await self._step()
             now = self._clock.monotonic_ns()
@@ -158,7 +172,7 @@ class Compactor:
             if failure is None:
                 continue
             if not lacks_room(failure):
-                self._wanted, self._emptied = [], []
+                self._wanted, self._emptied, self._wants_dense = [], [], False
                 self._failed(failure)
                 return
             self._stopped()
@@ -167,7 +181,10 @@ class Compactor:
     async def _step(self) -> OSError | DatabaseError | None:
         self._compacting = True
         try:
-            await (self._count_emptied() if self._emptied else self._compact_next())
+            if self._emptied:
+                await self._count_emptied()
+            else:
+                await (self._compact_next() if self._wanted else self._find_dense())
         except (OSError, DatabaseError) as error:
             return error
         finally:
@@ -181,6 +198,13 @@ class Compactor:
         except (OSError, DatabaseError):
             self._wanted.append(span)  # another one may need less room, and make some
             raise
+
+    async def _find_dense(self) -> None:
+        files = await self._blocking.run(self._machine.engine.data_files)
+        if self._wants_dense:  # else `stop` has come between
+            spans, count = self._sample.take_dense(files, BYTES_A_KEY)
+            self._wants_dense, self._unjudged, self._removed = False, 0, max(0, self._removed - count)
+            self.want(spans)
 
     async def _count_emptied(self) -> None:
         emptied, spans = self._emptied, list(self._emptied)
@@ -199,7 +223,7 @@ class Compactor:
     async def stop(self) -> None:
         """Begin no further compaction, and return when the one under way has ended."""
         task, self._wanted, self._emptied, self._dead = self._task, [], [], {}
-        self._looked = False  # another engine may follow
+        self._looked = self._wants_dense = False  # another engine may follow
         while task is not None and not task.done():
             if self._compacting:
                 await asyncio.wait([task], timeout=AGAIN_SECONDS)

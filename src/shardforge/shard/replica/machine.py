@@ -143,11 +143,15 @@ class StateMachine:
     @property
     def unwritten_bytes(self) -> int:
         """The bytes that the replica has accepted, and still has to write to the disk."""
-        return self.statistics().get("memtable_bytes", 0) + self._promised
+        return self.figure("memtable_bytes") + self._promised
 
     def statistics(self) -> dict[str, int]:
         """Return the engine's metrics. There are none while it is being replaced or is closed."""
         return {} if self.installing or self._released else self.engine.statistics()
+
+    def figure(self, name: str) -> int:
+        """Return one of those metrics, or 0."""
+        return 0 if self.installing or self._released else self.engine.figure(name)
 
     def checks(self) -> Iterator[Check]:
         """Yield checks that together read all of the replica's files."""

@@ -145,7 +145,7 @@ class Loans:
         if replica is None or replica.descriptor.epoch != epoch or tenure != (0 if leader is None else leader.tenure):
             raise _refusal(shard)
         loan, machine = self._loan_of(replica, leader), replica.machine
-        if not loan.is_flushed or machine.statistics().get("memtable_bytes", 0) > UNFLUSHED_BYTES_MAX:
+        if not loan.is_flushed or machine.figure("memtable_bytes") > UNFLUSHED_BYTES_MAX:
             try:
                 await self._blocking.run(machine.engine.flush)
             except (OSError, DatabaseError) as error:

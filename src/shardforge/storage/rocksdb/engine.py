@@ -19,7 +19,7 @@ from shardforge.scheduler import sliced
 from shardforge.storage.batches import Batch, Versions, pairs_of, size_of
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
-from shardforge.storage.engine import Compression, EngineError, Removals, Write
+from shardforge.storage.engine import Compression, DataFile, EngineError, Removals, Write
 from shardforge.storage.files import FULL_SYNC, OS_FILES, no_space
 from shardforge.storage.rocksdb import waits
 from shardforge.storage.rocksdb.checks import FileChecks
@@ -371,6 +371,11 @@ class RocksEngine(RocksReader):
         self.flush()
         return self._sizes().bytes_of(spans)
 
+    def data_files(self) -> list[DataFile]:
+        """Flush, and list the files. It blocks."""
+        self.flush()
+        return self._sizes().listed()
+
     def dead_spans(self) -> list[tuple[bytes, bytes]]:
         """Return the spans of files in which nothing counts any more. It blocks."""
         return self._sizes().dead_spans()
@@ -451,6 +456,10 @@ class RocksEngine(RocksReader):
     def statistics(self) -> dict[str, int]:
         """RocksDB's properties, for metrics."""
         return {name: self._figure(key) for name, key in PROPERTIES.items()}
+
+    def figure(self, name: str) -> int:
+        """One of those properties, or 0."""
+        return self._figure(PROPERTIES[name]) if name in PROPERTIES else 0
 
     def close(self) -> None:
         """Release files and memory, once the last reader has gone; nothing is written any more."""

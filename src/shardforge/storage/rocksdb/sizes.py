@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from shardforge.ids import Bounds
-from shardforge.storage.engine import Removals
+from shardforge.storage.engine import DataFile, Removals
 from shardforge.storage.rocksdb.large_values import key_of_piece, owner, pieces_span
 from shardforge.storage.rocksdb.options import until
 from shardforge.storage.sst.writer import BLOCK_SIZE
@@ -34,6 +34,10 @@ class FileSizes:
         self._folder = folder
         self._files = files
         self._iterator = iterator
+
+    def listed(self) -> list[DataFile]:
+        """All files."""
+        return [DataFile(one["start_key"], one["end_key"], one["size"], one["num_deletions"]) for one in self._files]
 
     def share_before(self, key: bytes) -> float:
         """The part of all bytes that has smaller keys. A file that has larger keys as well counts for a half."""
@@ -80,7 +84,8 @@ class FileSizes:
             met = [n for n, (start, end) in enumerate(spans) if file["start_key"] < end and start <= file["end_key"]]
             if not met:
                 continue
-            blocks = self._blocks(file, min(spans[n][0] for n in met), max(spans[n][1] for n in met))
+            start, end = min(spans[n][0] for n in met), max(spans[n][1] for n in met)
+            blocks = self._blocks(file, start, end, file["size"] if len(met) == 1 else 0)
             for n in met:
                 first, behind = (bisect_left(blocks, (bound, 0)) for bound in spans[n])
                 sizes[n] += sum(size for _, size in blocks[first:behind])
@@ -97,7 +102,7 @@ class FileSizes:
     def _slices(self, start: bytes, end: bytes, step: int) -> Iterator[tuple[bytes, int]]:
         """The first key and the bytes of each slice in which something counts."""
         files = [file for file in self._files if file["start_key"] < end and start <= file["end_key"]]
-        blocks = sorted(block for file in files for block in self._blocks(file, start, end))
+        blocks = sorted(block for file in files for block in self._blocks(file, start, end, step))
         size = 0
         for place, (last, more) in enumerate(blocks, 1):
             size += more
@@ -107,8 +112,13 @@ class FileSizes:
                     yield key, size
                 start, size = behind, 0
 
-    def _blocks(self, file: Mapping[str, Any], start: bytes, end: bytes) -> list[tuple[bytes, int]]:
-        """A key at the end of each block that may have keys of the span, and the block's bytes."""
+    def _blocks(self, file: Mapping[str, Any], start: bytes, end: bytes, whole_max: int) -> list[tuple[bytes, int]]:
+        """A key at the end of each block that may have keys of the span, and the block's bytes.
+
+        A file inside the span counts as one block, up to `whole_max` bytes. A large shard has millions of real ones.
+        """
+        if file["size"] <= whole_max and start <= file["start_key"] and file["end_key"] < end:
+            return [(file["end_key"], file["size"])]
         from shardforge.storage.sst.reader import (
             Table,  # it loads pyarrow, which a node with small shards does not need
         )

@@ -1,0 +1,64 @@
+"""Where an engine's removed keys lie so densely that a compaction is worth the files that it rewrites. PURE."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
+from itertools import accumulate
+from typing import Final
+
+from shardforge.ids import Bounds
+from shardforge.storage.engine import DataFile
+
+SAMPLE_MAX: Final = 4096
+
+
+class RemovedKeys:
+    """A sample of removed keys. Each stands for the same number of them."""
+
+    def __init__(self) -> None:
+        self._keys: list[bytes] = []
+        self._weight = 1
+        self._skipped = 0
+        """The keys that come before the next one of the sample."""
+
+    def add(self, keys: Sequence[bytes]) -> None:
+        """Note keys that were removed."""
+        self._keys += keys[self._skipped :: self._weight]
+        self._skipped = (self._skipped - len(keys)) % self._weight
+        while len(self._keys) > SAMPLE_MAX:
+            self._keys, self._weight = self._keys[::2], 2 * self._weight
+
+    def take_dense(self, files: Sequence[DataFile], bytes_a_key: int) -> tuple[list[Bounds], int]:
+        """Return the spans of the files that cost `bytes_a_key` at most for each removed key, and those keys' number.
+
+        A file costs the bytes of all that overlap it, because its compaction rewrites them. The keys are forgotten.
+        """
+        keys, overlaps = sorted(self._keys), _Overlaps(files)
+        spans: list[Bounds] = []
+        for first, last, _, held in sorted(files):
+            removed = self._weight * (bisect_right(keys, last) - bisect_left(keys, first))
+            if overlaps.bytes_of(first, last) > bytes_a_key * max(removed, held):  # the sample ends with its process
+                continue
+            if spans and first < spans[-1][1]:
+                spans[-1] = spans[-1][0], max(spans[-1][1], last + b"\x00")
+            else:
+                spans.append((first, last + b"\x00"))
+        for start, end in spans:
+            del keys[bisect_left(keys, start) : bisect_left(keys, end)]
+        taken, self._keys = self._weight * (len(self._keys) - len(keys)), keys
+        if not keys:
+            self._weight, self._skipped = 1, 0
+        return spans, taken
+
+
+class _Overlaps:
+    def __init__(self, files: Sequence[DataFile]) -> None:
+        by_first, by_last = sorted(files), sorted(files, key=lambda file: file.last)
+        self._firsts, self._lasts = [file.first for file in by_first], [file.last for file in by_last]
+        self._begun = [0, *accumulate([file.size for file in by_first])]
+        self._ended = [0, *accumulate([file.size for file in by_last])]
+
+    def bytes_of(self, first: bytes, last: bytes) -> int:
+        """The bytes of the files that have begun by the last key, and have not ended before the first."""
+        return self._begun[bisect_right(self._firsts, last)] - self._ended[bisect_left(self._lasts, first)]
