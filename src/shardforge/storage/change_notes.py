@@ -5,8 +5,8 @@
     n 1 <slot:2>    a page: the notes of some hundred batches
 
 A note is written in the batch that it describes, so a crash, a compaction, a split and a copy of the engine keep both
-or neither. Slots are used in a circle, so nothing is ever removed and the notes take a few megabytes. A page that
-is overwritten raises the *floor*. Each replica writes its own notes, and they may differ.
+or neither. The pages take a 512th of the engine, or two megabytes. Beyond that the oldest one is overwritten, which
+raises the *floor*. Each replica writes its own notes, and they may differ.
 
 Invariant: every version that is later than the floor is named by a note that is at least as late. That holds for
 remembered deletions too. A note may name more than has changed. An engine without a head has no known floor.
@@ -19,7 +19,7 @@ import struct
 from collections.abc import Sequence
 from contextlib import closing
 from itertools import islice
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -34,7 +34,11 @@ from shardforge.storage.engine import Engine, Reader, Write
 NOTES_MAX: Final = 512
 PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 32 << 10, small=400)
 """Notes become a page when they reach this size, or `NOTES_MAX`."""
-PAGES_MAX: Final = 64
+PAGES_MIN: Final = 64
+PAGES_MAX: Final = 4096
+ENGINE_BYTES_A_PAGE: Final = 16 << 20
+SPANS_MAX: Final = limits.declare(__name__, "SPANS_MAX", 50_000, small=5)
+"""A reader holds about this many spans, and reads the notes again for the next ones."""
 KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 4096, small=4)
 """The keys of a larger batch are noted by their common prefixes. A large commit comes in smaller batches."""
 KEY_BYTES: Final = 96
@@ -47,7 +51,7 @@ _SURVEYED_MAX: Final = limits.declare(__name__, "_SURVEYED_MAX", 4096, small=8)
 _HEAD: Final = mvcc.NOTES[0]
 _NOTE: Final = _HEAD + b"\x00"
 _PAGE: Final = _HEAD + b"\x01"
-_EVERYTHING: Final[list[Bounds]] = [(b"", b"\xff")]
+_END: Final = b"\xff"
 
 Stretch: TypeAlias = tuple[int, bytes, bytes]
 """The newest timestamp, the first key and the last key of versions that have come together, as a file's do."""
@@ -64,6 +68,17 @@ _decode_note: Final = msgspec.msgpack.Decoder(_Note).decode
 _decode_page: Final = msgspec.msgpack.Decoder(list[_Note]).decode
 _decode_head: Final = msgspec.msgpack.Decoder(_Head).decode
 _NOTE_KEYS: Final = [_NOTE + _slot(number) for number in range(NOTES_MAX)]
+
+
+class Changed(NamedTuple):
+    """The user keys from `start` to `end` have changed only in these sorted, disjoint spans."""
+
+    start: bytes
+    end: bytes
+    spans: list[Bounds]
+
+
+_EVERYTHING: Final = Changed(b"", _END, [(b"", _END)])
 
 
 class ChangeNotes:
@@ -105,8 +120,9 @@ class ChangeNotes:
             note = self._note(keys, newest, stretches)
             if len(self._notes) >= NOTES_MAX or self._size + len(note) > PAGE_BYTES:
                 page = b"".join([_page_start(_ARRAY, len(self._notes) + 1), *self._notes, note])
-                writes.append((_PAGE + _slot(head[1] % PAGES_MAX), page))
-                self._coming_head = _with_page(head, max(self._notes_newest, self._coming_newest))
+                at = _next_slot(head[2], self._engine.approximate_size())
+                writes.append((_PAGE + _slot(at), page))
+                self._coming_head = _with_page(head, at, max(self._notes_newest, self._coming_newest))
                 self._coming_page = True
             else:
                 writes.append((_NOTE_KEYS[len(self._notes)], note))
@@ -164,17 +180,17 @@ class ChangeNotes:
         """Learn that no version is later than `timestamp`, of those that were written before `lacks_floor`."""
         self._bound = timestamp
 
-    def changed_spans(self, after: int) -> list[Bounds]:
-        """Return sorted, disjoint spans of user keys, outside of which no version is later than `after`. It yields."""
+    def changed_spans(self, after: int, start: bytes) -> Changed:
+        """Return the first spans of user keys from `start` on that may have versions later than `after`. It yields."""
         if not self._loaded:
             self._load()
         floor, _, pages = self._head or (INFINITY, 0, [])
         bound = self._bound or INFINITY
         if max(min(floor, bound), self._notes_newest, *pages) <= after:
-            return []
+            return Changed(b"", _END, [])
         try:
             with closing(self._engine.snapshot()) as state:  # a thread may be writing a batch
-                return _changed_spans(state, after, bound)
+                return _changed_spans(state, after, bound, start)
         except DamageError:  # the rows may be whole all the same
             return _EVERYTHING
 
@@ -184,17 +200,20 @@ def give_up() -> Write:
     return _HEAD, None
 
 
-def _with_page(head: _Head, newest: int) -> _Head:
-    """The head after one more page, which takes the place of the oldest one."""
+def _next_slot(pages: list[int], engine_bytes: int) -> int:
+    """A new slot while the engine's size allows one, and else that of the oldest page."""
+    has_room = len(pages) < min(PAGES_MAX, max(PAGES_MIN, engine_bytes // ENGINE_BYTES_A_PAGE))
+    return len(pages) if has_room else pages.index(min(pages))
+
+
+def _with_page(head: _Head, at: int, newest: int) -> _Head:
+    """The head after one more page. Release 0.5.0 can go on with it: it reads all slots, and writes the first 64."""
     floor, count, pages = head
-    if count < PAGES_MAX:
-        return floor, count + 1, [*pages, newest]
-    at = count % PAGES_MAX
-    return max(floor, pages[at]), count + 1, [*pages[:at], newest, *pages[at + 1 :]]
+    return max([floor, *pages[at : at + 1]]), count + 1, [*pages[:at], newest, *pages[at + 1 :]]
 
 
 def _behind(prefix: bytes) -> bytes:
-    return prefix_end(prefix) if prefix.strip(b"\xff") else _EVERYTHING[0][1]
+    return prefix_end(prefix) if prefix.strip(b"\xff") else _END
 
 
 def _prefixes(keys: list[bytes]) -> list[bytes]:
@@ -220,19 +239,29 @@ def _surveyed_floor(engine: Engine) -> int:
     return max([0, *[mvcc.time_of(key, b"") for key in versions], *[mvcc.time_of(*pair) for pair in deletions]])
 
 
-def _changed_spans(state: Reader, after: int, bound: int) -> list[Bounds]:
+def _changed_spans(state: Reader, after: int, bound: int, start: bytes) -> Changed:
     head = state.get(_HEAD)
     floor, _, pages = (INFINITY, 0, []) if head is None else _decode_head(head)
     if min(floor, bound) > after:
         return _EVERYTHING
-    spans = _named([_decode_note(note) for _, note in state.scan(_NOTE, _PAGE)], after)
+    end = _END
+    spans = _named([_decode_note(note) for _, note in state.scan(_NOTE, _PAGE)], after, start, end)
     for at, newest in enumerate(pages):
         if newest > after:
             page = state.get(_PAGE + _slot(at))
             if page is None:  # a salvaged engine may have lost a file
                 return _EVERYTHING
-            spans += _named(_decode_page(page), after)
+            spans += _named(_decode_page(page), after, start, end)
+            if len(spans) > 2 * SPANS_MAX:
+                spans = _joined(spans)
+                if len(spans) > SPANS_MAX:
+                    end = min(end, spans[SPANS_MAX][0])
+                    del spans[SPANS_MAX:]
             yield_point()
+    return Changed(start, end, _joined(spans))
+
+
+def _joined(spans: list[Bounds]) -> list[Bounds]:
     spans.sort()  # it merges the sorted pages
     joined: list[Bounds] = []
     for place, (start, end) in enumerate(spans):
@@ -245,8 +274,9 @@ def _changed_spans(state: Reader, after: int, bound: int) -> list[Bounds]:
     return joined
 
 
-def _named(notes: Sequence[_Note], after: int) -> list[Bounds]:
-    """The spans of the notes that are later than `after`, in order."""
+def _named(notes: Sequence[_Note], after: int, start: bytes, end: bytes) -> list[Bounds]:
+    """The spans of the notes that are later than `after`, and that meet a span, in order."""
     later = [note for note in notes if note[0] > after]
-    keys = {key for _, some, _ in later for key in some}
-    return sorted([(key, _behind(key)) for key in keys] + [span for _, _, some in later for span in some])
+    keys = {key for _, some, _ in later for key in some if key < end and (key >= start or start.startswith(key))}
+    spans = [span for _, _, some in later for span in some if span[0] < end and span[1] > start]
+    return sorted([(key, _behind(key)) for key in keys] + spans)

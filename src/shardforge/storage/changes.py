@@ -19,7 +19,7 @@ from shardforge import limits
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_point
 from shardforge.storage import mvcc
-from shardforge.storage.change_notes import ChangeNotes
+from shardforge.storage.change_notes import Changed, ChangeNotes
 from shardforge.storage.engine import Engine, Pair
 
 if TYPE_CHECKING:
@@ -40,15 +40,31 @@ class ChangeReader:
     def __init__(self, engine: Engine, notes: ChangeNotes, after: int) -> None:
         self._engine = engine
         self._after = after
-        self._spans = notes.changed_spans(after)
+        self._notes = notes
+        self._changed = notes.changed_spans(after, b"")
+        self.uses = 0
+        """How often it was asked for pairs."""
+
+    def _changed_from(self, key: bytes) -> Changed:
+        """What has changed at a user key, and behind it."""
+        changed = self._changed
+        if not changed.start <= key < changed.end:
+            changed = self._changed = self._notes.changed_spans(self._after, key)
+        return changed
 
     def pairs(self, start: bytes, end: bytes, *, stubs: bool = False) -> Iterator[Pair]:
         """Scan the engine's versions, or its remembered deletions, in [start, end). Unchanged keys may be left out."""
-        engine, spans, kind = self._engine, self._spans, start[:1]
+        engine, kind = self._engine, start[:1]
         scan = engine.scan_stubs if stubs else engine.scan
+        self.uses += 1
+        end = min(end, kind + b"\xff")
         while start < end:
+            _, known_until, spans = self._changed_from(start[1:])
             at = bisect_right(spans, start[1:], key=_end_of)
-            if at == len(spans) or kind + spans[at][0] >= end:
+            if at == len(spans) or spans[at][0] >= known_until:
+                start = kind + known_until
+                continue
+            if kind + spans[at][0] >= end:
                 return
             low, high = max(start, kind + spans[at][0]), min(end, kind + spans[at][1])
             start, is_empty = high, True
@@ -87,10 +103,11 @@ class ChangeReader:
         """Like `pairs`, for the versions of a checkpoint's engine. Of these only the changes are sure to be right."""
         from shardforge.storage.sst.long_scans import in_columns, pairs_between  # it loads pyarrow, as only workers do
 
-        if len(self._spans) > SPANS_MAX:
+        _, known_until, spans = self._changed_from(start[1:])
+        if len(spans) > SPANS_MAX or known_until < min(end[1:], b"\xff"):
             yield from in_columns(self.pairs(start, end), size)
             return
-        for span in self._spans:
+        for span in spans:
             low, high = mvcc.versions_of(*span)
             if max(low, start) < min(high, end):
                 yield from pairs_between(checkpoint, max(low, start), min(high, end), size, self._after)

@@ -34,7 +34,8 @@ def read(engine: MemoryEngine, notes: ChangeNotes, after: int) -> list[Pair]:
 @pytest.mark.interpreted
 @pytest.mark.parametrize("seed", range(6))
 def test_no_change_is_missed(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    for name, value in {"NOTES_MAX": 4, "PAGE_BYTES": 200, "PAGES_MAX": 5, "KEYS_MAX": 6, "KEY_BYTES": 16}.items():
+    small = {"NOTES_MAX": 4, "PAGE_BYTES": 200, "KEYS_MAX": 6, "KEY_BYTES": 16, "SPANS_MAX": 1 + seed}
+    for name, value in (small | {"PAGES_MIN": 3, "ENGINE_BYTES_A_PAGE": 2000}).items():
         monkeypatch.setattr(change_notes, name, value)
     monkeypatch.setattr(changes, "LOOKED_MAX", 7)
     pick, engine, skipped = random.Random(seed), MemoryEngine(), 0
@@ -76,14 +77,20 @@ def test_one_change_reads_one_row(rows: int) -> None:
 
 
 @pytest.mark.interpreted
-def test_the_notes_take_a_bounded_space(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(change_notes, "NOTES_MAX", 4)
-    monkeypatch.setattr(change_notes, "PAGES_MAX", 3)
+@pytest.mark.parametrize(("megabytes", "pages"), [(0, 3), (20, 20)])
+def test_the_notes_grow_with_the_engine_and_no_further(
+    monkeypatch: pytest.MonkeyPatch, megabytes: int, pages: int
+) -> None:
+    for name, value in {"NOTES_MAX": 4, "PAGES_MIN": 3, "ENGINE_BYTES_A_PAGE": 1 << 20, "SPANS_MAX": 3}.items():
+        monkeypatch.setattr(change_notes, name, value)
     engine = MemoryEngine()
+    engine.write([(b"x", bytes(megabytes << 20))])
     notes = ChangeNotes(engine)
     for step in range(1, 200):
-        commit(engine, notes, [key_of(step)], step)
-    assert len(list(engine.scan(*mvcc.NOTES))) == 1 + 4 + 3
+        commit(engine, notes, [key_of(step * 37 % 199 * 2)], step)
+    assert len(list(engine.scan(*mvcc.NOTES))) == 1 + 4 + pages
+    assert len(read(engine, notes, 150)) == (49 if megabytes else 199)
+    assert len(notes.changed_spans(150, b"").spans) <= 6
 
 
 def test_data_of_an_earlier_release_is_read_until_a_backup_is_later_than_all_of_it() -> None:

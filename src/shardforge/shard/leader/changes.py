@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 READERS_MAX: Final = limits.declare(__name__, "READERS_MAX", 8, small=1)
 READER_SECONDS: Final = limits.declare(__name__, "READER_SECONDS", 10.0, small=0.01)
-"""A reader is kept for this long. It holds the keys of the notes, which a hashed table needs in hundreds of calls."""
+"""An unused reader is kept so long. It holds the keys of the notes, which a hashed table needs in many calls."""
 _SAMPLED_VERSIONS: Final = 4096
 _RESERVED_US: Final = 60_000_000
 """No stored version is this far ahead of the oracle. A load reserves a timestamp some seconds ahead."""
@@ -85,8 +85,11 @@ async def _reader(leader: Leader, after: Timestamp, until: Timestamp) -> ChangeR
 
 
 async def _forget(leader: Leader, question: tuple[int, ...]) -> None:
-    await leader.clock.sleep(READER_SECONDS)
-    leader.change_readers.pop(question, None)
+    readers, uses = leader.change_readers, -1
+    while question in readers and readers[question].uses != uses:
+        uses = readers[question].uses
+        await leader.clock.sleep(READER_SECONDS)
+    readers.pop(question, None)
 
 
 async def ask_mark(leader: Leader, call: AskMark) -> Marked:
