@@ -26,6 +26,7 @@ from shardforge.cli.integrity import check_constraints
 from shardforge.cli.output import fail
 from shardforge.cli.remote import Remote, config_before_command, with_remote, with_tls
 from shardforge.errors import DatabaseError, StorageError
+from shardforge.rpc.calls import PATIENT_SECONDS
 
 app = typer.Typer(
     help="Look at a cluster, and take nodes out of it.",
@@ -40,7 +41,6 @@ YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask, though shard
 
 WATCH_SECONDS = 1.0
 POLL_SECONDS = 0.2
-VERIFY_SECONDS = 330.0
 
 EXIT_DIFFERENT = EXIT_DECLINED = 1
 EXIT_INCOMPLETE = 3
@@ -151,7 +151,7 @@ def _verify(remote: Remote, *, quiet: bool) -> Iterator[dict[str, Any]]:
     shards = [shard["id"] for shard in ask_status(remote)["shards"]]
     console = Console(stderr=True)
     for shard in track(shards, "shards compared", console=console, disable=quiet or not console.is_terminal):
-        answer = remote.ask("verify", msgspec.msgpack.encode(shard), VERIFY_SECONDS)
+        answer = remote.ask("verify", msgspec.msgpack.encode(shard), PATIENT_SECONDS)
         yield msgspec.msgpack.decode(answer)
 
 

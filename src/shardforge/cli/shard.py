@@ -8,6 +8,7 @@ import msgspec
 import typer
 
 from shardforge.cli.remote import Remote, config_before_command, with_remote
+from shardforge.rpc.calls import PATIENT_SECONDS
 
 app = typer.Typer(
     help="Split, merge, move and scatter shards by hand.",
@@ -16,7 +17,6 @@ app = typer.Typer(
 )
 
 SPLIT_SECONDS = 840.0
-MOVE_SECONDS = 960.0
 """A little longer than the controller gives it."""
 
 
@@ -48,7 +48,7 @@ def move(
     target: Annotated[int, typer.Option("--to", help="The node that gets it.")],
 ) -> None:
     """Give one replica of a shard another home while it serves."""
-    remote.ask("shard.move", msgspec.msgpack.encode((shard, source, target)), MOVE_SECONDS)
+    remote.ask("shard.move", msgspec.msgpack.encode((shard, source, target)), PATIENT_SECONDS)
     typer.echo(f"shard {shard} is on node {target}, and on node {source} no more")
 
 

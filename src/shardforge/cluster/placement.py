@@ -54,6 +54,8 @@ class ShardState(NamedTuple):
     """The voters that should not become its leader: their replica has a problem, or they gave it away lately."""
     arrived: frozenset[NodeId] = frozenset()
     """The voters that got their replica lately, and keep it for now."""
+    copied_bytes: int = 0
+    """The bytes that have arrived of the snapshots that its members are pulling."""
 
 
 class Move(NamedTuple):

@@ -34,7 +34,21 @@ TRANSFER_SECONDS = 2.0
 QUICK_SECONDS = 5.0
 """A small shard moves within this time."""
 MOVE_SECONDS = 900.0
-"""A move that takes longer is given up."""
+"""A move is given up when its copy has not got further for so long."""
+
+
+class _Progress(NamedTuple):
+    """When a move began, the most bytes that its copy has had, since when, and under which leader."""
+
+    began_at: float
+    copied_bytes: int
+    copied_at: float
+    leader: NodeId | None = None
+
+    def after(self, shard: ShardState, now: float) -> _Progress:
+        """A copy that fails again and again makes no progress. One from another leader has to begin again."""
+        is_further = shard.copied_bytes > (self.copied_bytes if shard.leader in (self.leader, None) else 0)
+        return _Progress(self.began_at, shard.copied_bytes, now, shard.leader) if is_further else self
 
 
 class History:
@@ -45,7 +59,7 @@ class History:
         self.asked: list[Move] = []
         """Moves that people asked for: each begins when there is room, and its shard has made those before it."""
         self._rest_seconds = rest_seconds
-        self._began_at: dict[ShardId, float] = {}
+        self._progress: dict[ShardId, _Progress] = {}
         self._touched_at: dict[ShardId, float] = {}
         self._led_at: dict[ShardId, float] = {}
         self.transfers: dict[Transfer, float] = {}
@@ -59,7 +73,7 @@ class History:
         """Moves begin."""
         for move in moves:
             self.under_way[move.shard] = move
-            self._began_at[move.shard] = now
+            self._progress[move.shard] = _Progress(now, 0, now)
 
     def spread(self, moves: Iterable[Move], shards: Iterable[ShardState], now: float) -> None:
         """These moves spread the work of some of the shards: only their new replicas rest."""
@@ -105,9 +119,11 @@ class History:
         """
         for move in list(self.under_way.values()):
             shard = shards.get(move.shard)
-            late = now - self._began_at[move.shard] > MOVE_SECONDS
+            if shard is not None:
+                self._progress[move.shard] = self._progress[move.shard].after(shard, now)
+            late = now - self._progress[move.shard].copied_at > MOVE_SECONDS
             if late or (shard is not None and _over(view, shard, move)):
-                del self.under_way[move.shard], self._began_at[move.shard]
+                del self.under_way[move.shard], self._progress[move.shard]
                 if move in self._arrived and not late:
                     self._arrived[move] = now
                 else:
@@ -137,7 +153,7 @@ class History:
     def keep(self, there: Collection[ShardId]) -> None:
         """Forget the moves of shards that are not there any more."""
         for shard in self.under_way.keys() - set(there):
-            del self.under_way[shard], self._began_at[shard]
+            del self.under_way[shard], self._progress[shard]
         self.asked = [move for move in self.asked if move.shard in there]
 
     def moving(self) -> set[ShardId]:
@@ -152,7 +168,7 @@ class History:
         """Whether leaders can be spread: no transfer is under way, and no quick move that will change the choices."""
         spreading = (move.shard for move in self.under_way.values() if move in self._arrived)
         awaited = any(one.shard not in self.under_way for one in self.transfers)  # a move may wait for a long load
-        return not awaited and all(now - self._began_at[shard] > QUICK_SECONDS for shard in spreading)
+        return not awaited and all(now - self._progress[shard].began_at > QUICK_SECONDS for shard in spreading)
 
     def resting_leaders(self) -> set[ShardId]:
         """Shards whose leader is left alone."""

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from shardforge import __version__
 from shardforge.cluster.health import Problems
 from shardforge.cluster.members import Member, machine_count, present
-from shardforge.cluster.plan import MOVE_SECONDS
 from shardforge.cluster.status import Known, NodeStatus, ShardStatus, copies_wanted, counts, document, for_anybody
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
@@ -28,7 +27,7 @@ from shardforge.node.lifecycle import Lifecycle
 from shardforge.node.standby import StandbyOperations
 from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
-from shardforge.rpc.calls import NOTHING, Method
+from shardforge.rpc.calls import NOTHING, PATIENT_SECONDS, Method
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.server.peer.opening import Standing
 from shardforge.shard.replica.replica import Replica
@@ -50,7 +49,7 @@ LEAVE = Method("leave", NodeId, NOTHING)
 DECOMMISSION = Method("decommission", NodeId, NOTHING)
 SPLIT = Method("shard.split", tuple[ShardId, bytes], ShardId, SPLIT_SECONDS)
 MERGE = Method("shard.merge", ShardId, ShardId, 60.0)
-MOVE = Method("shard.move", tuple[ShardId, NodeId, NodeId], NOTHING, MOVE_SECONDS)
+MOVE = Method("shard.move", tuple[ShardId, NodeId, NodeId], NOTHING, PATIENT_SECONDS)
 SCATTER = Method("shard.scatter", tuple[str, str, str], tuple[int, int])
 ALIVE_SECONDS = 3 * ROUND_SECONDS
 

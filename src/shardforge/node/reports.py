@@ -50,6 +50,8 @@ class ShardReport(msgspec.Struct, frozen=True, array_like=True):
     """A leader's: whether a load or a large transaction is under way."""
     tidying: bool = False
     """Whether it is being compacted, and will hold less soon."""
+    copied_bytes: int = 0
+    """The bytes that have arrived of the snapshot that it is pulling. Release 0.5.0 neither sends nor reads this."""
 
 
 class NodeReport(msgspec.Struct, frozen=True, array_like=True):
@@ -216,4 +218,5 @@ class Reporter:
             uses.get(replica.id),
             replica.id in self._led and self._led[replica.id].occupied,
             replica.compactions.busy,
+            self._host.fetch.pulled.get(replica.id, 0),
         )

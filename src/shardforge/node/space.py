@@ -133,7 +133,7 @@ class DiskWatch:
             size = replica.machine.log.size
             if excess <= 0 or size <= SMALL_LOG_BYTES:
                 return
-            is_idle = replica.machine.applied == before.get(replica.id)
+            is_idle = replica.machine.applied == before.get(replica.id) and not replica.machine.pins.pullers()
             if host.find(replica.id) is replica and replica.is_whole and is_idle:
                 excess -= size
                 await replica.flusher.flush(shrink=True)

@@ -27,6 +27,8 @@ A = TypeVar("A")
 R = TypeVar("R")
 
 NOTHING = type(None)
+PATIENT_SECONDS = 24 * 3600.0
+"""The limit of a call whose work grows with a shard, and has a limit of its own. A lost connection ends it sooner."""
 
 
 class Method(NamedTuple, Generic[A, R]):

@@ -34,6 +34,11 @@ class Export(Protocol):
     @property
     def files(self) -> Sequence[ListedFile]: ...
 
+    @property
+    def place(self) -> str:
+        """Where another process of this machine can link the files, or nothing."""
+        ...
+
     def read(self, name: str, offset: int, size: int) -> bytes:
         """Up to `size` bytes of a listed file. Raises OSError."""
         ...
@@ -46,8 +51,11 @@ class Export(Protocol):
 class Import(Protocol):
     """The files of a state while they arrive. It ends by `finish` or by `drop`."""
 
-    def begin(self, files: Sequence[ListedFile]) -> None:
-        """Prepare for these files. Raises NoSpaceError if they do not fit, and DamageError if no engine has such."""
+    def begin(self, files: Sequence[ListedFile], place: str = "") -> Sequence[ListedFile]:
+        """Prepare for these files, link those that it can from an export's `place`, and return the others.
+
+        Raises NoSpaceError if they do not fit, and DamageError if no engine has such.
+        """
         ...
 
     def write(self, file: ListedFile, offset: int, data: bytes) -> None:
@@ -74,6 +82,7 @@ class MemoryExport:
         data = plain_pairs([key for key, _ in pairs], [value for _, value in pairs])
         self._data: bytes = data + crc32c(data).to_bytes(_CHECKSUM_BYTES)
         self.files = [ListedFile("pairs", len(self._data))]
+        self.place = ""
 
     def read(self, name: str, offset: int, size: int) -> bytes:
         """Up to `size` bytes of the file."""
@@ -91,8 +100,9 @@ class MemoryImport:
         self._make_engine = make_engine
         self._pieces: list[bytes] = []
 
-    def begin(self, files: Sequence[ListedFile]) -> None:
-        """Do nothing: memory needs no preparation."""
+    def begin(self, files: Sequence[ListedFile], place: str = "") -> Sequence[ListedFile]:
+        """Return all files: memory has no links."""
+        return files
 
     def write(self, file: ListedFile, offset: int, data: bytes) -> None:
         """Keep the next bytes."""

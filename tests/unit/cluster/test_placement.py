@@ -319,6 +319,15 @@ def test_a_shard_with_one_voter_moves_without_losing_its_leader() -> None:
     assert steps == [((1,), 1), ((1, 2), 1), ((1, 2), 2), ((2,), 2), ((2,), 2), ((2,), 2)]
 
 
+def test_a_move_goes_on_for_as_long_as_its_copy_gets_further() -> None:
+    history, copying = History(), shard(1, 2, 3, learners=(4,))
+    history.begin([moved(1, 4)], 0.0)
+    for turn, copied in enumerate((10, 20, 30, 5, 30), start=1):  # it has begun again, and fails at the same place
+        assert history.under_way
+        planned(view(), [copying._replace(copied_bytes=copied)], history, turn * 0.6 * MOVE_SECONDS)
+    assert not history.under_way
+
+
 def test_a_move_is_given_up_when_its_target_is_lost_or_it_takes_too_long() -> None:
     for seen, now in ((view(down=(4,)), 1.0), (view(), MOVE_SECONDS + 1)):
         history = History()

@@ -18,7 +18,7 @@ from shardforge.rpc.calls import pack, unpack
 from shardforge.shard.snapshot import fetch
 from shardforge.shard.snapshot.fetch import Fetch, Pace
 from shardforge.shard.snapshot.pins import Pins
-from shardforge.shard.snapshot.transfer import FILE_PIECE, LIST_FILES, METHOD, Pull, PullFile, SnapshotCounters
+from shardforge.shard.snapshot.transfer import FILE_PIECE, LIST_FILES, METHOD, PLACE, Pull, PullFile, SnapshotCounters
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine
 from shardforge.storage.file_sets import Export
@@ -79,6 +79,8 @@ class Pair:
         self.calls[method] += 1
         if method == LIST_FILES:
             return pack(await self.pins.files(1, ROCKSDB, node, 0.0))
+        if method == PLACE:
+            return self.pins.place(1, node, 0.0).encode()
         if method == METHOD:
             return (await self.pins.piece(1, unpack(body, Pull).after, node, 0.0))[0]
         if method != FILE_PIECE:
@@ -90,11 +92,14 @@ class Pair:
             raise StorageError("the connection broke", "08006")
         return piece[1:] if self.is_lossy and self.calls[method] % 3 == 2 else piece
 
-    async def copy(self) -> None:
+    async def copy(self, siblings: tuple[int, ...] = ()) -> None:
         """Copy the engine, and see that the copy has the same pairs and that nothing else is left."""
         me: Any = self
         pulling = Fetch(me, Inline(), SystemClock(), SnapshotCounters(), Pace(1e9))
-        staged = await pulling.state(NodeId(2), ShardId(1), self.pins.pin(self.engine, 0.0, self.export), self)
+        pulling.siblings = siblings
+        staged = await pulling.state(
+            NodeId(2), ShardId(1), self.pins.pin(self.engine, 0.0, self.export), self, links=True
+        )
         assert list(staged.scan(b"", b"\xff")) == list(self.engine.scan(b"", b"\xff"))
         await self.pins.wait_for_removals()
         assert len(list(self.here.iterdir())) == len(list(self.there.iterdir())) == 1
@@ -119,6 +124,15 @@ async def test_files_carry_large_values_pieces_linked_tables_and_removals(pair: 
     await pair.copy()
     assert not pair.calls[METHOD]
     assert list(pair.here.glob("*/*.pieces"))
+
+
+@pytest.mark.parametrize("is_one_disk", [True, False])
+async def test_a_process_of_the_same_machine_links_the_tables(pair: Pair, monkeypatch, is_one_disk: bool) -> None:
+    if not is_one_disk:
+        monkeypatch.setattr(pair.pins, "place", lambda *_: "/nowhere")
+    await pair.copy(siblings=(2,))
+    assert {path.stat().st_nlink for path in pair.here.glob("*/*.sst")} == {2 if is_one_disk else 1}
+    assert (pair.calls[FILE_PIECE] == 2) == is_one_disk
 
 
 async def test_a_piece_that_is_lost_or_damaged_is_the_only_one_that_comes_again(pair: Pair) -> None:

@@ -24,7 +24,7 @@ from shardforge.errors import ConsensusError, DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller.digests import begin_in_worker, digest_of, flush_ahead
 from shardforge.ports import Blocking
-from shardforge.rpc.calls import NOTHING, Calls, Method, R
+from shardforge.rpc.calls import NOTHING, PATIENT_SECONDS, Calls, Method, R
 from shardforge.shard.host.host import Host
 from shardforge.shard.replica.replica import Replica
 from shardforge.sql.bulk.choice import Chooser
@@ -32,8 +32,8 @@ from shardforge.sql.bulk.workers import Workers
 from shardforge.storage.digest import Summary
 from shardforge.storage.engine import Snapshot
 
-VERIFY_SECONDS = 300.0
 TAKE_SECONDS = 240.0
+"""A digest may take this long for each gigabyte that is begun."""
 REFUSED_PAUSE_SECONDS = 0.05
 ARRIVE_SECONDS = 20.0
 """How long a member may take to apply the entry."""
@@ -58,9 +58,9 @@ class Digest(msgspec.Struct, frozen=True, array_like=True):
     bytes: int
 
 
-VERIFY = Method("verify", ShardId, dict[str, Any], VERIFY_SECONDS)
+VERIFY = Method("verify", ShardId, dict[str, Any], PATIENT_SECONDS)
 """Asks the controller, through any other, for the comparison of one shard's replicas."""
-COMPARE = Method("verify.led", ShardId, dict[str, Any], VERIFY_SECONDS)
+COMPARE = Method("verify.led", ShardId, dict[str, Any], PATIENT_SECONDS)
 """Asks a shard's leader for it."""
 WATCH = Method("digest.watch-blocks", Watch, NOTHING, 2.0)
 """Asks a node to keep a shard's state at an entry to come; refused when that entry is applied already."""
@@ -155,7 +155,7 @@ class Verification:
             raise StorageError(f"entry {wanted.index} is applied already", "55000")
         self._let_go(wanted.shard)
         self._kept[wanted.shard] = kept
-        asyncio.get_running_loop().call_later(TAKE_SECONDS, lambda: self._let_go(wanted.shard, kept))
+        asyncio.get_running_loop().call_later(_take_seconds(replica), lambda: self._let_go(wanted.shard, kept))
 
     def _let_go(self, shard: ShardId, only: _Kept | None = None) -> None:
         kept = self._kept.get(shard)
@@ -194,10 +194,15 @@ class Verification:
                 break
         await fill_log(replica, wanted.index)
         living = sorted(nodes_of(replica.group.members).intersection(nodes) - failed.keys())
-        digests = [self._calls.to(node, TAKE, wanted) for node in living]
+        take = TAKE._replace(seconds=_take_seconds(replica))
+        digests = [self._calls.to(node, take, wanted) for node in living]
         taken = dict(zip(living, await asyncio.gather(*map(_outcome, digests)), strict=True))
         members = nodes_of(replica.group.members)  # a replica that has moved away meanwhile may never get the entry
         return _compared(wanted, {node: one for node, one in {**failed, **taken}.items() if node in members})
+
+
+def _take_seconds(replica: Replica) -> float:
+    return TAKE_SECONDS * (1 + (replica.machine.size_bytes >> 30))
 
 
 async def fill_log(replica: Replica, index: int) -> None:

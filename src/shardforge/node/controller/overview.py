@@ -63,6 +63,7 @@ def overview(
             rate, own_share, _ = usage.shards.get(shard.id, ShardUse())
             user, unwell = usage.user(shard.id), frozenset(problems.get(shard.id, ()))
             state = ShardState(shard.id, best.members, leader, best.bytes, rate, own_share, user, best.occupied, unwell)
+            state = state._replace(copied_bytes=sum(one.copied_bytes for _, one in said))
             log = best.term, best.applied, best.last, best.match
             found.append(ShardSight(shard, state, *log, best.changing or not leader, best.tidying, best.use))
     return found

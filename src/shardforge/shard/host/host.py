@@ -131,6 +131,7 @@ class Host:
         self.cache_memory = CacheMemory(options.cache_bytes)
         passes = Passes(blocking)
         self.turns = Turns(clock, passes.run)
+        self.fetch = Fetch(network, blocking, clock, self.snapshots, Pace(options.snapshot_rate))
         self._with = ReplicaContext(
             node,
             clock,
@@ -138,7 +139,7 @@ class Host:
             options,
             self.counters,
             self.peers,
-            Fetch(network, blocking, clock, self.snapshots, Pace(options.snapshot_rate)),
+            self.fetch,
             randomness,
             self._failed,
             self._changed,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 
 from shardforge.errors import StorageError
@@ -13,6 +14,7 @@ from shardforge.shard.snapshot.transfer import (
     FILE_PIECE,
     LIST_FILES,
     METHOD,
+    PLACE,
     PRESENT,
     TAKEN,
     Pull,
@@ -33,6 +35,7 @@ class States:
         self._counters = counters
         network.serve(METHOD, self._on_pull)
         network.serve(LIST_FILES, self._on_list)
+        network.serve(PLACE, self._on_place)
         network.serve(FILE_PIECE, self._on_file_piece)
         network.serve(TAKEN, self._on_taken)
         network.serve(PRESENT, self._on_present)
@@ -58,6 +61,10 @@ class States:
         listed = pack(await self._found(pull.shard).machine.pins.files(pull.pin, pull.kind, sender, self._now()))
         self._counters.sent_bytes += len(listed)
         return listed
+
+    async def _on_place(self, sender: NodeId, body: bytes) -> bytes:
+        pull = unpack(body, PullFiles)
+        return os.fsencode(self._found(pull.shard).machine.pins.place(pull.pin, sender, self._now()))
 
     async def _on_file_piece(self, sender: NodeId, body: bytes) -> bytes:
         pull = unpack(body, PullFile)

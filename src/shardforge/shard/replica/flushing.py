@@ -31,6 +31,8 @@ LOG_FLUSHES = 4
 """A log is cut when it holds the bytes of this many flushes."""
 CATCH_UP_FLUSHES = 16
 """A log grows up to the bytes of this many flushes for a member that catches up from a snapshot."""
+CATCH_UP_DISK_SHARE = 4
+"""The copy of a large shard takes long. So its log may grow to the shard's size, within a quarter of the free disk."""
 AGAIN_NS = 1_000_000_000
 """How long after a flush that found no room another one begins."""
 
@@ -115,11 +117,15 @@ class Flusher:
         if not shrink and not self._group.alone:
             # Members that lag a little are sent entries, not the whole state.
             cut_to -= min(options.flush_entries, kept // 2)
-            if log.size <= CATCH_UP_FLUSHES * self._flush_bytes:
+            if log.size <= self._catch_up_bytes():
                 cut_to = self._group.spare_for_snapshots(cut_to)
         if cut_to > log.base_index:
             self._cut_to = cut_to
             self._cut()
+
+    def _catch_up_bytes(self) -> int:
+        by_disk = min(self._machine.size_bytes, self._disk.space.free // CATCH_UP_DISK_SHARE)
+        return max(by_disk, CATCH_UP_FLUSHES * self._flush_bytes)
 
     @property
     def _flush_bytes(self) -> int:

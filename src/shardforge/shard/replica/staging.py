@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -36,6 +37,12 @@ def as_fetched(announced: Snapshot, term: int, staged: Engine) -> Snapshot:
     if state.index < announced.index or state.term > term:
         raise StorageError("its state does not fit its announcement", "55000")
     return Snapshot(state.index, state.term, membership_of(staged), announced.data)
+
+
+def stands_for(announced: Snapshot, term: int, staged: Engine) -> bool:
+    """Whether the leader of a term has a follower's state too. It may lack a later entry of another term."""
+    state = applied_of(staged)
+    return state.index == announced.index or (state.index > announced.index and state.term == term)
 
 
 class SnapshotStager:
@@ -76,7 +83,7 @@ class SnapshotStager:
         await finished([before])
         staged: Engine | None = None
         try:
-            staged = await self._fetch.state(NodeId(message.sender), self._shard, int(snapshot.data), self._files)
+            staged = await self._state_for(message, snapshot)
             snapshot = as_fetched(snapshot, message.term, staged)
             self._staged = (snapshot.index, staged)
             if fetched(replace(message, snapshot=snapshot)):
@@ -88,6 +95,14 @@ class SnapshotStager:
         finally:
             if staged is not None:
                 await self._drop(staged)
+
+    async def _state_for(self, message: Message, snapshot: Snapshot) -> Engine:
+        fetch, sender = self._fetch, NodeId(message.sender)
+        if sender not in fetch.siblings:
+            fits = partial(stands_for, snapshot, message.term)
+            if (staged := await fetch.beside(snapshot.conf_state.voters, self._shard, self._files, fits)) is not None:
+                return staged
+        return await fetch.state(sender, self._shard, int(snapshot.data), self._files, links=True)
 
     def kill(self) -> None:
         """Stop at once."""

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Callable, Iterable
+import os
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Protocol, TypeVar
@@ -14,10 +16,12 @@ from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.rpc.calls import pack, unpack
+from shardforge.shard.snapshot.pins import IDLE_SECONDS
 from shardforge.shard.snapshot.transfer import (
     FILE_PIECE,
     LIST_FILES,
     METHOD,
+    PLACE,
     PRESENT,
     TAKEN,
     Pull,
@@ -38,6 +42,8 @@ ATTEMPTS = 4
 """The attempts at one piece, with pauses between them. After the last, the leader starts again with a newer state."""
 PAUSE_SECONDS = 0.25
 TAKEN_SECONDS = 0.5
+BESIDE_SECONDS = IDLE_SECONDS / 2
+"""Links take less time. A longer attempt would outlast the leader's state, and end at its next announcement."""
 _UNREADABLE = ("XX001", "58030")
 """The SQLSTATEs of a file that is damaged, and of one that a disk does not give back."""
 
@@ -78,25 +84,35 @@ class Fetch:
         self, network: Network, blocking: Blocking, clock: Clock, counters: SnapshotCounters, pace: Pace
     ) -> None:
         """All its snapshots share the `pace`."""
+        self.siblings: Collection[NodeId] = ()
+        """The other processes of this machine, whose files can be linked."""
+        self.pulled: dict[ShardId, int] = {}
+        """The bytes that have arrived of each snapshot that is being pulled."""
         self._pace = pace
         self._counters = counters
         self._network = network
         self._blocking = blocking
         self._clock = clock
 
-    async def state(self, node: NodeId, shard: ShardId, pin: int, staging: Staging) -> Engine:
-        """Return a staged engine with the state that `node` keeps as `pin`, or a later one. Raises DatabaseError."""
+    async def state(self, node: NodeId, shard: ShardId, pin: int, staging: Staging, *, links: bool = False) -> Engine:
+        """Return a staged engine with the state that `node` keeps as `pin`, or a later one. Raises DatabaseError.
+
+        With `links`, it links the files of a sibling. A repair must not, because the damaged files may be the same.
+        """
         self._counters.receiving += 1
         try:
-            staged = await self._from_files(node, shard, pin, staging)
+            staged = await self._from_files(node, shard, pin, staging, links and node in self.siblings)
             if staged is None:
                 staged = await self._from_pairs(node, shard, pin, staging)
         finally:
             self._counters.receiving -= 1
+            self.pulled.pop(shard, None)
         self._counters.received += 1
         return staged
 
-    async def present(self, nodes: Iterable[NodeId], shard: ShardId, staging: Staging) -> Engine:
+    async def present(
+        self, nodes: Iterable[NodeId], shard: ShardId, staging: Staging, *, links: bool = False
+    ) -> Engine:
         """Return a staged engine with the present state of a shard, from the first of the nodes that has it whole."""
         refusal: DatabaseError = StorageError(f"no other node has shard {shard}", "55000")
         for node in nodes:
@@ -105,21 +121,41 @@ class Fetch:
             except DatabaseError as error:
                 refusal = error
             else:
-                return await self.state(node, shard, int(pin), staging)
+                return await self.state(node, shard, int(pin), staging, links=links)
         raise refusal
+
+    async def beside(
+        self, members: Collection[int], shard: ShardId, staging: Staging, fits: Callable[[Engine], bool]
+    ) -> Engine | None:
+        """Return a staged engine with a state that `fits`, if a member on this machine has one now or in a moment."""
+        siblings = [node for node in self.siblings if node in members]
+        try:
+            async with asyncio.timeout(BESIDE_SECONDS):
+                while siblings:
+                    staged, is_kept = await self.present(siblings, shard, staging, links=True), False
+                    try:
+                        if is_kept := fits(staged):
+                            return staged
+                    finally:
+                        if not is_kept:
+                            await self._blocking.run(partial(staging.drop, staged))
+                    await self._clock.sleep(PAUSE_SECONDS)
+        except (DatabaseError, TimeoutError) as error:
+            log.info("shard %d is not taken from another process of this machine: %r", shard, error)
+        return None
 
     # ---- files -----------------------------------------------------------------------------------
 
-    async def _from_files(self, node: NodeId, shard: ShardId, pin: int, staging: Staging) -> Engine | None:
+    async def _from_files(self, node: NodeId, shard: ShardId, pin: int, staging: Staging, links: bool) -> Engine | None:
         """Return None where pairs have to be pulled instead."""
         whole = pack(PullFiles(shard, pin, staging.kind))
-        files = await self._ask(node, LIST_FILES, whole, lambda answer: unpack(answer, list[ListedFile]))
+        files = await self._ask(node, shard, LIST_FILES, whole, lambda answer: unpack(answer, list[ListedFile]))
         if not files:
             return None
+        place = await self._ask(node, shard, PLACE, whole, os.fsdecode) if links else ""
         target = staging.receive()
         try:
-            await self._on_disk(partial(target.begin, files))
-            for file in files:
+            for file in await self._on_disk(partial(target.begin, files, place)):
                 await self._pull_file(node, PullFile(shard, pin, file.name, 0), file, target)
             staged = await self._on_disk(target.finish)
             with suppress(DatabaseError):  # the sender lets the files go by itself, a little later
@@ -135,7 +171,7 @@ class Fetch:
 
     async def _pull_file(self, node: NodeId, pull: PullFile, file: ListedFile, target: Import) -> None:
         while True:
-            data = await self._ask(node, FILE_PIECE, pack(pull), unpack_bytes)
+            data = await self._ask(node, pull.shard, FILE_PIECE, pack(pull), unpack_bytes)
             await self._on_disk(partial(target.write, file, pull.offset, data))
             pull = replace(pull, offset=pull.offset + len(data))
             if pull.offset >= file.size:
@@ -159,18 +195,19 @@ class Fetch:
         """Fill `staged` with the pairs of the state that `node` keeps as `pin`. Raises DatabaseError."""
         after, last = b"", False
         while not last:
-            pairs, last = await self._ask(node, METHOD, pack(Pull(shard, pin, after)), unpack_piece)
+            pairs, last = await self._ask(node, shard, METHOD, pack(Pull(shard, pin, after)), unpack_piece)
             if pairs:
                 after = pairs[-1][0]
                 await self._blocking.run(partial(staged.write, pairs))
 
-    async def _ask(self, node: NodeId, method: str, body: bytes, unpacked: Callable[[bytes], T]) -> T:
+    async def _ask(self, node: NodeId, shard: ShardId, method: str, body: bytes, unpacked: Callable[[bytes], T]) -> T:
         """Make a call when the pace allows it, and repeat it if its answer is lost or damaged."""
         for attempt in range(ATTEMPTS):
             await self._clock.sleep(self._pace.wait(self._now()))
             try:
                 answer = await self._network.call(node, method, body, TIMEOUT_SECONDS)
                 self._counters.received_bytes += len(answer)
+                self.pulled[shard] = self.pulled.get(shard, 0) + len(answer)
                 self._pace.took(len(answer), self._now())
                 return unpacked(answer)
             except DatabaseError as error:

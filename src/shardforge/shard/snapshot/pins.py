@@ -44,6 +44,11 @@ class _Pinned:
     node: NodeId | None = None
     """The node that pulls the state; None before its first call."""
 
+    @property
+    def exported(self) -> Export | None:
+        """Its files, once they are made."""
+        return self.export.result() if self.export is not None and self.export.done() else None
+
     def forgotten(self, now: float) -> bool:
         """Whether it is not pulled any more."""
         limit = PULLED_SECONDS if self.pulled else IDLE_SECONDS
@@ -99,10 +104,15 @@ class Pins:
         export = await asyncio.shield(pinned.export)
         return [] if export is None else list(export.files)
 
+    def place(self, number: int, node: NodeId, now: float) -> str:
+        """Where the listed files of a state can be linked, or nothing."""
+        export = self._used(number, node, now).exported
+        return "" if export is None else export.place
+
     async def file_piece(self, number: int, name: str, offset: int, node: NodeId, now: float) -> bytes:
         """The piece of a listed file that begins at an offset. Raises as `piece`."""
         pinned = self._used(number, node, now)
-        export = pinned.export.result() if pinned.export is not None and pinned.export.done() else None
+        export = pinned.exported
         size = None if export is None else dict(export.files).get(name)
         if export is None or size is None or not 0 <= offset <= size:
             raise StorageError("the snapshot has no such file", "55000")

@@ -9,6 +9,7 @@
 
 The checkpoint is made on a thread, so its state may be later than the pinned one. Where files cannot be had, the
 follower pulls the pinned state as pairs in key order, which every kind of engine takes.
+Where another process of its machine has the shard, the follower links that one's files, and pulls only the small ones.
 A pull without an answer is repeated from the same place. The follower sets the pace: one piece is under way at a time.
 What nobody pulls is let go, and the follower is asked where it stands: its announcement, or its answer, may be lost.
 """
@@ -32,6 +33,8 @@ LIST_FILES = "snapshot.files"
 FILE_PIECE = "snapshot.file-piece"
 TAKEN = "snapshot.taken"
 """The calls by which files are pulled."""
+PLACE = "snapshot.place"
+"""The call by which another process of the machine asks where it can link the files. It came with version 0.6."""
 PRESENT = "present-state"
 """The call by which a node has another one pin the present state of its replica of a shard; the answer names it."""
 PIECE_BYTES = limits.declare(__name__, "PIECE_BYTES", 1 << 20, small=4096)

@@ -2,6 +2,7 @@
 
 Invariant: no engine comes of damaged files. The receiver compares the checksum of every block that it has written, and
 of every piece in a file of pieces. It also sees that the MANIFEST names exactly the tables that came.
+A table that is linked from another process of the machine is not read. It is the file that the machine had before.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ class RocksExport:
     def __init__(self, engine: Engine, folder: Path) -> None:
         """Raises StorageError, OSError."""
         self._folder = folder
+        self.place = str(folder.absolute())
         try:
             engine.checkpoint(folder)
             found = sorted(path for path in folder.iterdir() if _NAME.fullmatch(path.name))
@@ -60,16 +62,28 @@ class RocksImport:
         self._engine: Engine | None = None
         self._dropped = False
 
-    def begin(self, files: Sequence[ListedFile]) -> None:
-        """Make the folder, unless the disk has no room for the files."""
+    def begin(self, files: Sequence[ListedFile], place: str = "") -> Sequence[ListedFile]:
+        """Make the folder, link the tables that lie at `place`, and return the other files if the disk has room."""
         if not all(_NAME.fullmatch(file.name) for file in files):
             raise DamageError("another node has listed a file that no engine has")
-        if OS_FILES.measure(self._folder.parent).free < sum(file.size for file in files):
-            raise no_space()
         self._tables = {file.name for file in files if file.name.endswith(".sst")}
         with self._lock:
-            if not self._dropped:
-                self._folder.mkdir(mode=0o700)
+            if self._dropped:
+                return files
+            self._folder.mkdir(mode=0o700)
+            missing = [file for file in files if not (place and self._try_link(Path(place), file))]
+        if OS_FILES.measure(self._folder.parent).free < sum(file.size for file in missing):
+            raise no_space()
+        return missing
+
+    def _try_link(self, place: Path, file: ListedFile) -> bool:
+        if file.name not in self._tables:  # other files may still grow
+            return False
+        try:
+            self._files.link(place / file.name, self._folder / file.name)
+        except OSError:  # the folders may lie on different disks
+            return False
+        return True
 
     def write(self, file: ListedFile, offset: int, data: bytes) -> None:
         """Add the next bytes of a file. After its last ones, make it durable and check it."""
