@@ -32,6 +32,9 @@ from bench.cores.loop import Timing
 from bench.cores.measurement import Measurement, medians
 from bench.scale.shapes import Shape
 
+LENGTH = 4.0
+"""A round then lasts a virtual second or more, so each has its share of the jobs that run once a second."""
+
 
 def options() -> argparse.Namespace:
     """The command line."""
@@ -41,7 +44,7 @@ def options() -> argparse.Namespace:
     parser.add_argument("--clients", type=int, default=32, help="of each process")
     parser.add_argument("--hop", type=float, default=0.05, help="milliseconds from one node to another")
     parser.add_argument("--sync", type=float, default=0.3, help="milliseconds")
-    parser.add_argument("--length", type=float, default=1.0, help="a factor for the transactions of a round")
+    parser.add_argument("--length", type=float, default=LENGTH, help="a factor for the transactions of a round")
     parser.add_argument("--rounds", type=int, default=1, help="print the medians of so many")
     parser.add_argument("--baseline", metavar="PYTHON", help="the interpreter in another checkout's environment")
     parser.add_argument("--fixed-prices", action="store_true", help="price the nodes' work, and do not time it")
