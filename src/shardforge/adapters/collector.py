@@ -55,6 +55,8 @@ class CollectionTimes:
         self.longest = 0.0
         self.aging = 0.0
         """The time of the collections that have made the present old objects old. It is a measure of their size."""
+        self.was_in_vain = False
+        """Whether the old objects were last frozen after a full collection that found no garbage."""
         self._began = inf
 
     def note(self, phase: str, info: dict[str, int]) -> None:
@@ -100,7 +102,10 @@ def collect_some(times: CollectionTimes) -> None:
     if times.aging < AGED_SECONDS:
         gc.collect(1 if gc.get_count()[1] > gc.get_threshold()[1] else 0)  # the generation that it would choose itself
         return
-    gc.collect(2 if times.aging <= AGED_SECONDS_MAX else 1)
+    # A full collection stops tracking dictionaries of plain values, such as the row cache's, so they are not frozen.
+    # Their next item makes them young again. So a collection that has found nothing is left out the next time.
+    is_full = times.aging <= AGED_SECONDS_MAX and not times.was_in_vain
+    times.was_in_vain = not gc.collect(2 if is_full else 1) and is_full
     gc.freeze()
     times.aging = 0.0
 

@@ -69,6 +69,18 @@ def old_cycles_go_before_they_are_frozen() -> None:
     assert old() is None
 
 
+def a_cache_of_plain_values_is_frozen() -> None:
+    times, cache = collector.CollectionTimes(), {}
+    gc.collect()
+    for number in range(3):
+        cache[number] = (number, b"row")
+        gc.collect(0)  # it stops tracking the tuple
+        times.aging = collector.AGED_SECONDS
+        collector.collect_some(times)
+    cache[3] = (number, b"row")
+    assert not any(one is cache for one in gc.get_objects())
+
+
 def frozen_cycles_go_in_small_collections() -> None:
     sizes = sizes_of_collections()
     living, unknown = Cycle(Cycle()), Cycle(Cycle())

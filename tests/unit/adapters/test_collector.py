@@ -37,6 +37,7 @@ async def test_objects_that_replace_others_do_not_stay_young(monkeypatch: pytest
     [
         heaps.no_collection_grows_with_what_is_kept,
         heaps.old_cycles_go_before_they_are_frozen,
+        heaps.a_cache_of_plain_values_is_frozen,
         heaps.frozen_cycles_go_in_small_collections,
         heaps.growth_brings_a_search,
         pytest.param(heaps.all_frozen_objects_are_listed, marks=pytest.mark.slow),
