@@ -24,6 +24,7 @@ from shardforge.txn.hosts import open_host, replica_options, report_failure
 from shardforge.txn.membership import join
 from shardforge.txn.snapshots import Snapshots
 from shardforge.txn.store import Store
+from shardforge.versions import NEWEST
 from tests.fabric import no_peers
 from tests.inline import Inline
 
@@ -56,6 +57,7 @@ def _no_filters(_data: bytes) -> Passes:
 
 
 async def _alone(host: Host, config: Config, clock: Clock, blocking: Blocking) -> LoneStore:
+    host.gate.version = NEWEST
     retention_us = config.storage.gc_retention_sec * 1_000_000
     services = ShardServices(host, no_peers(), lambda: (), clock, blocking, retention_us, _no_filters)
     host.start()

@@ -13,7 +13,8 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.node.shard_leaders import ShardLeaders, _page_of
+from shardforge.node.shard_leaders import ShardLeaders
+from shardforge.shard.replica import merge_copy
 from shardforge.shard.state.command import Outcome, Seal
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import Report, simulate
@@ -80,13 +81,13 @@ MUTANTS: dict[str, tuple[str, int, str, list[AbstractContextManager[Any]]]] = {
         "append",
         0,
         "an append of it is lost",
-        [mutated(ShardLeaders._page, "replica.machine.sealed and ", ""), patch.dict(COMMANDS, {Seal: _applied})],
+        [mutated(ShardLeaders._copy, "not machine.sealed", "False"), patch.dict(COMMANDS, {Seal: _applied})],
     ),
     "a version less is copied": (
         "bank",
         1,
         "in all accounts",
-        [mutated(_page_of, "state.scan(start, end)", "islice(state.scan(start, end), 1, None)")],
+        [mutated(merge_copy._read, "state.scan(start, end)", "islice(state.scan(start, end), 1, None)")],
     ),
 }
 

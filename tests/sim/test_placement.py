@@ -17,7 +17,7 @@ from shardforge.cluster.rebalance import Balance
 from shardforge.config import Config
 from shardforge.errors import ConsensusError
 from shardforge.node.controller import splits
-from shardforge.node.shard_leaders import CUT, HAND_OVER, ORDER, PAGE, SEAL
+from shardforge.node.shard_leaders import COPY, CUT, HAND_OVER, ORDER, SEAL
 from shardforge.rpc.calls import Method
 from shardforge.sim.network import Parcel
 from tests.asynchronous import given_by
@@ -151,8 +151,8 @@ async def test_a_shard_without_a_leader_is_still_shown(cluster: Cluster) -> None
 @pytest.mark.parametrize("answers", [False, True])
 @pytest.mark.parametrize("step", ["cut", "seal", "page", "merge"])
 def test_a_step_that_is_lost_or_late_is_settled(step: str, answers: bool, crash: bool) -> None:
-    method: Method[Any, Any] = {"cut": CUT, "seal": SEAL, "page": PAGE, "merge": ORDER}[step]
-    skipped = iter(range({"page": 2, "merge": 5}.get(step, 0)))
+    method: Method[Any, Any] = {"cut": CUT, "seal": SEAL, "page": COPY, "merge": ORDER}[step]
+    skipped = iter(range({"page": 1, "merge": 6}.get(step, 0)))
 
     async def scene(cluster: Cluster) -> None:
         await cluster.lead(1, 2)

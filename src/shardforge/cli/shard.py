@@ -74,5 +74,5 @@ def merge(
     shard: Annotated[int, typer.Option(help="The shard's id, as in `cluster shards`.")],
 ) -> None:
     """Make the next shard in key order a part of a shard while it serves."""
-    answer = remote.ask("shard.merge", msgspec.msgpack.encode(shard), SPLIT_SECONDS)
+    answer = remote.ask("shard.merge", msgspec.msgpack.encode(shard), PATIENT_SECONDS)
     typer.echo(f"shard {msgspec.msgpack.decode(answer)} is a part of shard {shard} now")

@@ -22,6 +22,7 @@ from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.pauses import loads_paused
 from shardforge.shard.leader.work_sample import Piece, WorkSample
+from shardforge.shard.replica.merge_copy import MergeCopy, Page
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.shard.state.command import Absorb, BeginMerge, Merge, Outcome, Seal, Split
@@ -40,6 +41,8 @@ DEAD_SHARE = 0.4
 PAGE_BYTES = 256 * 1024
 LOADS_SECONDS = 3.0
 """How long a split or merge waits for a large transaction that its client keeps open."""
+PAGE_SECONDS = 10.0
+"""A page that takes longer ends a merge, which may have copied for many minutes."""
 SAMPLE_SECONDS = 1.0
 """How long a leader samples its work before a split."""
 
@@ -60,9 +63,13 @@ HALVE = Method("halve", ShardId, bytes, 2.0)
 """A controller of release 0.5.0 asks by this where to split a busy shard."""
 FORECAST = Method("forecast", ShardId, Forecast, SAMPLE_SECONDS + 3, since=ClusterVersion.V0_6)
 ORDER = Method("reshape.order", tuple[ShardId, BeginMerge | Seal | Absorb | Merge], ShardDescriptor, 2.0)
+ABSORB = ORDER._replace(seconds=PAGE_SECONDS)
 CUT = Method("reshape.cut", tuple[ShardId, int, bytes, ShardId], ShardDescriptor, 60.0)
 SEAL = Method("reshape.seal", tuple[ShardId, int, int], Merge, LOADS_SECONDS + 1)
 PAGE = Method("reshape.page", tuple[ShardId, int, bytes], list[Pair], 2.0)
+"""A controller of release 0.5.0 copies a sealed shard by this."""
+COPY = Method("reshape.copy", tuple[ShardId, int, int, bool], Page, PAGE_SECONDS, since=ClusterVersion.V0_6)
+"""Asks for a page in an attempt, by its number. The last field demands that the shard is sealed."""
 
 
 class ShardLeaders:
@@ -83,6 +90,7 @@ class ShardLeaders:
         calls.answer(ORDER, self._order)
         calls.answer(SEAL, self._seal)
         calls.answer(PAGE, self._page)
+        calls.answer(COPY, self._copy)
         calls.answer(CUT, self._cut)
 
     async def change(self, leader: NodeId, shard: ShardId, members: ConfState, change: ConfChange) -> bool:
@@ -263,6 +271,15 @@ class ShardLeaders:
         if outcome is not Outcome.APPLIED:
             raise ConsensusError(f"shard {shard} cannot be split or merged now", hint="Try again in a moment.")
         return replica.descriptor
+
+    async def _copy(self, asked: tuple[ShardId, int, int, bool]) -> Page:
+        shard, attempt, number, is_sealed = asked
+        machine = self._led(shard).machine
+        if machine.state.merge_attempt != attempt or (is_sealed and not machine.sealed):
+            raise ConsensusError(f"the merge of shard {shard} was given up", hint="Try again.")
+        if machine.merge_copy is None:
+            machine.merge_copy = MergeCopy(machine.descriptor, attempt, machine.applied)
+        return await machine.merge_copy.page(number, machine.engine, self._blocking)
 
     async def _page(self, asked: tuple[ShardId, int, bytes]) -> list[Pair]:
         """The next pairs of a shard's engine. With an attempt's number, the shard must be sealed for that attempt."""

@@ -21,6 +21,7 @@ from shardforge.cluster.placement import (
 )
 from shardforge.cluster.plan import MOVE_SECONDS, History, Plan, Settings, plan_of
 from shardforge.cluster.rebalance import MIB, Balance, due_shares
+from shardforge.cluster.usage import ProcessUse
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId, ShardId
 from shardforge.raft.confchange import apply, restore
@@ -244,30 +245,38 @@ def test_load_is_spread_until_a_transfer_would_only_turn_it_round() -> None:
 # ---- neighbours ------------------------------------------------------------------------------------
 
 
-ANY = Limits(64 * MIB, 0.0, 64 * MIB)
+ANY = Limits(64 * MIB, 0.0, {})
 
 
 def merges(
-    *shards: ShardState, limits: Limits = ANY, busy: Collection[int] = (), sticky: Collection[int] = ()
+    *shards: ShardState, limits: Limits = ANY, busy: Collection[int] = (), sticky: Collection[int] = (), use: float = 0
 ) -> list[tuple[int, int]]:
-    found = small_neighbours(shards, limits, [ShardId(n) for n in busy], [ShardId(n) for n in sticky])
+    seen = view()
+    seen.use = dict.fromkeys(seen.able, ProcessUse(use, use))
+    found = small_neighbours(seen, shards, limits, [ShardId(n) for n in busy], [ShardId(n) for n in sticky])
     return [(int(left), int(right)) for left, right in found]
 
 
 def test_small_neighbours_may_become_one_wherever_they_are() -> None:
     two = shard(1, 2, 3, mib=3), shard(1, 5, 6, mib=4, number=2)
     assert merges(*two) == [(1, 2)]
-    assert merges(*two, limits=Limits(28 * MIB, 0.0, 64 * MIB)) == [], "a quarter is not small"
+    assert merges(*two, limits=ANY._replace(size=28 * MIB)) == [], "a quarter is not small"
     assert merges(*two, busy={2}) == [], "it moves"
     assert merges(shard(1, 2, 3, number=0), two[1]) == [], "the meta shard"
     assert merges(two[0], shard(1, 2, 3, outgoing=(1, 2, 4), number=2)) == []
-    assert merges(*two, limits=Limits(64 * MIB, 0.0, 4 * MIB - 1)) == [], "much to copy"
+    assert merges(*two, limits=ANY._replace(free={3: 7 * MIB})) == [], "no room for the copy"
+    assert merges(*two, limits=ANY._replace(free={3: 8 * MIB, 5: 0})) == [(1, 2)]
     assert merges(*two, sticky={2}) == [], "split by hand"
     assert merges(*two, sticky={1}) == [(1, 2)], "at its other end"
-    asked = [shard(1, 2, 3, mib=1, number=n, load=30.0) for n in (1, 2)]
-    assert merges(*asked, limits=Limits(64 * MIB, 121.0, 64 * MIB)) == [(1, 2)]
-    assert merges(*asked, limits=Limits(64 * MIB, 120.0, 64 * MIB)) == [], "half of what splits one"
-    assert merges(asked[0], two[1], limits=Limits(64 * MIB, 50.0, 64 * MIB)) == [(1, 2)], "one is idle"
+
+
+def test_loaded_neighbours_become_one_only_if_its_leader_would_be_far_from_full() -> None:
+    asked = [shard(n, 3, 4, mib=1, number=n, load=3000.0) for n in (1, 2)]
+    unbounded = ANY._replace(load=1e6)
+    assert merges(*asked, limits=unbounded, use=0.2) == [(1, 2)]
+    assert merges(*asked, limits=unbounded, use=0.3) == []
+    assert merges(*asked, limits=ANY._replace(load=12_000.0)) == [], "half of what counts as full"
+    assert merges(asked[0], asked[1]._replace(load=1.0), limits=unbounded, use=0.9) == [(1, 2)], "one is idle"
 
 
 # ---- rounds ----------------------------------------------------------------------------------------
@@ -322,9 +331,10 @@ def test_a_shard_with_one_voter_moves_without_losing_its_leader() -> None:
 def test_a_move_goes_on_for_as_long_as_its_copy_gets_further() -> None:
     history, copying = History(), shard(1, 2, 3, learners=(4,))
     history.begin([moved(1, 4)], 0.0)
-    for turn, copied in enumerate((10, 20, 30, 5, 30), start=1):  # it has begun again, and fails at the same place
+    # It begins again under leader 2, and then fails at the same place each time.
+    for turn, (leader, copied) in enumerate([(1, 50), (1, 60), (2, 10), (2, 30), (2, 5), (2, 30)], start=1):
         assert history.under_way
-        planned(view(), [copying._replace(copied_bytes=copied)], history, turn * 0.6 * MOVE_SECONDS)
+        planned(view(), [copying._replace(leader=leader, copied_bytes=copied)], history, turn * 0.6 * MOVE_SECONDS)
     assert not history.under_way
 
 

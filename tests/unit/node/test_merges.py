@@ -7,12 +7,15 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
 
+from shardforge.cluster.usage import ProcessUse
 from shardforge.config import Config
-from shardforge.ids import ShardId
+from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller.merges import ShardMerger
 from shardforge.ports import Clock
 from shardforge.shard.state.descriptor import ShardDescriptor, Span
+from shardforge.storage.space import Pressure, Space
 from shardforge.txn.shards.shardmap import ShardRow
+from shardforge.versions import NEWEST, OLDEST, VersionGate
 from tests.unit.cluster.test_placement import shard, view
 
 SPAN = Span(b"a", b"b")
@@ -24,8 +27,12 @@ class Watch:
     def __init__(self, after: int = 60, least: int = 1) -> None:
         config = replace(Config().sharding, merge_after_sec=after, initial_shard_count=least)
         self.sticky: set[ShardId] = set()
-        self.controller: Any = SimpleNamespace(view=lambda: view(1, 2, 3), config=replace(Config(), sharding=config))
-        self.merging = ShardMerger(self.controller, cast("Clock", None))
+        self.view = view(1, 2, 3)
+        self.controller: Any = SimpleNamespace(view=lambda: self.view, config=replace(Config(), sharding=config))
+        self.controller.reports = {}
+        self.host: Any = SimpleNamespace(node=1, gate=VersionGate(), space=Space(Pressure.OK, 0, 0))
+        self.host.gate.version = NEWEST
+        self.merging = ShardMerger(self.controller, cast("Clock", None), self.host)
 
     def tick(
         self,
@@ -48,6 +55,7 @@ class Watch:
 
 def test_what_was_split_for_its_load_stays_apart_while_it_is_loaded() -> None:
     watch = Watch()
+    watch.view.use = {NodeId(1): ProcessUse(0.6, 0.6)}
     assert watch.tick(0, 1, 1, 1, 1, load=40) == watch.tick(1000, 1, 1, 1, 1, load=40) == []
     watch.tick(1001, 1, 1, 1, 1, load=2)
     assert watch.tick(1061, 1, 1, 1, 1, load=2) == [1]
@@ -58,14 +66,15 @@ def test_neighbours_are_merged_once_they_were_small_for_long_enough() -> None:
     assert watch.tick(0, 1, 1) == []
     assert watch.tick(59, 1, 1) == []
     assert watch.tick(60, 1, 1) == [1]
-    assert watch.tick(61, 1, 1) == [], "it did not come to that: they rest as long again"
-    assert watch.tick(121, 1, 1) == [1]
+    assert watch.tick(61, 1, 1) == [], "it did not come to that: they rest twice as long"
+    assert watch.tick(180, 1, 1) == []
+    assert watch.tick(181, 1, 1) == [1]
 
 
 def test_what_grows_splits_or_moves_in_between_begins_again() -> None:
     watch = Watch()
     watch.tick(0, 1, 1)
-    assert watch.tick(30, 1, 200) == []
+    assert watch.tick(30, 1, 300) == []
     assert watch.tick(60, 1, 1) == []
     assert watch.tick(119, 1, 1, epochs=(2, 1)) == []
     assert watch.tick(121, 1, 1, epochs=(2, 1)) == []
@@ -94,12 +103,19 @@ def test_what_was_split_by_hand_is_not_merged_by_itself() -> None:
     assert watch.tick(1061, 1, 1) == [1]
 
 
-def test_what_is_much_to_copy_stays_and_0_means_never() -> None:
+def test_a_large_neighbour_is_merged_if_the_disk_has_room_for_its_copy() -> None:
     watch = Watch()
-    watch.tick(0, 1, 9)
-    assert watch.tick(100, 1, 9) == []
-    watch.tick(100, 9, 1)
-    assert watch.tick(200, 9, 1) == [1]
+    watch.host.space = Space(Pressure.OK, 150 << 20, 1 << 30)
+    assert watch.tick(0, 1, 100) == watch.tick(100, 1, 100) == []
+    watch.host.space = Space(Pressure.OK, 250 << 20, 1 << 30)
+    watch.tick(100, 1, 100)
+    assert watch.tick(200, 1, 100) == [1]
+
+
+def test_nothing_is_merged_during_an_upgrade_or_with_the_setting_0() -> None:
+    upgrading = Watch()
+    upgrading.host.gate.version = OLDEST
+    assert upgrading.tick(0, 1, 1) == upgrading.tick(1000, 1, 1) == []
     never = Watch(after=0)
     never.tick(0, 1, 1)
     assert never.tick(1000, 1, 1) == []

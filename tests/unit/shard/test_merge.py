@@ -18,10 +18,9 @@ from shardforge.ids import INFINITY, NodeId, ShardId, Timestamp, TxnId
 from shardforge.node.controller import shard_map
 from shardforge.node.shard_leaders import ORDER
 from shardforge.shard.disk.files import MemoryFiles
-from shardforge.shard.state.application import Application
+from shardforge.shard.replica import merge_copy
 from shardforge.shard.state.command import (
     Absorb,
-    Applied,
     BeginMerge,
     Command,
     Commit,
@@ -30,7 +29,6 @@ from shardforge.shard.state.command import (
     Run,
     Seal,
 )
-from shardforge.shard.state.description import described, is_sealed
 from shardforge.shard.state.descriptor import ShardDescriptor, Span, initial_shards
 from shardforge.storage import mvcc
 from shardforge.storage.layout import DataDirectory
@@ -41,43 +39,14 @@ from tests.asynchronous import async_fixture
 from tests.inline import Inline
 from tests.reshaping import map_of, settled
 from tests.stores import LoneStore, get_rows, open_store, put_rows, running_store, start_store
+from tests.unit.shard.state_machines import HIGH, LEFT, LOW, MERGE_ATTEMPT, MID, RIGHT, Machine
 
 APPLIED, REFUSED = Outcome.APPLIED, Outcome.REFUSED
 RC, RR, SER = Isolation
-LOW, MID, HIGH = b"h\x00\x01low", b"h\x00\x20", b"h\x00\x30high"
 NODE = NodeId(1)
-LEFT = ShardDescriptor(ShardId(1), Span(b"", MID), 3)
-RIGHT = ShardDescriptor(ShardId(2), Span(MID, b"s"), 5)
-MERGE_ATTEMPT = 7
 
 
 # ---- what the commands do ------------------------------------------------------------------------------
-
-
-class Machine:
-    """One replica's state machine."""
-
-    def __init__(self, shard: ShardDescriptor) -> None:
-        self.engine = MemoryEngine()
-        self.shard = shard
-        self.state = Applied(0, 0, MERGE_ATTEMPT)
-        self.sealed = False
-
-    def apply(self, *commands: Command) -> list[Outcome]:
-        """One entry."""
-        application = Application(self.engine, 1, shard=self.shard, before=self.state, sealed=self.sealed)
-        outcomes = [application.apply(command) for command in commands]
-        for start, end in application.cleared:
-            self.engine.delete_span(start, end)
-        self.engine.write(application.finish(self.state.index + 1))
-        self.state = application.state(self.state.index + 1)
-        assert application.shard is not None
-        self.shard, self.sealed = application.shard, application.sealed
-        assert (self.shard, self.sealed) == (
-            described(self.engine, self.shard),
-            is_sealed(self.engine),
-        )
-        return outcomes
 
 
 def _commit(key: bytes, timestamp: int, value: bytes | None = b"x") -> Commit:
@@ -150,6 +119,15 @@ def test_a_merge_of_another_state_or_serving_term_is_refused(command: Command) -
     assert machine.apply(_commit(LOW, 5), command) == [APPLIED, REFUSED]
     assert machine.shard == LEFT
     assert mvcc.version_at(machine.engine, LOW, INFINITY) is not None
+
+
+def test_a_late_copy_of_a_part_does_not_undo_a_later_one() -> None:
+    machine, version = Machine(LEFT), _version(HIGH, 5)
+    first = Absorb(MERGE_ATTEMPT, RIGHT.span, False, [version], 1)
+    second = Absorb(MERGE_ATTEMPT, RIGHT.span, False, [], 2, removed=[version[0]])
+    assert machine.apply(second, first, second) == [REFUSED, APPLIED, APPLIED]
+    assert machine.apply(first, _merge()) == [APPLIED, APPLIED]
+    assert mvcc.version_at(machine.engine, HIGH, INFINITY) is None
 
 
 # ---- a store that goes on ------------------------------------------------------------------------------
@@ -282,10 +260,11 @@ async def test_a_merge_that_cannot_be_leaves_both_as_they_were(store: LoneStore)
     await put_rows(store, {HIGH: b"2" * 1000})
     await settled(store)
     before = load_rows(store.host.meta.machine.engine)
-    with patch.object(shard_map, "MERGED_BYTES_MAX", 100), pytest.raises(QueryError, match="too large"):
+    with patch.object(merge_copy, "VALUE_BYTES_MAX", 100), pytest.raises(QueryError, match="cannot be merged"):
         await _merge_them(store)
-    with patch.object(shard_map, "COPY_SECONDS", 0), pytest.raises(ConsensusError, match="takes too long"):
-        await _merge_them(store)
+    hurried = patch.object(shard_map, "PATIENCE_SECONDS", -1)
+    with hurried, patch.object(merge_copy, "PAGE_BYTES", 1), pytest.raises(ConsensusError, match="needs a repair"):
+        await (await map_of(store)).merge(ShardId(1), lambda _: True)
     assert load_rows(store.host.meta.machine.engine) == before
     await put_rows(store, {HIGH: b"3"})
     assert len(store.router.shards) == 3
@@ -301,7 +280,7 @@ async def test_a_merge_that_cannot_be_leaves_both_as_they_were(store: LoneStore)
 # ---- crashes -------------------------------------------------------------------------------------------
 
 
-STEPS = ("row", "sealed", "absorbed", "merged", "whole")
+STEPS = ("row", "absorbed", "sealed", "merged", "whole")
 
 
 @pytest.mark.parametrize("flushed", [False, True])
@@ -326,8 +305,8 @@ def test_the_next_controller_finishes_or_undoes_it(step: str, flushed: bool) -> 
             await former.write([row_of(left.descriptor), row])
             pairs = list(right.machine.engine.scan(b"v" + before.span.start, b"v" + before.span.end))
             commands = [
+                (left, Absorb(MERGE_ATTEMPT, before.span, first=False, pairs=pairs, number=1)),
                 (right, Seal(MERGE_ATTEMPT, sealed=True)),
-                (left, Absorb(MERGE_ATTEMPT, before.span, first=True, pairs=pairs)),
                 (left, Merge(MERGE_ATTEMPT, before.id, before.span, 2, Timestamp(0), ())),
             ]
             for replica, command in commands[: STEPS.index(step)]:
@@ -347,6 +326,7 @@ def test_the_next_controller_finishes_or_undoes_it(step: str, flushed: bool) -> 
         assert await get_rows(store, HIGH) == [b"4"]
         assert load_rows(store.host.meta.machine.engine)[ShardId(2)].ended == ended
         if not ended:
+            assert not list(store.host.find(ShardId(1)).machine.engine.scan(b"v" + MID, b"w"))
             await _merge_them(store)
             assert await get_rows(store, LOW, HIGH) == [b"1", b"4"]
         await store.kill()

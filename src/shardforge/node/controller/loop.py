@@ -104,7 +104,7 @@ class ClusterController:
         self.tasks = self.map.tasks  # all parts end together
         self.moves = ShardMoves(self, host.node, leaders)
         self.splitting = ShardSplitter(self, clock, peering.gate)
-        self.merging = ShardMerger(self, clock)
+        self.merging = ShardMerger(self, clock, host)
         self._replacer = ReplicaReplacer(self, leaders)
         self._keeper = ReplicaKeeper(peering.calls, leaders, self.event)
         self.members: list[Member] = []

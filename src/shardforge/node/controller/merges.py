@@ -8,18 +8,21 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from shardforge.cluster.merging import Limits, small_neighbours
-from shardforge.cluster.work import fair_load
-from shardforge.ids import ShardId
-from shardforge.node.controller.shard_map import MERGED_BYTES_MAX
+from shardforge.ids import NodeId, ShardId
+from shardforge.node.shard_leaders import COPY
 from shardforge.ports import Clock
 from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.shard.host.host import Host
 from shardforge.shard.host.rest import Lull
+from shardforge.storage.space import Space
 from shardforge.txn.shards.shardmap import sticky_of
 
 if TYPE_CHECKING:
     from shardforge.node.controller.loop import ClusterController
 
 ROUND_SECONDS = 3.0
+DOUBLINGS_MAX = 8
+"""Neighbours wait twice as long after each failed merge, which may have copied gigabytes."""
 
 
 Neighbours = tuple[ShardId, int, ShardId, int]
@@ -29,20 +32,34 @@ Neighbours = tuple[ShardId, int, ShardId, int]
 class ShardMerger:
     """Merges small neighbouring shards, one pair at a time."""
 
-    def __init__(self, controller: ClusterController, clock: Clock) -> None:
+    def __init__(self, controller: ClusterController, clock: Clock, host: Host) -> None:
+        self._host = host
         self._controller = controller
         self._clock = clock
         self._lull = Lull()
         self._small_since: dict[Neighbours, float] = {}
+        self._attempts: dict[Neighbours, int] = {}
 
     async def merge(self, left: ShardId) -> ShardId:
         """Make the shard after `left` a part of it now; which that was. Raises QueryError, ConsensusError."""
         controller = self._controller
-        ended = await controller.map.merge(left)
+        ended = await controller.map.merge(left, self._is_needed)
         controller.event(f"shard {ended} is merged: it is a part of shard {left}")
         controller.usage.forget(ended)
         controller.rest(left)
         return ended
+
+    def _disks(self) -> dict[NodeId, Space]:
+        spaces = {node: report.space for node, report in self._controller.reports.items()}
+        return {node: space for node, space in (spaces | {self._host.node: self._host.space}).items() if space.total}
+
+    def _is_needed(self, shard: ShardId) -> bool:
+        """Whether a shard lacks a replica, has a damaged one, or lies on a disk that is short of room."""
+        controller, disks = self._controller, self._disks()
+        sight = controller.sight_of(shard)
+        is_whole = controller.view().is_fully_placed(sight.state)
+        is_damaged = any(shard in report.damaged for report in controller.reports.values())
+        return not is_whole or is_damaged or any(disks[node].pressure for node in sight.nodes & disks.keys())
 
     def job(self) -> Job:
         """The job that merges."""
@@ -61,21 +78,25 @@ class ShardMerger:
         """The left one of two neighbours that have been small for long enough. If they stay two, they wait again."""
         controller, config = self._controller, self._controller.config.sharding
         known, now = controller.map.shards, controller.now()
-        if not config.merge_after_sec or len(known) - 1 <= config.initial_shard_count:
+        is_allowed = config.merge_after_sec and self._host.gate.allows(COPY.since)
+        if not is_allowed or len(known) - 1 <= config.initial_shard_count:
             self._small_since.clear()
             return None
         view, shards = controller.view(), [sight.state for sight in controller.shards()]
         if not controller.map.whole or len(shards) < len(known):
             return None
-        load = fair_load(view, shards, config.max_shard_load) if config.max_shard_load and len(view.able) > 1 else 0
         busy = controller.history.moving() | {one.id for one in shards if one.occupied or not view.is_fully_placed(one)}
-        limits = Limits(config.max_shard_size, load, MERGED_BYTES_MAX)
-        found = small_neighbours(shards, limits, busy, sticky_of(controller.map.rows.values()))
+        free = {node: space.free for node, space in self._disks().items()}
+        limits = Limits(config.max_shard_size, config.max_shard_load, free)
+        found = small_neighbours(view, shards, limits, busy, sticky_of(controller.map.rows.values()))
         epochs = {shard.id: shard.epoch for shard in known}
         pairs = [(left, epochs[left], right, epochs[right]) for left, right in found]
         self._small_since = {pair: self._small_since.get(pair, now) for pair in pairs}
+        self._attempts = {pair: count for pair, count in self._attempts.items() if epochs.get(pair[0]) == pair[1]}
         for pair in pairs:
-            if now - self._small_since[pair] >= config.merge_after_sec:
+            attempts = self._attempts.get(pair, 0)
+            if now - self._small_since[pair] >= config.merge_after_sec * 2 ** min(attempts, DOUBLINGS_MAX):
+                self._attempts[pair] = attempts + 1
                 del self._small_since[pair]
                 return pair[0]
         return None

@@ -1,7 +1,8 @@
 """The controller's map of shards: it splits and merges them, and keeps the stored rows in line with what they say.
 
     split:  parent: BeginMerge  ->  row: "the child comes out of the parent"  ->  parent: Split  ->  both rows
-    merge:  both: BeginMerge  ->  row: "right goes into left"  ->  right: Seal  ->  left: Absorb, ..., Merge  ->  rows
+    merge:  both: BeginMerge  ->  row: "right goes into left"  ->  left: Absorb, Absorb, ...
+            ->  right: Seal  ->  left: Absorb what has changed, Merge  ->  rows
 
 Each attempt has a number, and a shard takes only the commands of the highest one that has begun in it. So an attempt of
 unknown outcome is settled by a higher BeginMerge in the parent, or in the left shard: behind it, that shard's state
@@ -13,7 +14,7 @@ Invariant: what is acknowledged for a key of the right shard is applied before i
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
@@ -22,24 +23,25 @@ from msgspec.structs import replace
 from shardforge.encoding.keys import meta_key
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
-from shardforge.node.shard_leaders import CUT, ORDER, PAGE, SEAL, ShardLeaders
+from shardforge.node.shard_leaders import ABSORB, COPY, CUT, ORDER, SEAL, ShardLeaders
 from shardforge.ports import Clock
 from shardforge.rpc.calls import A, Method, R
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.client.client import ShardClient
 from shardforge.shard.host.rest import Lull
+from shardforge.shard.replica.merge_copy import Page
 from shardforge.shard.state.command import Absorb, BeginMerge, Merge, Seal
 from shardforge.shard.state.descriptor import ShardDescriptor, Span, tiles
-from shardforge.shard.state.weights import size_of
-from shardforge.storage.engine import Pair
 from shardforge.txn.shards import shardmap
 from shardforge.txn.shards.controller_rows import ControllerRows
 from shardforge.txn.shards.shardmap import NOBODY, ShardRow, row_of
+from shardforge.versions import too_early
 
-MERGED_BYTES_MAX = 8 << 20
-"""The largest right shard that is merged. Its readers and writers wait for as long as copying it takes."""
-COPY_SECONDS = 5.0
+SEALED_SECONDS = 5.0
+"""A merge is given up when its readers and writers have waited so long."""
+PATIENCE_SECONDS = 5.0
+"""After so long, a merge gives way to whatever else its shards need."""
 TICK_SECONDS = 1.0
 RETRY_SECONDS = 0.1
 NEXT_ID = meta_key("shard", "next")
@@ -91,6 +93,10 @@ class ShardMap:
     def busy(self) -> set[ShardId]:
         """The shards that are being split or merged."""
         return set(self._working)
+
+    def is_merging(self, shard: ShardId) -> bool:
+        """Whether a shard takes part in a merge. A split would have to wait for that, perhaps for many minutes."""
+        return shard in self._working and any(row.merging and shard in _concerned(row) for row in self.rows.values())
 
     @property
     def heirs(self) -> dict[ShardId, ShardId]:
@@ -266,8 +272,13 @@ class ShardMap:
         await self._attempt(row, lambda: self.ask(shard, CUT, (shard, attempt, at, child)))
         return child
 
-    async def merge(self, left: ShardId) -> ShardId:
-        """Make the next shard a part of `left`; which one that was. Raises QueryError 42704, 0A000, 55000."""
+    async def merge(self, left: ShardId, is_needed: Callable[[ShardId], bool] = lambda _: False) -> ShardId:
+        """Make the next shard a part of `left`; which one that was. Raises QueryError 42704, 0A000, 55000.
+
+        `is_needed` says whether a shard waits for a repair or for room. No replica moves during a merge.
+        """
+        if not self._client.host.gate.allows(COPY.since):
+            raise too_early("a merge", COPY.since)
         if left == META_SHARD:
             raise QueryError("the meta shard is never merged", "0A000")
         right = self._client.router.shard_of(self.find(left).span.end).descriptor
@@ -275,12 +286,10 @@ class ShardMap:
             raise ConsensusError(f"the shard after shard {left} is not known yet", hint="Try again in a moment.")
         if right.id == META_SHARD:
             raise QueryError(f"the shard after shard {left} is the meta shard, which is never merged", "0A000")
-        await self._reshape([left, right.id], partial(self._merge, left, right.id))
+        await self._reshape([left, right.id], partial(self._merge, left, right.id, is_needed))
         return right.id
 
-    async def _merge(self, left: ShardId, right: ShardId) -> None:
-        async for _ in self._pages(right, 0):
-            continue  # a shard that is too large is refused before it is sealed
+    async def _merge(self, left: ShardId, right: ShardId, is_needed: Callable[[ShardId], bool]) -> None:
         # Leftovers are cleared under a number of their own, or a repeated call could clear a part of the copy.
         clearing, attempt = await self._stored.attempt(), await self._stored.attempt()
         low, high = await self._order(left, BeginMerge(clearing)), await self._order(right, BeginMerge(attempt))
@@ -288,37 +297,38 @@ class ShardMap:
             raise ConsensusError(f"shard {left} was split or merged meanwhile", hint="Try again.")
         await self._order(left, Absorb(clearing, high.span, True, ()))
         await self._order(left, BeginMerge(attempt))
-        await self._attempt(replace(row_of(high), heir=left), partial(self._absorb, low, high, attempt))
+        await self._attempt(replace(row_of(high), heir=left), partial(self._absorb, low, high, attempt, is_needed))
 
-    async def _absorb(self, left: ShardDescriptor, right: ShardDescriptor, attempt: int) -> ShardDescriptor:
+    async def _absorb(
+        self, left: ShardDescriptor, right: ShardDescriptor, attempt: int, is_needed: Callable[[ShardId], bool]
+    ) -> ShardDescriptor:
+        page, until = None, self._client.now() + PATIENCE_SECONDS
         try:
-            merge = await self._copy(left, right, attempt)
+            while not (page := await self._copy(left.id, right.id, attempt, page, is_sealed=False)).is_complete:
+                if self._client.now() > until and (is_needed(left.id) or is_needed(right.id)):
+                    raise ConsensusError(f"shard {left.id} or {right.id} needs a repair or room", hint="Try again.")
+            merge = await self.ask(right.id, SEAL, (right.id, attempt, left.epoch + 1))
+            await self._copy_rest(left.id, right.id, attempt, page)
         except DatabaseError:  # no Merge was sent, so the right shard need not wait until the left one answers
             await self._unseal(right.id, await self._stored.attempt())
             raise
         return await self._order(left.id, merge)
 
-    async def _copy(self, left: ShardDescriptor, right: ShardDescriptor, attempt: int) -> Merge:
-        merge = await self.ask(right.id, SEAL, (right.id, attempt, left.epoch + 1))
-        until = self._clock.monotonic_ns() + COPY_SECONDS * 1e9
-        async for pairs in self._pages(right.id, attempt):
-            await self._order(left.id, Absorb(attempt, right.span, False, pairs))
-            if self._clock.monotonic_ns() > until:
-                raise ConsensusError(f"copying shard {right.id} takes too long", hint="Try again in a moment.")
-        return merge
+    async def _copy_rest(self, left: ShardId, right: ShardId, attempt: int, page: Page) -> None:
+        try:
+            async with asyncio.timeout(SEALED_SECONDS):
+                while not (page := await self._copy(left, right, attempt, page, is_sealed=True)).is_complete:
+                    continue
+        except TimeoutError:
+            raise ConsensusError(f"copying shard {right} takes too long", hint="Try again in a moment.") from None
 
-    async def _pages(self, shard: ShardId, attempt: int) -> AsyncIterator[list[Pair]]:
-        """A shard's versions, intents and records. Raises QueryError 55000 where a copy would take long."""
-        at, size = b"", 0
-        while pairs := await self.ask(shard, PAGE, (shard, attempt, at)):
-            at, size = pairs[-1][0] + b"\x00", size + size_of(pairs)
-            if size > MERGED_BYTES_MAX:
-                raise QueryError(
-                    f"shard {shard} is too large to be merged with the one before it",
-                    "55000",
-                    detail=f"A merge copies it, at most {MERGED_BYTES_MAX >> 20} MB with old row versions.",
-                )
-            yield pairs
+    async def _copy(self, left: ShardId, right: ShardId, attempt: int, last: Page | None, *, is_sealed: bool) -> Page:
+        """Have the left shard absorb the page after the last one, and return it."""
+        page = await self.ask(right, COPY, (right, attempt, 1 if last is None else last.part.number + 1, is_sealed))
+        if last is not None and page.since != last.since:
+            raise ConsensusError(f"the copy of shard {right} has begun again", hint="Try again.")
+        await self.ask(left, ABSORB, (left, page.part))
+        return page
 
 
 def _concerned(row: ShardRow) -> tuple[ShardId, ShardId]:

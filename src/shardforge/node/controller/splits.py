@@ -108,6 +108,7 @@ class ShardSplitter:
             or size <= self._controller.config.sharding.max_shard_size
             or sight.tidying
             or shard in self._rests
+            or self._map.is_merging(shard)
             or self._without_room(sight.state)
         ):
             return False
@@ -122,7 +123,7 @@ class ShardSplitter:
         calm = {shard: count - 1 for shard, count in self._busy.items() if count > 1}
         self._busy = calm | {shard.id: self._busy.get(shard.id, 0) + 1 for shard in found}
         ticks = BUSY_TICKS if len(shards) > 2 else FIRST_BUSY_TICKS
-        waiting = {*self._rests, *self._controller.history.under_way}
+        waiting = {*self._rests, *self._controller.history.under_way, *filter(self._map.is_merging, self._busy)}
         return [one for one in found if self._busy[one.id] >= ticks and not one.occupied and one.id not in waiting]
 
     async def _by_size(self, shard: ShardState) -> None:
@@ -153,7 +154,7 @@ class ShardSplitter:
             return
         at = before_filling(marks, *shard.span.bounds, self._controller.config.sharding.max_shard_size)
         try:
-            if at is not None:
+            if at is not None and not self._map.is_merging(shard.id):
                 await self._split(shard.id, at)
         except DatabaseError as error:
             self._ahead_not_before = self._controller.now() + AHEAD_AGAIN_SECONDS

@@ -20,7 +20,7 @@ from typing import Final, TypeAlias, TypeVar
 from shardforge.ports import Blocking, Clock
 from shardforge.shard.disk.space import NodeSpace
 from shardforge.shard.log.log import ShardLog
-from shardforge.shard.state.command import WITH_WRITES, Command, Fragment, Piece
+from shardforge.shard.state.command import WITH_WRITES, Absorb, Command, Fragment, Piece
 from shardforge.shard.state.descriptor import META_START
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import NoSpaceError, is_full, no_space
@@ -44,7 +44,7 @@ def stores_values(command: Command) -> bool:
     """Whether a command makes the users' data grow, and its proposer can bear a refusal."""
     if isinstance(command, WITH_WRITES):
         return any(value is not None and key < META_START for key, value in command.writes)
-    return isinstance(command, Piece | Fragment)
+    return isinstance(command, Piece | Fragment) or (isinstance(command, Absorb) and bool(command.pairs))
 
 
 def writes_rows(command: Command) -> bool:

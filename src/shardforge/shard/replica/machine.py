@@ -25,6 +25,7 @@ from shardforge.shard.disk.full_disk import Room
 from shardforge.shard.log.consensus import FIRST
 from shardforge.shard.log.log import ShardLog
 from shardforge.shard.replica.context import ReplicaContext
+from shardforge.shard.replica.merge_copy import MergeCopy
 from shardforge.shard.replica.proposals import Proposals
 from shardforge.shard.snapshot.pins import Pins
 from shardforge.shard.state import terms
@@ -105,6 +106,8 @@ class StateMachine:
         self.writing_in_steps = False
         """Whether a thread is writing an entry, so that the engine may be ahead of `applied`."""
         self.watcher: WriteWatcher | None = None
+        self.merge_copy: MergeCopy | None = None
+        """It is there while the shard is being copied into its neighbour."""
         self.room = Room(context.clock, context.blocking, context.disk)
         self.pins = Pins(context.blocking, context.options.piece_bytes)
         self._moments: dict[int, list[Callable[[], None]]] = {}
@@ -309,11 +312,20 @@ class StateMachine:
         if self.watcher is not None:
             self.watcher.end()
 
+    def _leave_engine(self) -> None:
+        self._end_watch()
+        if self.merge_copy is not None:
+            self.merge_copy.fail("its replica was replaced")
+
     def _written(self, application: Application, index: int) -> None:
         """Bring the memory up to date with a batch that the engine has just taken."""
         if self.watcher is not None:
             self.watcher.written(index)
         self.notes.written()
+        if self.merge_copy is not None:
+            self.merge_copy.note(application)
+            if self.merge_copy.attempt != application.merge_attempt:
+                self.merge_copy = None
         if application.versions:
             self._stamped_term = application.term
         self.state = application.state(index)
@@ -401,13 +413,13 @@ class StateMachine:
 
     def exchange(self, other: Engine) -> None:
         """Go on with the contents of another engine, which gets the present ones. Readers notice nothing."""
-        self._end_watch()
+        self._leave_engine()
         self.engine.exchange(other)
         self.notes = ChangeNotes(self.engine)
 
     def forget_engine(self) -> None:
         """Drop what was cached of an engine that has been replaced, and read the new engine's horizons."""
-        self._end_watch()
+        self._leave_engine()
         self.cache.clear()
         self.gaps.clear()
         self.notes = ChangeNotes(self.engine)
@@ -418,7 +430,7 @@ class StateMachine:
 
     async def install(self, staged: Engine, index: int) -> None:
         """Put another node's state, as of entry `index`, in the engine's place."""
-        self._end_watch()
+        self._leave_engine()
         self.pins.close()
         old, log = self.engine, self.log
         self.installing = True

@@ -22,6 +22,7 @@ from shardforge import limits
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
+from shardforge.shard.state import absorbing
 from shardforge.shard.state.command import (
     NOTHING_APPLIED,
     WINDOW_RECORD,
@@ -76,8 +77,6 @@ _encoder: Final = msgspec.msgpack.Encoder()
 _APPLIED: Final = Outcome.APPLIED
 """Compiled code would look the member up at each use."""
 
-ABSORBED_KEPT = 100
-"""A shard remembers this many shards that it has absorbed; older ones are long removed everywhere."""
 COMMITTED_KEYS_MANY = limits.declare(__name__, "COMMITTED_KEYS_MANY", 4000, small=3)
 """A command with more writes consists mostly of index entries, which the cache does not need."""
 CLEARED_KEYS_MAX = limits.declare(__name__, "CLEARED_KEYS_MAX", 2000, small=5)
@@ -93,31 +92,6 @@ Prepared: TypeAlias = Callable[[TxnId], Mapping[bytes, bytes | None] | None]
 
 def nothing_prepared(_: TxnId) -> None:
     """Return None for every transaction. A replica that does not lead has no intents in memory."""
-
-
-def merged(shard: ShardDescriptor, command: Merge) -> ShardDescriptor:
-    """The descriptor of a shard after a Merge."""
-    absorbed = (*shard.absorbed, *command.absorbed, command.right)[-ABSORBED_KEPT:]
-    span = shard.span.joined(command.span)
-    return replace(shard, span=span, epoch=command.epoch, absorbed=absorbed)
-
-
-def _absorbed(command: Absorb) -> list[Stretch]:
-    """Where a part of another shard has versions, remembered deletions, or intents that will link files."""
-    found: list[Stretch] = []
-    for kind in (b"v", b"t"):
-        pairs = [pair for pair in command.pairs if pair[0].startswith(kind)]
-        if pairs:
-            keys = [mvcc.key_of(key) if kind == b"v" else key[1:] for key, _ in pairs]
-            found.append((max([mvcc.time_of(key, value) for key, value in pairs]), min(keys), max(keys)))
-    for key, value in command.pairs:
-        if key.startswith(b"i") and (intent := decode_intent(value)).pieces:
-            found.append((intent.timestamp, key[1:], command.span.end))
-    return found
-
-
-def _is_in(spans: Sequence[tuple[bytes, bytes]], key: bytes) -> bool:
-    return any(low <= key < high for low, high in spans)
 
 
 class Application:
@@ -411,12 +385,14 @@ class Application:
         span = command.span
         if command.merge_attempt != self.merge_attempt or self.shard is None or span.start < self.shard.span.end:
             return Outcome.REFUSED
-        if command.first:
-            spans = mvcc.everything_of(span.start, span.end)
-            self.batch = [part for part in self.batch if isinstance(part, Versions) or not _is_in(spans, part[0])]
+        if command.number and command.number != self.number + 1:  # a late copy would undo a later part
+            return _APPLIED if command.number <= self.number else Outcome.REFUSED
+        self.number = max(self.number, command.number)
+        if spans := absorbing.emptied_by(command):
+            self.batch = absorbing.outside(self.batch, spans)
             self.cleared += spans
-        self.batch += command.pairs
-        self.stretches += _absorbed(command)
+        self.batch += [*[(key, None) for key in command.removed], *command.pairs]
+        self.stretches += absorbing.stretches_of(command)
         return _APPLIED
 
     def _merge(self, command: Merge) -> Outcome:
@@ -425,7 +401,7 @@ class Application:
             return Outcome.REFUSED
         if shard.span.end != command.span.start:
             return Outcome.REFUSED
-        self.shard = merged(shard, command)
+        self.shard = absorbing.merged(shard, command)
         self._within = self.shard.span
         self.merged = True
         self.batch += command.receipts

@@ -17,7 +17,7 @@ One Raft entry carries the commands of one group commit, in order. `application`
     Split          the shard's upper part becomes a shard of its own (`split`); alone in its entry
     BeginMerge     an attempt to merge begins, and late commands of earlier attempts are refused
     Seal           the shard refuses writes because it is about to be merged, or takes them again
-    Absorb         a copy of such a shard's pairs, which nobody sees yet
+    Absorb         a copy of the next shard's pairs, which nobody sees yet
     Merge          what was absorbed is this shard's: its span grows
     Piece          a part of a sorted file of versions, which nobody sees yet
     Ingest         all of the file is here: it is linked into the engine
@@ -164,6 +164,11 @@ class Absorb(msgspec.Struct, frozen=True, array_like=True, tag=14):
     first: bool
     """Whether this is the first part, which clears what an earlier attempt left in the span."""
     pairs: Sequence[tuple[bytes, bytes]]
+    number: int = 0
+    """Its place among the parts of an attempt, from 1 on. This field and the next two came with 0.6."""
+    removed: Sequence[bytes] = ()
+    cleared: Sequence[tuple[bytes, bytes]] = ()
+    """The engine's keys and spans that the neighbour has lost since the earlier parts."""
 
 
 class Merge(msgspec.Struct, frozen=True, array_like=True, tag=15):
@@ -360,7 +365,7 @@ class Applied(msgspec.Struct, frozen=True, array_like=True):
     merge_attempt: int = 0
     """The last attempt to merge."""
     number: int = 0
-    """The newest command of its Runs."""
+    """The newest command of its Runs, or the last part that it has absorbed."""
     refused: tuple[int, ...] = ()
     """The refused ones among the last `REFUSED_KEPT` numbers."""
 

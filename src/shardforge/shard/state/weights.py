@@ -97,7 +97,7 @@ def weight(command: Command) -> int:
     if isinstance(command, Run):
         return sum(map(weight, command.commands))
     if isinstance(command, Absorb):
-        return size_of(command.pairs)
+        return size_of(command.pairs) + len(command.removed) * _WRITE_OVERHEAD
     if isinstance(command, Assemble):
         return weight(command.command)
     if isinstance(command, Piece | Fragment):
