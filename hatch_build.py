@@ -56,7 +56,7 @@ COMPILED: Final = {
     "shard.oracle": "authority client cluster_time timestamps",
     "shard.replica": "flushing log_writer machine member pacing passes proposals reader replica turns",
     "shard.sharing": "copies loans rounds snapshots",
-    "shard.state": "application dirt weights",
+    "shard.state": "application dirt parcels weights",
     "shard.timeline": "timeline",
     "shard.transport": "peers",
     "sql.bulk": "framing",

@@ -29,6 +29,7 @@ from shardforge.scheduler import yielding
 from shardforge.scheduler.slices import Scheduler, counted_clock
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.command import WINDOW_RECORD
+from shardforge.shard.state.parcels import parcels_in
 from shardforge.sim.alarm import CountingAlarm
 from shardforge.sim.clients import Client
 from shardforge.sim.cluster import FACTOR, SimNode, end_all
@@ -422,6 +423,7 @@ def leftovers(nodes: Sequence[SimNode]) -> list[str]:
         counts["prewritten keys"] = len(leader.pending.by_key)
         try:
             counts["intents"] = sum(1 for _ in mvcc.intents(leader.engine, start, end))
+            counts["parcels"] = len(parcels_in(leader.engine))
             counts["records"] = sum(one.txn_id != WINDOW_RECORD for one in mvcc.records(leader.engine, start, end))
             counts["receipts"] = len(mvcc.receipts(leader.engine))
         except DamageError:

@@ -6,6 +6,7 @@
     t <user key>                  when the key was deleted, though that version was collected: for backups
     f <user key> <number:4>       a piece of a file of versions that is not linked yet; the key is the file's first
     p <term:8> <name> <number:4>  a fragment of a large value that is not written yet
+    q <txn id:8>                  a parcel: all intents of a small transaction
     r <timestamp:8>               a receipt: the answers of lone changes; both halves of a split keep it
     a                             the applied index (and whatever else the replica stores there)
     k                             the timestamp from which on readers find all that they need
@@ -48,6 +49,8 @@ LEDGER_KEY: Final = b"l"
 _MEMBERSHIP_KEY: Final = b"m"
 FRAGMENTS: Final = (b"p", b"q")
 """The engine's span that holds all fragments of large values."""
+PARCELS: Final[tuple[bytes, bytes]] = (b"q", b"r")
+"""The engine's span that holds all parcels."""
 NOTES: Final[tuple[bytes, bytes]] = (b"n", b"o")
 """The engine's span that holds the notes of changed keys. Replicas differ there, so comparisons leave it out."""
 _TOP: Final = (1 << 64) - 1
@@ -117,6 +120,11 @@ def version_key(key: bytes, timestamp: int) -> bytes:
 def put_intent(key: bytes, data: bytes | None) -> Write:
     """The write of a key's one intent; None removes it."""
     return b"i" + key, data
+
+
+def parcel_key(txn_id: int) -> bytes:
+    """The key of a transaction's parcel."""
+    return b"q" + _pack_u64(txn_id)
 
 
 def put_record(anchor: bytes, txn_id: int, data: bytes | None) -> Write:

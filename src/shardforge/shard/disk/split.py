@@ -25,9 +25,10 @@ from shardforge.raft.messages import ConfState
 from shardforge.shard.log.consensus import FIRST, encode_membership
 from shardforge.shard.log.log import ShardLog
 from shardforge.shard.state import terms
-from shardforge.shard.state.command import Applied, Split, applied_of, encode_applied
+from shardforge.shard.state.command import Applied, Split, applied_of, encode_applied, intents_of
 from shardforge.shard.state.description import put_description
 from shardforge.shard.state.descriptor import ShardDescriptor
+from shardforge.shard.state.parcels import parcels_in, put_parcel
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Engine, Write
 
@@ -81,8 +82,11 @@ def begin(division: Division, engine: Engine, log: ShardLog) -> None:
         engine.delete_span(kind + span.end, bytes((kind[0] + 1,)))
     engine.delete_span(*mvcc.FRAGMENTS)
     applied = Applied(FIRST, FIRST, division.merge_attempt)
+    parcels = parcels_in(engine)
     engine.write(
         [
+            *[put_parcel(parcel.txn, None) for parcel in parcels],
+            *[mvcc.put_intent(*intent) for parcel in parcels for intent in intents_of(parcel) if intent[0] in span],
             put_description(division.child),
             mvcc.put_membership(encode_membership(division.members)),
             mvcc.put_applied(encode_applied(applied)),

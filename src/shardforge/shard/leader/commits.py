@@ -35,14 +35,17 @@ from shardforge.shard.leader.leader import LOCKS_A_TURN, Leader, lost_locks
 from shardforge.shard.leader.validation import check_locks, check_reads, try_check_reads
 from shardforge.shard.locks.pending import PendingCommit, Phase
 from shardforge.shard.state.command import AbortRecord, Commit, CommitRecord, KeyValue, Outcome, Prepare, record_of
+from shardforge.shard.state.parcels import fit_a_parcel
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
+from shardforge.versions import ClusterVersion
 
 A = TypeVar("A", bound=Answer)
 
 # Compiled code looks the members of these enumerations up at each use.
 _APPLIED: Final = Outcome.APPLIED
 _PREWRITTEN: Final = Phase.PREWRITTEN
+_V0_6: Final = ClusterVersion.V0_6
 
 
 class _CommitCall(Writer, Generic[A]):
@@ -161,12 +164,14 @@ class _Prewriting(_CommitCall[Done | Prewritten]):
         commit = self._try_prewrite(call.writes)
         if commit is None:
             return 0
-        if commit.phase is _PREWRITTEN and call.anchor not in leader.descriptor.span:
+        is_first = commit.phase is _PREWRITTEN  # else an earlier tenure may have left single intents
+        if is_first and call.anchor not in leader.descriptor.span:
             commit.prepare(call.anchor)
         if commit.phase is Phase.PREPARED and commit.values is None:
             self._holder.busy += 1
             self._holder.committing = self._replicating = True
-            intents = Prepare(call.txn, Timestamp(0), commit.floor, leader.term, call.anchor, call.writes)
+            is_parcel = is_first and fit_a_parcel(call.writes) and leader.host.gate.allows(_V0_6)
+            intents = Prepare(call.txn, Timestamp(0), commit.floor, leader.term, call.anchor, call.writes, is_parcel)
             leader.propose(intents, self._on_outcome)
         self._answer_if_ready()
         return 1 if call.allocates else 0

@@ -16,6 +16,7 @@ from shardforge.shard.locks.key_spans import KeySpans
 from shardforge.shard.locks.pending import Pending, PendingCommit
 from shardforge.shard.replica.reader import ShardReader
 from shardforge.shard.state.command import Intent, decode_intent, file_name
+from shardforge.shard.state.parcels import parcels_in, readable_parcels
 from shardforge.shard.state.weights import DENSE
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
@@ -103,8 +104,23 @@ async def recover_pending(shard: ShardReader, blocking: Blocking) -> None:
             _keep_only_spans(commit)
     for txn, keys in in_files.items():
         by_txn[txn].keys = _with_files(by_txn[txn].keys, keys)
-    for commit in by_txn.values():
+    for commit in [*by_txn.values(), *_commits_of_parcels(shard)]:
         await add_in_steps(shard.pending, commit)
+
+
+def _commits_of_parcels(shard: ShardReader) -> list[PendingCommit]:
+    try:
+        parcels = parcels_in(Sparse(shard.engine))
+    except DamageError as error:
+        if not shard.replica.group.only_copy:
+            raise
+        log.error("shard %d: intents may be lost: %s", shard.replica.id, error)
+        parcels = readable_parcels(shard.engine)
+    commits = [PendingCommit(one.txn, one.floor, [key for key, _ in one.writes]) for one in parcels]
+    for commit, parcel in zip(commits, parcels, strict=True):
+        commit.prepare(parcel.anchor)
+        commit.values = dict(parcel.writes)
+    return commits
 
 
 def _keep_only_spans(commit: PendingCommit) -> None:

@@ -63,11 +63,13 @@ from shardforge.shard.state.command import (
     encode_applied,
     encode_intent,
     file_name,
+    intents_of,
 )
 from shardforge.shard.state.description import put_description
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.shard.state.dirt import UNKNOWN, Dirt
 from shardforge.shard.state.ledger import Ledger, ledger_of, put_ledger
+from shardforge.shard.state.parcels import parcel_of, parcels_in, put_parcel
 from shardforge.storage import mvcc, neighbours
 from shardforge.storage.batches import Versions
 from shardforge.storage.change_notes import Stretch
@@ -97,7 +99,7 @@ def nothing_prepared(_: TxnId) -> None:
 class Application:
     """One entry being applied: the engine batch it makes, and what readers must learn from it.
 
-    `intents` and `records` hold what earlier commands of the same entry wrote, which the engine does not
+    `intents`, `parcels` and `records` hold what earlier commands of the same entry wrote, which the engine does not
     show yet.
     """
 
@@ -130,6 +132,7 @@ class Application:
         self.term = self._named = term
         self.merge_attempt, self.number, self.refused = before.merge_attempt, before.number, before.refused
         self._intents: dict[bytes, bytes | None] = {}
+        self._parcels: dict[TxnId, Prepare | None] = {}
         self._records: dict[tuple[bytes, TxnId], bytes | None] = {}
         self.batch: list[Write | Versions] = []
         self.cleared: list[tuple[bytes, bytes]] = []
@@ -212,13 +215,29 @@ class Application:
     def _prepare(self, command: Prepare) -> Outcome:
         if command.term != self._named or not self._holds(command.writes):
             return Outcome.REFUSED
-        txn, timestamp, floor = command.txn, command.timestamp, command.floor
-        for key, value in command.writes:
-            data = encode_intent(Intent(txn, timestamp, floor, command.anchor, value))
-            self._intents[key] = data
-            self.batch.append(mvcc.put_intent(key, data))
-            self.promised += len(value or b"")
+        if command.is_parcel:
+            self._put_parcel(command.txn, command)
+        else:
+            self._put_intents(command, b"\xff")
+        self.promised += sum([len(write[1] or b"") for write in command.writes])
         return _APPLIED
+
+    def _put_intents(self, command: Prepare, end: bytes) -> None:
+        for key, data in intents_of(command):
+            if key < end:
+                self._intents[key] = data
+                self.batch.append(mvcc.put_intent(key, data))
+
+    def _put_parcel(self, txn: TxnId, parcel: Prepare | None) -> None:
+        self._parcels[txn] = parcel
+        self.batch.append(put_parcel(txn, parcel))
+
+    def _unpack_parcels(self, end: bytes = b"\xff") -> None:
+        """Make single intents of the keys below `end`, and drop the others."""
+        for parcel in ({one.txn: one for one in parcels_in(self._reader)} | self._parcels).values():
+            if parcel is not None:
+                self._put_parcel(parcel.txn, None)
+                self._put_intents(parcel, end)
 
     def _commit_record(self, command: CommitRecord) -> Outcome:
         if command.term != self._named or not self._holds(command.writes):
@@ -245,12 +264,25 @@ class Application:
         return _APPLIED
 
     def _resolve(self, command: Resolve | Link) -> Outcome:
-        before = self.promised
-        self._resolve_intents(command)
+        txn, before = command.txn, self.promised
         self.is_bulk = self.is_bulk or len(command.keys) > RESOLVED_KEYS_MANY
+        parcel = self._parcels[txn] if txn in self._parcels else parcel_of(self._reader, txn)
+        if parcel is not None:
+            self._resolve_parcel(command, parcel)
+            return _APPLIED
+        self._resolve_intents(command)
         if before - self.promised >= RESOLVED_BYTES_MANY:  # fewer are mostly removed before they reach a file
             self.removed.append([mvcc.put_intent(key, None)[0] for key in command.keys])
         return _APPLIED
+
+    def _resolve_parcel(self, command: Resolve | Link, parcel: Prepare) -> None:
+        keys = set(command.keys)
+        writes = [write for write in parcel.writes if write[0] in keys]
+        rest = [write for write in parcel.writes if write[0] not in keys]
+        self._put_parcel(command.txn, replace(parcel, writes=rest) if rest else None)
+        self.promised -= sum([len(write[1] or b"") for write in writes])
+        if command.timestamp:
+            self._put_versions(writes, command.timestamp)
 
     def _resolve_intents(self, command: Resolve | Link) -> None:
         values = self._prepared(command.txn)
@@ -372,12 +404,14 @@ class Application:
         if self.divided is None or command.term != self.term:
             return Outcome.REFUSED
         self.batch += self.divided
+        self._unpack_parcels(command.at)
         return _APPLIED
 
     def _seal(self, command: Seal) -> Outcome:
         if command.merge_attempt != self.merge_attempt or self.shard is None:
             return Outcome.REFUSED
         self.sealed = command.sealed
+        self._unpack_parcels()
         self.batch.append(put_description(self.shard, sealed=self.sealed))
         return _APPLIED
 
@@ -401,6 +435,7 @@ class Application:
             return Outcome.REFUSED
         if shard.span.end != command.span.start:
             return Outcome.REFUSED
+        self._unpack_parcels()  # their transactions may have intents in the other shard too
         self.shard = absorbing.merged(shard, command)
         self._within = self.shard.span
         self.merged = True

@@ -79,6 +79,8 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=2):
     term: int
     anchor: bytes
     writes: Sequence[KeyValue]
+    is_parcel: bool = False
+    """Whether the intents are stored as one pair (`parcels`). Since 0.6."""
 
 
 class CommitRecord(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -156,7 +158,7 @@ class Seal(msgspec.Struct, frozen=True, array_like=True, tag=13):
 
 
 class Absorb(msgspec.Struct, frozen=True, array_like=True, tag=14):
-    """Pairs from the engine of the sealed right neighbour. They are stored here, and become visible with `Merge`."""
+    """Pairs from the engine of the right neighbour. They are stored here, and become visible with `Merge`."""
 
     merge_attempt: int
     span: Span
@@ -431,6 +433,12 @@ def decode_intent(data: bytes) -> Intent:
 def encode_intent(intent: Intent) -> bytes:
     """An intent as the engine keeps it."""
     return _encoder.encode(intent)
+
+
+def intents_of(command: Prepare) -> list[tuple[bytes, bytes]]:
+    """Each key of a Prepare, with its intent as the engine keeps that."""
+    txn, timestamp, floor, anchor = command.txn, command.timestamp, command.floor, command.anchor
+    return [(key, encode_intent(Intent(txn, timestamp, floor, anchor, value))) for key, value in command.writes]
 
 
 def record_of(reader: Reader, anchor: bytes, txn: TxnId) -> Record | None:

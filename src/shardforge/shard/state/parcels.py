@@ -1,0 +1,61 @@
+"""A *parcel* is one pair of the engine with all intents of a small transaction in a shard. PURE.
+
+Intents of single keys would be written three times: as intents, as their removals, and as versions.
+A parcel is the `Prepare` that has made it. It lies in no span of user keys, so a split or a merge first *unpacks* it.
+
+Invariant: a transaction has a parcel or single intents in a shard, and never both. The leader keeps a parcel's values
+in its pending commit, so only a new leader and the application of the log read parcels.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from shardforge import limits
+from shardforge.ids import TxnId
+from shardforge.shard.state.command import KeyValue, Prepare
+from shardforge.shard.state.weights import size_of
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Reader, Write
+from shardforge.storage.past_damage import read_past
+
+BYTES_MAX: Final = limits.declare(__name__, "BYTES_MAX", 64 << 10, small=300)
+"""A larger transaction is resolved in steps, each of which would write the rest of its parcel again."""
+_READ_AT_ONCE: Final = 1000
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(Prepare).decode
+
+
+def fit_a_parcel(writes: Sequence[KeyValue]) -> bool:
+    """Whether the writes are few and small enough."""
+    return size_of(writes) <= BYTES_MAX
+
+
+def put_parcel(txn: TxnId, parcel: Prepare | None) -> Write:
+    """The write of a transaction's parcel; None removes it."""
+    return mvcc.parcel_key(txn), None if parcel is None else _encode(parcel)
+
+
+def parcel_of(reader: Reader, txn: TxnId) -> Prepare | None:
+    """The parcel of a transaction."""
+    data = reader.get(mvcc.parcel_key(txn))
+    return None if data is None else _decode(data)
+
+
+def parcels_in(reader: Reader) -> list[Prepare]:
+    """All parcels of an engine."""
+    return [_decode(data) for _, data in reader.scan(*mvcc.PARCELS)]
+
+
+def readable_parcels(reader: Reader) -> list[Prepare]:
+    """Those parcels of a damaged engine that can be read."""
+    at, end = mvcc.PARCELS
+    found: list[Prepare] = []
+    while at < end:
+        pairs, _, at = read_past(lambda start: reader.scan(start, end), at, end, _READ_AT_ONCE)
+        found += [_decode(data) for _, data in pairs]
+    return found
