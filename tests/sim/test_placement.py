@@ -48,7 +48,9 @@ async def read_for(seconds: float, client: SceneClient, keys: list[int]) -> None
 
 
 def keep_busy(cluster: Cluster, node: int, share: float) -> None:
-    cluster[node].clock.busy_ns = lambda: (int(now() * share * 1e9), 0)
+    clock = cluster[node].clock
+    before, since = clock.busy_ns()[0], now()
+    clock.busy_ns = lambda: (before + int((now() - since) * share * 1e9), 0)
 
 
 def events(cluster: Cluster, words: str) -> list[str]:
@@ -85,10 +87,11 @@ def test_a_busy_leader_gives_half_away_until_the_load_ends(monkeypatch: pytest.M
 
     async def scene(cluster: Cluster) -> None:
         client = await filled(cluster, 2)
-        keep_busy(cluster, 1, 0.9)
-        await read_for(10, client, list(range(ROWS)))
+        keep_busy(cluster, 1, 0.98)
+        await read_for(14, client, list(range(ROWS)))
         assert len(events(cluster, "shard 1 is split for its load")) == 1
-        keep_busy(cluster, 1, 0)
+        for node in cluster.nodes:
+            keep_busy(cluster, node.id, 0.45)
         await read_for(10, client, list(range(ROWS)))
         assert not events(cluster, "merged")
         assert cluster.leader_of(1) != cluster.leader_of(2)

@@ -151,7 +151,7 @@ def test_a_worker_that_leaves_out_tombstones_is_noticed(monkeypatch: pytest.Monk
 
 BROKEN = {
     "a restart forgets single notes": (a_restart, mutated(ChangeNotes._load, "in notes:", "in ():")),
-    "absorbed versions are not noted": (a_merge, mutated(Application._absorb, "_absorbed(command)", "[]")),
+    "absorbed versions are not noted": (a_merge, mutated(Application._absorb, "absorbing.stretches_of(command)", "[]")),
     "files are not noted": (an_index_in_files, mutated(Application._ingest, "newest or INFINITY", "0")),
 }
 

@@ -188,7 +188,7 @@ async def the_session_goes_on_while_its_change_waits_at_its_own_node(s: Stage) -
 
 async def an_update_with_a_trigger_takes_a_lock_in_place_of_a_snapshot(s: Stage) -> None:
     await s.other.run(
-        "CREATE FUNCTION same() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'",
+        "CREATE FUNCTION same() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.n := NEW.n; RETURN NEW; END'",
         "CREATE TRIGGER same BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION same()",
     )
     calls = calls_of(s)

@@ -12,6 +12,7 @@ import pytest
 
 from shardforge.shard.calls.commits import Order
 from shardforge.shard.state.command import Ingest
+from shardforge.sim import cluster
 from shardforge.sim.clients import rows_of
 from shardforge.sim.network import RAFT
 from shardforge.sql.bulk import choice
@@ -79,6 +80,7 @@ async def a_late_row_stays_below_an_update(s: Stage) -> None:
     async with row_comes_again_afterwards(s):
         await s.writer.run(ADD)
         s.cluster[1].host.find(1).machine.cache.clear()  # other rows have taken its place
+        await s.writer.run("SELECT n FROM t WHERE id = 2")  # the cache takes the writes of an index that is read
     await s.writer.run(ADD)
     assert await s.writer.value(BY_KEY) == 2
 
@@ -117,7 +119,8 @@ def test_a_later_read_is_right(name: str) -> None:
 
 @pytest.mark.mutant
 @pytest.mark.parametrize("name", SCENES)
-def test_a_build_without_the_guard_is_noticed(name: str) -> None:
+def test_a_build_without_the_guard_is_noticed(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cluster, "check_cache", None)  # it would stop the replica before a client sees anything
     scene, mistake = SCENES[name]
     with mutated(*mistake), pytest.raises(AssertionError) as noticed:
         play(scene)
