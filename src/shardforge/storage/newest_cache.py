@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from shardforge.encoding.accounts import account_of
+from shardforge.encoding.accounts import NOBODY, account_of
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.storage.batches import Versions
 
@@ -145,6 +145,11 @@ class NewestCache:
             if entry is not None:
                 self._memory.filled -= _size(key, entry)
             self.old.pop(key)
+
+    def forget_account(self, account: bytes) -> None:
+        """Drop the keys of an index that was emptied. It would take too long to find them, so all others go too."""
+        if account != NOBODY and (account in self.young_accounts or account in self.old_accounts):
+            self.clear()
 
     def share_with(self, other: NewestCache) -> None:
         """The shard was split: the new one's cache begins with the same tables, and each asks only for its own keys."""

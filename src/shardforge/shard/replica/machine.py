@@ -16,6 +16,7 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from shardforge import limits
+from shardforge.encoding.accounts import account_of
 from shardforge.errors import StorageError
 from shardforge.ids import Bounds, NodeId, ShardId
 from shardforge.raft.messages import Entry, EntryKind
@@ -349,6 +350,10 @@ class StateMachine:
         for versions in application.versions:
             self.gaps.wrote(versions.writes)
             self.cache.wrote(versions, adds=not application.is_bulk)
+        if application.purged:  # a standby's comparison may bring a dropped table's number back
+            self.cache.forget(application.purged)
+        for start, _ in application.cleared:
+            self.cache.forget_account(account_of(start, 1))
         for key, target in application.assembled:
             self.cache.forget((key,))
             self.engine.end_ahead(target)

@@ -79,8 +79,8 @@ class _Writes(WriteWatcher):
         # A bulk's versions may be older than the engine's, and an assembled value may be a stub.
         is_small = size <= NOTED_BYTES_MAX and not application.is_bulk and not application.assembled
         commits = [(versions.timestamp, versions.writes) for versions in application.versions] if is_small else None
-        if commits is None or not board.try_post(WRITING, index, size, commits):
-            board.post(WRITING_MUCH, index, size, application.keys)
+        if commits is None or application.purged or not board.try_post(WRITING, index, size, commits):
+            board.post(WRITING_MUCH, index, size, application.keys + application.purged)
 
     def written(self, index: int) -> None:
         self._loan.board.post_written(index)

@@ -137,6 +137,8 @@ class Application:
         self.batch: list[Write | Versions] = []
         self.cleared: list[tuple[bytes, bytes]] = []
         """The spans of the engine to empty before the batch is written. Emptying them again changes nothing."""
+        self.purged: list[bytes] = []
+        """The user keys whose versions the batch removes, all of them."""
         self.files: list[Ingest] = []
         """The files to link into the engine before the batch is written. Linking them again changes nothing."""
         self.has_pieces = False
@@ -365,6 +367,7 @@ class Application:
         elif keys:
             self.batch[:0] = [(key, None) for key in keys]  # before the entry's writes, as `cleared` is
             self.removed.append(keys)
+            self.purged += dict.fromkeys([mvcc.key_of(key) for key in keys])
         for start, end in command.spans:
             pieces = mvcc.pieces_of(start, end)  # of a load that was given up
             if self._reader.first(*pieces) is not None:
