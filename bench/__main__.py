@@ -19,7 +19,7 @@ class Benchmark(NamedTuple):
 
 _SPREAD = "--servers shardforge --processes 8 --no-shard-keys --items 20000 --customers 600 --seconds 300"
 BENCHMARKS = {
-    "results": Benchmark("the run behind docs/benchmarks.md, in about twenty minutes", "initdb pgbench"),
+    "results": Benchmark("the run behind docs/reference/benchmarks.md, in about twenty minutes", "initdb pgbench"),
     "pgbench": Benchmark("pgbench, COPY, start and memory, on one node or three; puts and gets beside etcd", "pgbench"),
     "statements": Benchmark("the short statements that applications send most", "pgbench"),
     "routines": Benchmark("triggers and functions in PL/pgSQL, and the same work without them", "pgbench"),

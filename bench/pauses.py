@@ -1,4 +1,4 @@
-"""What long statements cost other sessions, against the promise of docs/design/scheduling.md.
+"""What long statements cost other sessions, against the promise of docs/internals/scheduling.md.
 
 Beside values of up to 1 MB and transactions of up to a million rows, others wait 50 ms at most. Beside values of 50 MB,
 no election starts and a cancel takes less than a second. The last lines sum up these figures.

@@ -1,4 +1,4 @@
-"""The one run from which docs/benchmarks.md has its figures. It takes about twenty minutes on two idle cores.
+"""The one run from which docs/reference/benchmarks.md has its figures. It takes about twenty minutes on two idle cores.
 
 The steps run in turn, and the run goes on after one has failed. It prints the machine, the commit, each step's output,
 and at the end each step's duration. The exit status is 1 if a step has failed.

@@ -34,8 +34,8 @@ def _add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
         groups = re.split(r"^\| \*\*(.+?)\*\*", source[0].partition("## Manual")[2], flags=re.MULTILINE)
         for caption, rows in zip(groups[1::2], groups[2::2], strict=True):
             source[0] += _toctree(re.findall(r"\]\(([\w/-]+)\.md\)", rows), f":caption: {caption}")
-    elif page == "docs/decisions/README":
-        source[0] += _toctree(["../design/*", "0*"], ":glob:")
+    elif page == "docs/internals/README":
+        source[0] += _toctree(["[a-z]*", "decisions/*"], ":glob:")
 
 
 def _label_html_anchors(app: Sphinx, page: str, source: list[str]) -> None:

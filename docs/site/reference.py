@@ -135,7 +135,7 @@ def api() -> str:
     parts = [
         "# Python API",
         MADE,
-        "This page lists the functions and classes. [Python](python.md) shows how to use them.",
+        "This page lists the functions and classes. [Python](../guides/python.md) shows how to use them.",
     ]
     for module, names in API.items():
         parts.append(f"## {module}")
@@ -144,7 +144,7 @@ def api() -> str:
     return formatted("\n\n".join(filter(None, parts)) + "\n")
 
 
-PAGES = {"commands.md": commands, "api.md": api}
+PAGES = {"reference/commands.md": commands, "reference/api.md": api}
 
 if __name__ == "__main__":
     for page, write in PAGES.items():

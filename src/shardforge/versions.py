@@ -1,4 +1,4 @@
-"""The cluster's version, which says what nodes may send and store (docs/design/upgrades.md). PURE.
+"""The cluster's version, which says what nodes may send and store (docs/internals/upgrades.md). PURE.
 
     if host.gate.allows(LockClaims.since):
         ...  # the new message, command or stored form

@@ -1,7 +1,7 @@
 """The judge of an outcome. It knows no scene, and computes no row: PostgreSQL must give each one that it accepts.
 
 An outcome that is not PostgreSQL's needs a witness. That is a serial order, or it follows from these rules of
-docs/transactions.md:
+docs/reference/transactions.md:
 
 - A statement that has waited may begin again. At the higher levels it keeps its snapshot, unless it waited for a table.
 - A key that exists is refused at once, unless an open transaction has removed it.

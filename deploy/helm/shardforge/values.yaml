@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains these values.
+# docs/guides/kubernetes.md explains these values.
 
 # No image is published. Build one from deploy/Dockerfile, and push it to your registry.
 image: shardforge:0.6.0

@@ -1,4 +1,4 @@
-"""Frees the cycles among frozen objects, in time slices (`docs/design/scheduling.md`).
+"""Frees the cycles among frozen objects, in time slices (`docs/internals/scheduling.md`).
 
 A search notes all objects that its roots reach. It then hands the other frozen objects to Python's collector, a few
 thousand at a time. Other work runs meanwhile and changes the objects, so the search may be wrong about any of them.

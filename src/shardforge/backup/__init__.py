@@ -1,4 +1,4 @@
-"""This package backs up and restores a running cluster. See docs/backup.md for users, decision 34 for the reasons.
+"""This package backs up and restores a running cluster (docs/guides/backup.md). Decision 34 has the reasons.
 
     place     a folder or an object store, and all reading and writing of it
     folder    the files of a place that is a folder

@@ -1,4 +1,4 @@
-"""Which process is a node, when its data directory may have been copied (docs/design/identity.md). PURE.
+"""Which process is a node, when its data directory may have been copied (docs/internals/identity.md). PURE.
 
 A *claim* is a number that grows each time a node's id is taken over at another address. Every member remembers the
 highest claim of every other, and speaks with no process that has a lower one. The members that a process asks before it

@@ -2,7 +2,7 @@
 
 Under load a follower always lacks some entries. So a replica has caught up when its log has what the leader had applied
 in the earlier document. Both answers are a reason in words, and "" if nothing stands in the way.
-docs/design/restarts.md has the reasons.
+docs/internals/restarts.md has the reasons.
 PURE.
 """
 

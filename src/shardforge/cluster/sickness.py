@@ -1,4 +1,4 @@
-"""Finds the nodes that are sick: they run and answer, but are much slower than the majority (docs/design/sickness.md).
+"""Finds the sick nodes: they run and answer, but are much slower than the majority (docs/internals/sickness.md).
 
 Each node compares its own vitals with the majority's, and tells the others of its symptom. From all symptoms, every
 node then works out the same few nodes that are sick. So no controller is needed, which may be the sick one.

@@ -1,4 +1,4 @@
-"""Probes the links to all other nodes, and acts on cuts (docs/design/links.md).
+"""Probes the links to all other nodes, and acts on cuts (docs/internals/links.md).
 
 Each node finds its own detours. The meta shard's leader decides which nodes are excluded, and its verdict travels with
 the probes. An excluded node hands over its shards, the meta shard too, and ends its incarnation.

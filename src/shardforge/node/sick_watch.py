@@ -1,4 +1,4 @@
-"""Measures a node's vitals, and acts on who is sick (docs/design/sickness.md). `LinkWatch` drives it."""
+"""Measures a node's vitals, and acts on who is sick (docs/internals/sickness.md). `LinkWatch` drives it."""
 
 from __future__ import annotations
 

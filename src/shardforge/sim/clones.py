@@ -1,4 +1,4 @@
-"""The fault `clone`: a copy of a node's disk is started at another address (docs/design/identity.md).
+"""The fault `clone`: a copy of a node's disk is started at another address (docs/internals/identity.md).
 
 The original goes on for a moment after the copy was made, so the copy lacks votes and entries. Then the original runs,
 is down and comes back, or is cut off. The clients' histories judge safety. This module demands progress: one of the two

@@ -1,4 +1,4 @@
-"""Guards and claims: how transactions learn of each other's uncommitted values (docs/design/transactions.md).
+"""Guards and claims: how transactions learn of each other's uncommitted values (docs/internals/transactions.md).
 
 A *guard* is a key that stands for a group of rows which may conflict. A writer shares the guard, and locks a *claim*
 for each value that it adds. The same call lists the claims of the guard's other holders. So of two writers, the later

@@ -1,4 +1,4 @@
-"""The differences that docs/sql.md names. The search counts each kind, and reports all others."""
+"""The differences that docs/reference/sql.md names. The search counts each kind, and reports all others."""
 
 from __future__ import annotations
 

@@ -259,7 +259,7 @@ def run_python(folder: Path, *arguments: str) -> str:
 
 
 def test_the_plugin_gives_each_library_a_fresh_database_and_drops_it_beside_open_pools(tmp_path: Path) -> None:
-    [printed] = blocks("python.md", "python", "With pytest")
+    [printed] = blocks("guides/python.md", "python", "With pytest")
     (tmp_path / "test_user.py").write_text(printed + PLUGIN_TEST)
     assert "8 passed" in run_python(tmp_path, "-m", "pytest", "-q", "-p", "no:django", "-p", "no:cacheprovider")
 
@@ -286,7 +286,7 @@ class Flushed(Groups, TransactionTestCase): ...
 
 
 def test_the_manuals_runner_gives_djangos_tests_a_database(tmp_path: Path) -> None:
-    (tmp_path / "runner.py").write_text(blocks("python.md", "python", "With Django")[0])
+    (tmp_path / "runner.py").write_text(blocks("guides/python.md", "python", "With Django")[0])
     (tmp_path / "settings.py").write_text(DJANGO_SETTINGS)
     (tmp_path / "test_groups.py").write_text(DJANGO_TEST)
     assert "Ran 4 tests" in run_python(tmp_path, "-m", "django", "test", "--settings", "settings")
@@ -347,7 +347,7 @@ def test_no_node_calls_a_mock(shardforge_cluster):
 
 
 def test_nodes_follow_nothing_that_a_suite_of_pytest_django_patches(tmp_path: Path) -> None:
-    (tmp_path / "conftest.py").write_text(blocks("python.md", "python", "With Django")[1])
+    (tmp_path / "conftest.py").write_text(blocks("guides/python.md", "python", "With Django")[1])
     (tmp_path / "settings.py").write_text(DJANGO_SETTINGS + 'TIME_ZONE = "UTC"')
     (tmp_path / "test_patches.py").write_text(PATCHING_TEST)
     assert "5 passed" in run_python(tmp_path, "-m", "pytest", "-qx", "--ds=settings", "-p", "no:cacheprovider")

@@ -1,4 +1,4 @@
-"""The commands of docs/standby.md, typed as printed under writers. Only the addresses and the place are replaced."""
+"""The commands of docs/guides/standby.md, typed as printed under writers. Only addresses and the place are replaced."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.e2e.waiting import until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
-PAGE = "standby.md"
+PAGE = "guides/standby.md"
 SALES_MAX = 20_000
 
 

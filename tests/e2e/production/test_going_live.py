@@ -1,4 +1,4 @@
-"""docs/production.md, typed as printed on four network namespaces, and then its routine work under load."""
+"""docs/guides/production.md, typed as printed on four network namespaces, and then its routine work under load."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
 
 
 def test_the_manual_leads_to_a_cluster_that_bears_its_routine_work(machines: Machines) -> None:
-    page = (ROOT / "docs" / "production.md").read_text().partition("## Routine work")[0]
+    page = (ROOT / "docs" / "guides/production.md").read_text().partition("## Routine work")[0]
     blocks = [block.splitlines() for block in re.findall(r"^```\n(.*?)^```", page, re.DOTALL | re.MULTILINE)]
     install, preparation, [start], [haproxy, check] = blocks
     assert len([*install, *preparation, *[start] * 3, haproxy, check]) <= 10

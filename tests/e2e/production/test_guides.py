@@ -32,7 +32,7 @@ class Terminal:
         self.nodes = {f"n{number}": ServerProcess(folder / f"n{number}") for number in (1, 2, 3)}
         self._ports = {str(5432 + place): str(node.port) for place, node in enumerate(self.nodes.values())}
         self._jobs: list[Any] = []
-        [program] = blocks("tutorial.md", "python")
+        [program] = blocks("guides/tutorial.md", "python")
         (folder / "shop.py").write_text(self._with_free_ports(program))
 
     def _with_free_ports(self, text: str) -> str:
@@ -92,8 +92,8 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
 
 
 def test_the_tutorials_shop_sells_each_ticket_once_while_its_node_is_killed(terminal: Terminal) -> None:
-    start, tables, sell, grow, shards, kill, count, restart, check = blocks("tutorial.md", "sh")
-    sold_first, sold_later, counted = blocks("tutorial.md", "text")
+    start, tables, sell, grow, shards, kill, count, restart, check = blocks("guides/tutorial.md", "sh")
+    sold_first, sold_later, counted = blocks("guides/tutorial.md", "text")
     terminal.type(start + tables)
     assert terminal.type(sell) == sold_first
     terminal.type(grow)
@@ -111,7 +111,7 @@ def test_the_tutorials_loop_repeats_only_what_was_not_committed(
     terminal: Terminal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A kill seldom falls between a commit and its answer, so here the answer is lost on purpose."""
-    terminal.type("".join(blocks("tutorial.md", "sh", "Start a node")))
+    terminal.type("".join(blocks("guides/tutorial.md", "sh", "Start a node")))
     shop = runpy.run_path(str(terminal.folder / "shop.py"))
     end = psycopg.Transaction.__exit__
     runs = []
@@ -149,7 +149,7 @@ def rows_of(connection: psycopg.Connection[Any], block: str) -> list[Any]:
 
 
 def test_the_schema_of_tenants_does_what_its_guide_says(connection: psycopg.Connection[Any]) -> None:
-    schema, work, login, change = blocks("keys.md", "sql")
+    schema, work, login, change = blocks("guides/keys.md", "sql")
     rows_of(connection, schema)
     assert rows_of(connection, work) == [("ada@example.com", "Write the plan")]
     assert rows_of(connection, login) == [(7,)]
@@ -163,7 +163,7 @@ def test_the_schema_of_tenants_does_what_its_guide_says(connection: psycopg.Conn
 
 
 def test_the_guide_to_capacity_measures_a_sample(connection: psycopg.Connection[Any]) -> None:
-    [size] = blocks("capacity.md", "sql")
+    [size] = blocks("guides/capacity.md", "sql")
     empty = rows_of(connection, size)
     connection.execute("CREATE TABLE sample AS SELECT repeat('x', 1000) FROM generate_series(1, 500)")
     [(loaded,)] = rows_of(connection, size)

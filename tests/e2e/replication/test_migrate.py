@@ -53,7 +53,7 @@ DELETE FROM shop.notes WHERE note = '1'; INSERT INTO shop.carts VALUES (1)
 
 def manual(source: str, hosts: str) -> list[list[str]]:
     """The arguments of the manual's commands: the check, the move, the switch, and the way back."""
-    lines = re.findall(r"^shardforge (migrate .*)", (ROOT / "docs/moving.md").read_text(), re.MULTILINE)
+    lines = re.findall(r"^shardforge (migrate .*)", (ROOT / "docs/guides/moving.md").read_text(), re.MULTILINE)
     return [[{'"$SOURCE"': source, '"$CLUSTER"': hosts}.get(word, word) for word in line.split()] for line in lines]
 
 

@@ -1,4 +1,4 @@
-"""Copies of a real node's data directory, started at another address (docs/design/identity.md).
+"""Copies of a real node's data directory, started at another address (docs/internals/identity.md).
 
 Both faults end with one process for the node, in its usual place, so that any other fault may follow.
 """

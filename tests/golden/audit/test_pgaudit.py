@@ -1,4 +1,4 @@
-"""Each statement gets the lines that pgaudit 1.7 gives it. The script leaves out the differences of docs/audit.md.
+"""Each statement gets the lines that pgaudit 1.7 gives it. The script omits the differences of docs/guides/audit.md.
 
 To record them again, name an empty database of a PostgreSQL 15 that preloads pgaudit:
 

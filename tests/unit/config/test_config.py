@@ -16,7 +16,7 @@ from shardforge.config import (
 )
 from tests.paths import ROOT
 
-SAMPLE = ROOT / "docs" / "shardforge.toml"
+SAMPLE = ROOT / "docs" / "reference/shardforge.toml"
 
 
 def write(tmp_path: Path, text: str) -> Path:

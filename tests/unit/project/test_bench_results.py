@@ -37,4 +37,4 @@ def test_a_benchmark_has_the_options_that_steps_give_it(name: str, capsys, monke
 def test_a_step_exists_and_the_page_names_it(name: str) -> None:
     module, *words = results.STEPS[name].split()
     assert words[0] in BENCHMARKS if module == "bench" else soaks_of(*words)
-    assert f"`{name}`" in (ROOT / "docs" / "benchmarks.md").read_text(encoding="utf-8")
+    assert f"`{name}`" in (ROOT / "docs" / "reference/benchmarks.md").read_text(encoding="utf-8")

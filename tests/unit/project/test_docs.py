@@ -28,6 +28,7 @@ from shardforge.txn.reclaim import KEYS_A_PAGE
 from tests.paths import ROOT
 
 SOURCE = ROOT / "src" / "shardforge"
+USER_PAGES = sorted([*ROOT.glob("docs/guides/*.md"), *ROOT.glob("docs/reference/*.md")])
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("bench/*.md")])
 CODE = re.compile(r"`([^`\n]+)`")
 
@@ -41,10 +42,10 @@ def name_of(document: Path) -> str:
 
 
 def documented_keys() -> dict[tuple[str, str], tuple[Any, str]]:
-    """(section, key) to (default, meaning) as docs/configuration.md has them."""
+    """(section, key) to (default, meaning) as docs/reference/configuration.md has them."""
     found: dict[tuple[str, str], tuple[Any, str]] = {}
     section = ""
-    for line in read("docs", "configuration.md").splitlines():
+    for line in read("docs", "reference/configuration.md").splitlines():
         if heading := re.fullmatch(r"## \[(\w+)\]", line):
             section = heading[1]
         elif row := re.fullmatch(r"\| `(\w+)` \| `(.*)` \| (.*) \|", line):
@@ -78,18 +79,20 @@ def test_the_reference_gives_the_defaults(tmp_path: Path) -> None:
 
 
 def test_the_reference_lists_the_keys_of_alter_system() -> None:
-    rows = [line for line in read("docs", "configuration.md").splitlines() if "or the file and SIGHUP" in line]
+    rows = [
+        line for line in read("docs", "reference/configuration.md").splitlines() if "or the file and SIGHUP" in line
+    ]
     listed = {name.rpartition(".")[2] for row in rows for name in CODE.findall(row.split("|")[1])}
     keys = [key for section in fields(Config) for key in fields(getattr(Config(), section.name))]
     assert listed == {key.name for key in keys if key.metadata["changes"] == SYSTEM}
 
 
 def test_the_sample_has_every_key_with_its_meaning() -> None:
-    text = read("docs", "shardforge.toml")
+    text = read("docs", "reference/shardforge.toml")
     sample = tomllib.loads(text)
     keys = {(section, name): doc for section, name, _, doc in entries(Config())}
     assert {(section, name) for section, table in sample.items() for name in table} == set(keys)
-    assert load(ROOT / "docs" / "shardforge.toml") == Config()
+    assert load(ROOT / "docs" / "reference/shardforge.toml") == Config()
     lines = text.splitlines()
     section = ""
     for number, line in enumerate(lines):
@@ -200,7 +203,7 @@ def test_the_lock_of_the_site_has_hashes_and_names_no_host() -> None:
 
 
 def test_every_command_is_documented() -> None:
-    text = " ".join(d.read_text(encoding="utf-8") for d in DOCUMENTS if d.name not in reference.PAGES)
+    text = " ".join(d.read_text(encoding="utf-8") for d in DOCUMENTS if f"reference/{d.name}" not in reference.PAGES)
     for name in command([]).commands:
         assert f"shardforge {name}" in text, name
 
@@ -263,8 +266,8 @@ def test_the_example_of_the_readme_prints_what_it_says(capsys: pytest.CaptureFix
 
 def test_the_readme_leads_to_every_page() -> None:
     table = read("README.md").partition("## Manual")[2]
-    for page in ROOT.glob("docs/*.md"):
-        assert f"(docs/{page.name})" in table, page.name
+    for page in USER_PAGES:
+        assert f"({name_of(page)})" in table, page.name
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
@@ -279,33 +282,37 @@ def test_keys_and_benchmarks_named_exist(document: Path) -> None:
 
 
 def test_every_extension_is_in_the_table() -> None:
-    table = section_of(ROOT / "docs" / "sql.md", "extensions")
+    table = section_of(ROOT / "docs" / "reference/sql.md", "extensions")
     named = {name for row in re.findall(r"^\| (.*?) \|", table, re.MULTILINE) for name in CODE.findall(row)}
     assert named == {"plpgsql", *pgdata.extensions()}
 
 
 QUOTED = [
-    ("clusters.md", "| {:g} s, and up to two more", authority.DEAD_SECONDS),
-    ("clusters.md", "logins wait. | {:g} s |", authority.LEASE_SECONDS),
+    ("guides/clusters.md", "| {:g} s, and up to two more", authority.DEAD_SECONDS),
+    ("guides/clusters.md", "logins wait. | {:g} s |", authority.LEASE_SECONDS),
     (
-        "clusters.md",
+        "guides/clusters.md",
         "every shard. | {:g} s |",
         authority.LEASE_SECONDS + lifecycle.STANDBY_TICKS * lifecycle.TICK_SECONDS,
     ),
-    ("clusters.md", "57P01. | {:g} s,", authority.LEASE_SECONDS + lifecycle.CUT_OFF_TICKS * lifecycle.TICK_SECONDS),
-    ("clusters.md", "40001. | {:g} s |", reclaim.ANSWER_SECONDS),
-    ("clusters.md", "57P03. | {:g} s |", client.UNREACHABLE_SECONDS),
-    ("clusters.md", "link has worked for {:g} s", probation.PROBATION_ROUNDS * links.ROUND_SECONDS),
-    ("clusters.md", "doubles up to {:g} s", probation.PROBATION_ROUNDS_MAX * links.ROUND_SECONDS),
-    ("clusters.md", "has been well for {:g} s", probation.PROBATION_ROUNDS * links.ROUND_SECONDS),
-    ("clusters.md", "take more than {} ms", sickness.SYNC_MS),
-    ("clusters.md", "round trip of more than {} ms", sickness.ROUND_TRIP_MS),
-    ("design/sickness.md", "explains | {} ms |", sickness.PAUSE_MS),
-    ("design/sickness.md", "| {} ms a second |", sickness.CORE_WAIT_MS),
-    ("design/transactions.md", "each page of {:,} locks", KEYS_A_PAGE),
-    ("design/transactions.md", "versions {} keys at a time", KEYS_A_STEP),
-    ("design/writes.md", "{:,} writes in one shard", commit.LARGE),
-    ("design/writes.md", "{:,} writes in one command", commit.DENSE),
+    (
+        "guides/clusters.md",
+        "57P01. | {:g} s,",
+        authority.LEASE_SECONDS + lifecycle.CUT_OFF_TICKS * lifecycle.TICK_SECONDS,
+    ),
+    ("guides/clusters.md", "40001. | {:g} s |", reclaim.ANSWER_SECONDS),
+    ("guides/clusters.md", "57P03. | {:g} s |", client.UNREACHABLE_SECONDS),
+    ("guides/clusters.md", "link has worked for {:g} s", probation.PROBATION_ROUNDS * links.ROUND_SECONDS),
+    ("guides/clusters.md", "doubles up to {:g} s", probation.PROBATION_ROUNDS_MAX * links.ROUND_SECONDS),
+    ("guides/clusters.md", "has been well for {:g} s", probation.PROBATION_ROUNDS * links.ROUND_SECONDS),
+    ("guides/clusters.md", "take more than {} ms", sickness.SYNC_MS),
+    ("guides/clusters.md", "round trip of more than {} ms", sickness.ROUND_TRIP_MS),
+    ("internals/sickness.md", "explains | {} ms |", sickness.PAUSE_MS),
+    ("internals/sickness.md", "| {} ms a second |", sickness.CORE_WAIT_MS),
+    ("internals/transactions.md", "each page of {:,} locks", KEYS_A_PAGE),
+    ("internals/transactions.md", "versions {} keys at a time", KEYS_A_STEP),
+    ("internals/writes.md", "{:,} writes in one shard", commit.LARGE),
+    ("internals/writes.md", "{:,} writes in one command", commit.DENSE),
 ]
 
 
@@ -316,7 +323,7 @@ def test_timeouts_and_limits_are_those_of_the_code(page: str, words: str, number
 
 def test_metrics_named_exist() -> None:
     source = "\n".join(f.read_text(encoding="utf-8") for f in SOURCE.rglob("*.py"))
-    for metric in set(re.findall(r"`shardforge_(\w+)", read("docs", "monitoring.md"))):
+    for metric in set(re.findall(r"`shardforge_(\w+)", read("docs", "guides/monitoring.md"))):
         assert re.search(rf'"(shardforge_)?{metric}"', source), metric
 
 
@@ -327,7 +334,7 @@ def test_the_version_is_the_same_everywhere() -> None:
     assert re.search(rf"^## {re.escape(__version__)}\b", read("CHANGELOG.md"), re.MULTILINE)
 
 
-RECORDS = sorted((ROOT / "docs" / "decisions").glob("[0-9]*.md"))
+RECORDS = sorted((ROOT / "docs" / "internals" / "decisions").glob("[0-9]*.md"))
 
 
 def test_decision_records_are_numbered_and_titled() -> None:
@@ -338,8 +345,8 @@ def test_decision_records_are_numbered_and_titled() -> None:
 
 
 def test_the_index_has_every_record_and_design_page() -> None:
-    index = read("docs", "decisions", "README.md")
-    for page in [*RECORDS, *ROOT.glob("docs/design/*.md")]:
+    index = read("docs", "internals", "README.md")
+    for page in [*RECORDS, *ROOT.glob("docs/internals/[a-z]*.md")]:
         assert f"{page.name})" in index, page.name
 
 

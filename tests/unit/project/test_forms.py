@@ -24,7 +24,7 @@ PREVIOUS = json.loads(RECORDED.read_text(encoding="utf-8"))
 def test_every_form_of_the_previous_release_has_only_grown() -> None:
     now = forms()
     changed = [name for name, shape in PREVIOUS.items() if not fits(shape, now.get(name))]
-    assert not changed, "give the new form a name or tag of its own, and keep the old one (docs/design/upgrades.md)"
+    assert not changed, "give the new form a name or tag of its own, and keep the old one (docs/internals/upgrades.md)"
 
 
 def test_a_method_or_call_says_whether_the_previous_release_lacks_it() -> None:

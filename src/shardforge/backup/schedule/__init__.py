@@ -7,5 +7,5 @@
     job      the controller's series, by the keys `backup.*` of the configuration
 
 Invariant: while no destination is set, the job sends nothing and draws no random number.
-docs/design/scheduled-backups.md gives the reasons.
+docs/internals/scheduled-backups.md gives the reasons.
 """

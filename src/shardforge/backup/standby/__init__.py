@@ -1,4 +1,4 @@
-"""A standby is a cluster that applies another one's backups as they appear. See docs/design/standby.md.
+"""A standby is a cluster that applies another one's backups as they appear. See docs/internals/standby.md.
 
     record       what the standby follows and how far it is, as a row of the meta shard
     roles        the changes of a cluster's role that an operator asks for

@@ -1,4 +1,4 @@
-"""A restore of everything into an empty cluster, which becomes the backup's cluster. See docs/design/restore.md.
+"""A restore of everything into an empty cluster, which becomes the backup's cluster. See docs/internals/restore.md.
 
     restoring    plans such a restore, and writes its last transaction as a standby writes its first
     replacement  decides what becomes of the roles, databases and schemas that the cluster has already

@@ -3,7 +3,7 @@
     a start at a new address  ->  nobody answers at the old one  ->  the witnesses accept a new claim
     ->  their accounts give the floors  ->  the replicas start
 
-`cluster.claims` has the rules, and docs/design/identity.md the reasons.
+`cluster.claims` has the rules, and docs/internals/identity.md the reasons.
 Invariant: a process that does not hold its id starts no replica, and has no connection as a member.
 """
 

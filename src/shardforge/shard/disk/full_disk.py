@@ -1,4 +1,4 @@
-"""A replica's handling of a full disk (docs/design/storage-and-repair.md).
+"""A replica's handling of a full disk (docs/internals/storage-and-repair.md).
 
 A leader takes room in its log before it makes an entry. What finds none is refused, so it keeps nothing else waiting:
 

@@ -1,4 +1,4 @@
-"""Makes a replica keep the promises that its disk may have forgotten (docs/design/identity.md). PURE.
+"""Makes a replica keep the promises that its disk may have forgotten (docs/internals/identity.md). PURE.
 
 A copy of a disk lacks the votes and the entries that the original has given and acknowledged since. A *floor* is the
 most that these can have been, by the account of the other voters. A replica that has caught up is above its floor, and

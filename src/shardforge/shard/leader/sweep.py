@@ -2,7 +2,7 @@
 
 RocksDB steps over removed keys in one call, until it has compacted them. So where much is removed, one key in STONES
 stays until then, as a *stepping stone* at which a scan can yield
-(docs/design/storage-and-repair.md).
+(docs/internals/storage-and-repair.md).
 """
 
 from __future__ import annotations

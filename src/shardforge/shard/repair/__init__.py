@@ -6,5 +6,5 @@
     survivor         lets one replica go on alone
 
 While other nodes have the data, a running replica repairs itself (`shard/replica/repair.py`).
-docs/disks.md describes what users see of each case.
+docs/guides/disks.md describes what users see of each case.
 """

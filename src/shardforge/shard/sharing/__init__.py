@@ -1,4 +1,4 @@
-"""Lets the processes of a machine read the copies that lie on it (docs/design/copies.md).
+"""Lets the processes of a machine read the copies that lie on it (docs/internals/copies.md).
 
     copies          the one entry for transactions: snapshots, and copies that are ready for them
     snapshots       the controller's last timestamp, from shared memory or by one question for the whole machine

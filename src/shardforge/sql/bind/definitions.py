@@ -1,4 +1,4 @@
-"""Binds stored text by the identities that its names had when it was made (docs/design/definitions.md).
+"""Binds stored text by the identities that its names had when it was made (docs/internals/definitions.md).
 
 Each node of a stored tree is marked with its `Definition`, because rules join the trees of several authors into one.
 Every look-up of a name asks that definition first. A new one records the result, and a stored one recalls it.

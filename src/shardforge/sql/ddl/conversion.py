@@ -1,4 +1,4 @@
-"""Gives the definitions of earlier releases their bindings (docs/design/definitions.md#earlier-releases).
+"""Gives the definitions of earlier releases their bindings (docs/internals/definitions.md#earlier-releases).
 
 A job converts them once the cluster's version allows that. Until then they are bound by their names, so DDL that
 changes a name ends with `keep_meanings`.

@@ -1,7 +1,7 @@
 """Where nobody asks for an order, a transaction's own rows come last, in the order in which it wrote them.
 
 PostgreSQL gives them so. Tests of applications rely on it, and most run inside one transaction
-(docs/design/storage-and-repair.md).
+(docs/internals/storage-and-repair.md).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The one list of clauses that are accepted and have no effect, because they cannot change an answer here. PURE.
 
-`docs/sql.md` has a row for each. Dumps and migrations are full of them, so refusing them would help nobody.
+`docs/reference/sql.md` has a row for each. Dumps and migrations are full of them, so refusing them would help nobody.
 """
 
 from __future__ import annotations

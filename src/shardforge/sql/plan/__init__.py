@@ -2,7 +2,7 @@
 
 `plan(bound, catalog)` is the entry point. It first rewrites the tree by the `rules`, in their order. `build` then
 chooses access paths (`paths`), the order and methods of `joins`, `sorts` and `groups`, by the rows of `estimate` and
-the prices of `costs`. `nodes` defines the result, and `explain` prints it. docs/design/planner.md has the reasons.
+the prices of `costs`. `nodes` defines the result, and `explain` prints it. docs/internals/planner.md has the reasons.
 
 Invariants: no rule and no path changes a statement's answer. Planning works only on its statement and on a snapshot of
 the catalog.

@@ -1,7 +1,7 @@
 """Estimates of rows and of distinct values, from the tables' statistics and the shape of conditions.
 
 A plan is shared between the values of its literals, so most comparisons are with a value that is not known. The
-estimates are means over such values. Skew is met at run time (`docs/design/planner.md`).
+estimates are means over such values. Skew is met at run time (`docs/internals/planner.md`).
 """
 
 from __future__ import annotations

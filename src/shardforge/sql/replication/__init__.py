@@ -12,5 +12,5 @@
     pgoutput    writes and reads the messages as bytes; `sql.subscriptions` uses it too
     pauses      implements the two commands by which a client holds a subscription at a position
 
-The design is in docs/design/logical-replication.md.
+The design is in docs/internals/logical-replication.md.
 """

@@ -1,4 +1,4 @@
-"""Scans of RocksDB spans with millions of deleted keys between their pairs (docs/design/storage-and-repair.md).
+"""Scans of RocksDB spans with millions of deleted keys between their pairs (docs/internals/storage-and-repair.md).
 
 An iterator steps over removed keys in one call. These give up after a few hundred, though without saying where. So the
 span is halved, and halved again, until an iterator gets through the nearest part. That takes about three times as long,

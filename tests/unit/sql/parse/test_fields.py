@@ -232,7 +232,9 @@ async def test_an_option_that_nothing_knows_brings_an_error_or_a_warning() -> No
 
 
 def test_the_manual_lists_the_clauses_without_effect() -> None:
-    section = (ROOT / "docs/sql.md").read_text().partition("## Clauses without effect")[2].partition("\n## ")[0]
+    section = (
+        (ROOT / "docs/reference/sql.md").read_text().partition("## Clauses without effect")[2].partition("\n## ")[0]
+    )
     rows = dict(re.findall(r"^\| (.+?) \| (.+) \|$", section, re.MULTILINE)[1:])
     assert list(rows) == list(WITHOUT_EFFECT)
     for name, clause in WITHOUT_EFFECT.items():

@@ -1,4 +1,4 @@
-"""This package writes the statements of a session to the audit log (docs/audit.md).
+"""This package writes the statements of a session to the audit log (docs/guides/audit.md).
 
     auditor     `Auditor`, which follows the statements of one session and numbers their lines
     entries     decides which lines a statement gets

@@ -1,4 +1,4 @@
-"""One round trip locks the keys for a series of executions of an INSERT (docs/design/transactions.md).
+"""One round trip locks the keys for a series of executions of an INSERT (docs/internals/transactions.md).
 
 Each execution then runs as it would alone, and finds its locks waiting. Asking ahead decides nothing.
 """

@@ -14,7 +14,7 @@ The package `preparing` makes what is kept here.
     fingerprint    a number for a plan, which is the same in every process
 
 Invariant: a plan runs only while its `dependencies` hold in the catalog of the session that runs it. That may be a
-catalog with uncommitted DDL (docs/design/plan-cache.md).
+catalog with uncommitted DDL (docs/internals/plan-cache.md).
 """
 
 CALLS_MAY_YIELD = True  # the alarm may stop what it calls: parsing and planning yield anyway

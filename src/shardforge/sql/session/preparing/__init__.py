@@ -17,7 +17,7 @@
     tenant_plans      gives a tenant a copy of the plan of another one
 
 Invariant: a plan is made over a `recording` of the catalog, so its dependencies name all that it has read there
-(docs/design/plan-cache.md).
+(docs/internals/plan-cache.md).
 """
 
 CALLS_MAY_YIELD = True  # the alarm may stop what it calls: parsing and planning yield anyway

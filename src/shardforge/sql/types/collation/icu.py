@@ -23,7 +23,7 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import on_thread
 
 PINNED_VERSION: Final = "77.1"
-"""The ICU in the wheel that pyproject.toml pins. Stored keys depend on it: see docs/design/collations.md."""
+"""The ICU in the wheel that pyproject.toml pins. Stored keys depend on it: see docs/internals/collations.md."""
 _SYSTEM_FILES: Final = {f"libicui18n.so.{major}": f"_{major}" for major in range(90, 49, -1)} | {
     "/usr/lib/libicucore.dylib": ""
 }

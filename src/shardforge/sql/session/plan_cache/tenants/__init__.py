@@ -11,5 +11,5 @@ gets a copy of it that is bound to its own tables.
 `preparing.tenant_plans` makes the copies.
 
 Invariant: a copy is a plan that binding and planning could have made for its tenant. Whatever is not known to keep this
-true gives the tenant a plan of its own (docs/design/plan-cache.md).
+true gives the tenant a plan of its own (docs/internals/plan-cache.md).
 """
