@@ -1,4 +1,4 @@
-"""The form of the changelog: dates, five highlights, and wrong results under a heading of their own."""
+"""The form of the changelog: dates, five highlights, wrong results, what a user must do, and nothing else."""
 
 from __future__ import annotations
 
@@ -9,10 +9,12 @@ import pytest
 
 from tests.paths import ROOT
 
-HEADINGS = ["Highlights", "Wrong results and lost data", "Added", "Changed", "Fixed"]
+HEADINGS = ["Highlights", "Wrong results and lost data", "What you must do"]
 HIGHLIGHTS = 5
+BYTES_MAX = 20_000
 UNRELEASED = "not released yet"
-RELEASES = re.split(r"^## ", (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), flags=re.MULTILINE)[1:]
+CHANGELOG = ROOT / "CHANGELOG.md"
+RELEASES = re.split(r"^## ", CHANGELOG.read_text(encoding="utf-8"), flags=re.MULTILINE)[1:]
 
 
 def title_of(release: str) -> tuple[str, str]:
@@ -39,3 +41,7 @@ def test_a_release_begins_with_five_highlights(release: str) -> None:
     highlights = len(re.findall(r"^- ", sections[0][2], re.MULTILINE))
     fewest = 1 if title_of(release)[1] == UNRELEASED else HIGHLIGHTS
     assert fewest <= highlights <= HIGHLIGHTS
+
+
+def test_it_stays_short() -> None:
+    assert CHANGELOG.stat().st_size < BYTES_MAX, "shorten the oldest releases, and leave other changes to git"
