@@ -220,11 +220,10 @@ def locks(found: dict[str, Any]) -> list[Table]:
 
 
 def events(found: dict[str, Any]) -> Table:
-    """A line an event."""
-    table = Table("seconds ago", "event")
-    newest = max((event["at_us"] for event in found["events"]), default=0)
+    """A line an event. Their ages go by this machine's clock."""
+    table, now = Table("seconds ago", "event"), datetime.now(UTC).timestamp()
     for event in found["events"]:
-        table.add_row(f"{(newest - event['at_us']) / 1e6:.0f}", event["event"])
+        table.add_row(f"{max(0.0, now - event['at_us'] / 1e6):.0f}", event["event"])
     return table
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from io import StringIO
 from typing import Any
 
@@ -90,3 +91,9 @@ def test_the_status_of_a_few_shards_lists_each_with_its_problem() -> None:
     lines = status_of(2, "stopped: reason {}")
     assert lines[-5:-3] == ["0 3 stopped: reason 0", "1 3 stopped: reason 1"]
     assert [line.split()[0] for line in lines[-3:]] == ["shard", "0", "1"]
+
+
+def test_the_newest_event_has_its_true_age() -> None:
+    hour_ago = {"at_us": int((datetime.now(UTC).timestamp() - 3600) * 1e6), "event": "node 1 serves"}
+    [age] = cluster_tables.events({"events": [hour_ago]}).columns[0].cells
+    assert int(age) >= 3600
