@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from shardforge.cluster import usage, work
+from shardforge.cluster import size_limit, usage, work
 from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
 from shardforge.config import Config
@@ -19,6 +19,7 @@ from shardforge.errors import ConsensusError
 from shardforge.node.controller import splits
 from shardforge.node.shard_leaders import COPY, CUT, HAND_OVER, ORDER, SEAL
 from shardforge.rpc.calls import Method
+from shardforge.sim.cluster import SimNode
 from shardforge.sim.network import Parcel
 from tests.asynchronous import given_by
 from tests.sim.scenes import Cluster, SceneClient, now, run_scene, until
@@ -105,6 +106,35 @@ def test_a_busy_leader_gives_half_away_until_the_load_ends(monkeypatch: pytest.M
         settings=DEFAULTS,
         configure=sharding(max_shard_load=2500, merge_after_sec=1, initial_shard_count=1),
     )
+
+
+@pytest.mark.interpreted
+def test_a_machine_that_joins_gets_its_share_of_one_large_shard(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(size_limit, "FLOOR_BYTES", 1000)
+
+    def share_of(cluster: Cluster, node: int) -> float:
+        shards = [sight.state for sight in cluster[cluster.controller].controller.shards() if sight.state.id]
+        return sum(one.size_bytes for one in shards if node in one.members.voters) / sum(s.size_bytes for s in shards)
+
+    async def scene(cluster: Cluster) -> None:
+        client = await cluster.session(1)
+        await client.run("CREATE TABLE t (id int PRIMARY KEY, v text)")
+        await client.run(f"INSERT INTO t SELECT generate_series(1, {ROWS}), repeat('v', 500)")
+        await asyncio.sleep(5)
+        assert not events(cluster, "split")
+        cluster.nodes.append(new := SimNode(cluster.world, 4, 3, seeds=[cluster[2].address], **how))
+        new.start()
+        await until(lambda: share_of(cluster, 4) > 0.5, 60)
+        await asyncio.sleep(15)
+        assert 3 <= len(events(cluster, "split")) <= 7
+        assert not events(cluster, "merged")
+        assert await client.value("SELECT count(*) FROM t") == ROWS
+
+    how = {
+        "settings": Settings(Balance(0.2, slack_bytes=1000, small_bytes=1000), rest_seconds=2),
+        "configure": sharding(merge_after_sec=1, initial_shard_count=1),
+    }
+    run_scene(scene, shards=1, **how)
 
 
 @given_by(run_scene, configure=sharding(max_shard_load=40))

@@ -11,6 +11,7 @@ their answers.
     rebalance, leaders   which moves make nodes more equal; byhand: the moves that an operator asks for
     plan                 all of this for all shards: what to do in this round
     goal                 the next safe membership change of one shard
+    size_limit           the size above which a shard is split
     splitpoint, merging  where a shard is cut, and which neighbours become one
     status               the document that `shardforge cluster status --json` prints
 

@@ -16,7 +16,7 @@ from shardforge.cluster.work import PRESSED, fair_load
 from shardforge.ids import META_SHARD, NodeId, ShardId
 
 SMALL_SHARE = 0.25
-"""A shard is small below this share of `max_shard_size`."""
+"""A shard is small below this share of the size that splits it."""
 QUIET_SHARE = 0.5
 """A shard is quiet below this share of the load at which it may be split."""
 IDLE_SHARE = 0.1
@@ -29,7 +29,7 @@ class Limits(NamedTuple):
     """The limits that a merge must stay within."""
 
     size: int
-    """`sharding.max_shard_size`."""
+    """The `size_limit`."""
     load: float
     """`sharding.max_shard_load`."""
     free: Mapping[NodeId, int]

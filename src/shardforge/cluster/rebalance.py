@@ -5,6 +5,8 @@ again. A shard whose replicas share places that they need not share moves first.
 or more where its zone has few nodes, because each zone has its share of every shard; off by `threshold` of the mean is
 still within the band. A move makes the shard no more crowded, puts neither node out of the band, and must bring the two
 nearer to each other by more than the shard's own size: so the way back is not worth it, nor is it after some growth.
+A few large shards cannot even out many processes. They still even out the machines, whose disks they fill. No move for
+a process puts machines further out of their band, so neither kind of move undoes the other.
 Moves only begin where all voters answer.
 The meta shard does not move for bytes: its leader is the controller.
 PURE. Source: CockroachDB's and TiKV's schedulers, for comparing what will be.
@@ -103,7 +105,7 @@ def byte_moves(
     scales = _Scales(view, shards, held, balance)
     moves: list[Move] = []
     while len(moves) < room:
-        move = scales.next_move()
+        move = scales.next_move() or scales.next_move_for_machines()
         if move is None:
             break
         moves.append(move)
@@ -149,6 +151,11 @@ class _Scales:
         self._due = {node: share * total for node, share in due_shares(view).items()}
         self._band = max(balance.threshold * total / len(self._held), float(balance.slack_bytes))
         self._roomy = {node for node in self._held if self._surplus(node) < 0}
+        self._machines: dict[NodeId, list[NodeId]] = {}
+        for node in self._held:
+            self._machines.setdefault(view.machine_of(node), []).append(node)
+        self._has_siblings = len(self._machines) < len(self._held)
+        self._machine_band = max(balance.threshold * total / len(self._machines), float(balance.slack_bytes))
         self._known_legal: dict[tuple[ConfState, NodeId, NodeId], bool] = {}
         self._shards: dict[NodeId, list[ShardState]] | None = None
         self._given = [shard for shard in shards if shard.id != META_SHARD and shard.size_bytes]
@@ -170,6 +177,46 @@ class _Scales:
                 if shard is not None:
                     return self._make(shard, source, target)
         return None
+
+    def next_move_for_machines(self) -> Move | None:
+        """The next move that brings machines into their band, which counts as made from then on."""
+        if not self._has_siblings:
+            return None
+        machines = sorted(self._machines, key=lambda first: (self._machine_surplus(first), first))
+        for source in reversed(machines):
+            for target in machines:
+                gap = self._machine_surplus(source) - self._machine_surplus(target)
+                if gap <= self._machine_band:
+                    break
+                if found := self._fitting_machines(source, target, gap):
+                    return self._make(*found)
+        return None
+
+    def _fitting_machines(self, source: NodeId, target: NodeId, gap: float) -> tuple[ShardState, NodeId, NodeId] | None:
+        """The shard whose move helps two machines most, its process, and the emptiest process that may take it."""
+        held = [(shard, node) for node in self._machines[source] for shard in self._shards_on(node)]
+        reliefs = [(self._relief(source, target, shard.size_bytes), shard, node) for shard, node in held]
+        takers = sorted(self._machines[target], key=lambda node: (self._surplus(node), node))
+        for relief, shard, giver in sorted(reliefs, key=lambda one: (-one[0], one[1].size_bytes, one[1].id)):
+            if relief > 0 and worthwhile(gap, shard.size_bytes):
+                for taker in takers:
+                    if self._legal(shard, giver, taker):
+                        return shard, giver, taker
+        return None
+
+    def _machine_surplus(self, node: NodeId) -> float:
+        return sum(map(self._surplus, self._machines[self._view.machine_of(node)]))
+
+    def _relief(self, source: NodeId, target: NodeId, size: int) -> int:
+        """By how many bytes a move brings the machines of two nodes nearer to their band."""
+        if not self._has_siblings or self._view.machine_of(source) == self._view.machine_of(target):
+            return 0
+        gives, gets = self._machine_surplus(source), self._machine_surplus(target)
+
+        def outside(*surpluses: float) -> float:
+            return sum(max(0.0, abs(surplus) - self._machine_band) for surplus in surpluses)
+
+        return round(outside(gives, gets) - outside(gives - size, gets + size))
 
     def _surplus(self, node: NodeId) -> float:
         return self._held[node] - self._due[node]
@@ -201,7 +248,7 @@ class _Scales:
         for shard in sorted(self._shards_on(source), key=preference):
             useful = worthwhile(gap, shard.size_bytes)
             useful = useful and self._in_band(source, target, shard.size_bytes)
-            if useful and self._legal(shard, source, target):
+            if useful and self._relief(source, target, shard.size_bytes) >= 0 and self._legal(shard, source, target):
                 return shard
         return None
 

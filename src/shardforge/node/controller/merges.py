@@ -49,13 +49,14 @@ class ShardMerger:
         controller.rest(left)
         return ended
 
-    def _disks(self) -> dict[NodeId, Space]:
+    def disks(self) -> dict[NodeId, Space]:
+        """The room of each node that has a disk."""
         spaces = {node: report.space for node, report in self._controller.reports.items()}
         return {node: space for node, space in (spaces | {self._host.node: self._host.space}).items() if space.total}
 
     def _is_needed(self, shard: ShardId) -> bool:
         """Whether a shard lacks a replica, has a damaged one, or lies on a disk that is short of room."""
-        controller, disks = self._controller, self._disks()
+        controller, disks = self._controller, self.disks()
         sight = controller.sight_of(shard)
         is_whole = controller.view().is_fully_placed(sight.state)
         is_damaged = any(shard in report.damaged for report in controller.reports.values())
@@ -86,8 +87,8 @@ class ShardMerger:
         if not controller.map.whole or len(shards) < len(known):
             return None
         busy = controller.history.moving() | {one.id for one in shards if one.occupied or not view.is_fully_placed(one)}
-        free = {node: space.free for node, space in self._disks().items()}
-        limits = Limits(config.max_shard_size, config.max_shard_load, free)
+        free = {node: space.free for node, space in self.disks().items()}
+        limits = Limits(controller.splitting.size_limit(), config.max_shard_load, free)
         found = small_neighbours(view, shards, limits, busy, sticky_of(controller.map.rows.values()))
         epochs = {shard.id: shard.epoch for shard in known}
         pairs = [(left, epochs[left], right, epochs[right]) for left, right in found]

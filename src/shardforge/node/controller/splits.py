@@ -1,6 +1,6 @@
 """The controller's watch over large and busy shards.
 
-A shard that passes `sharding.max_shard_size` is split where its bytes halve. One that stays overloaded (`cluster.work`)
+A shard that passes the `cluster.size_limit` is split where its bytes halve. One that stays overloaded (`cluster.work`)
 is split if a cut promises enough gain (`cluster.forecast`). `shard_map` makes the cut.
 A restore announces its rows, so their shard is cut while it is empty, and no file has to be rewritten.
 Every node that holds the shard gets the new one too, so each of them needs room for its files.
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.cluster.goal import nodes_of
 from shardforge.cluster.placement import ShardState
+from shardforge.cluster.size_limit import size_limit
 from shardforge.cluster.splitpoint import before_filling
 from shardforge.cluster.work import is_beyond, overloaded
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
@@ -87,7 +88,7 @@ class ShardSplitter:
         """Split the shards that are too large or too busy."""
         now = self._controller.now()
         self._rests = {shard: until for shard, until in self._rests.items() if until > now}
-        while large := next(filter(self._too_large, self._controller.shards()), None):
+        while large := self._first_too_large():
             await self._try(large.state.id, self._by_size(large.state))
         shards = [sight.state for sight in self._controller.shards()]
         for busy in self._too_busy(shards):
@@ -101,11 +102,23 @@ class ShardSplitter:
             self._rests[shard] = self._controller.now() + AGAIN_SECONDS
             log.info("shard %d is not split now: %s", shard, error)
 
-    def _too_large(self, sight: ShardSight) -> bool:
+    def size_limit(self) -> int:
+        """The bytes above which a shard is split."""
+        controller = self._controller
+        shards = [sight.state for sight in controller.shards()]
+        disks = {node: space.total for node, space in controller.merging.disks().items()}
+        every = shards if len(shards) == len(self._map.shards) else []
+        return size_limit(controller.view(), every, controller.config.sharding.max_shard_size, disks)
+
+    def _first_too_large(self) -> ShardSight | None:
+        limit = self.size_limit()
+        return next((sight for sight in self._controller.shards() if self._too_large(sight, limit)), None)
+
+    def _too_large(self, sight: ShardSight, limit: int) -> bool:
         shard, size = sight.state.id, sight.state.size_bytes
         if (
             shard == META_SHARD
-            or size <= self._controller.config.sharding.max_shard_size
+            or size <= limit
             or sight.tidying
             or shard in self._rests
             or self._map.is_merging(shard)
@@ -128,7 +141,7 @@ class ShardSplitter:
 
     async def _by_size(self, shard: ShardState) -> None:
         balance = await self._map.ask(shard.id, SURVEY, shard.id)
-        if balance.total <= self._controller.config.sharding.max_shard_size / 2 or not balance.at:
+        if balance.total <= self.size_limit() / 2 or not balance.at:
             self._futile[shard.id] = shard.size_bytes
             return
         self._futile.pop(shard.id, None)
@@ -152,7 +165,7 @@ class ShardSplitter:
         shard = next((one for one in self._map.shards if one.span.start <= first < one.span.end), None)
         if shard is None or shard.id == META_SHARD or self._controller.now() < self._ahead_not_before:
             return
-        at = before_filling(marks, *shard.span.bounds, self._controller.config.sharding.max_shard_size)
+        at = before_filling(marks, *shard.span.bounds, self.size_limit())
         try:
             if at is not None and not self._map.is_merging(shard.id):
                 await self._split(shard.id, at)
