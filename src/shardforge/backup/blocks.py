@@ -47,7 +47,7 @@ class Block(msgspec.Struct, frozen=True, array_like=True):
     length: int
     crc: int
     first: bytes
-    """Engine keys: `v`, the user key, and the complement of the commit timestamp (see docs/guides/backup.md)."""
+    """Engine keys: `v`, the user key, and the complement of the commit timestamp (docs/internals/backup-format.md)."""
     last: bytes
     count: int
 

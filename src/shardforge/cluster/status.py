@@ -1,6 +1,6 @@
 """The cluster as `shardforge cluster status --json` prints it: a stable document for scripts, made of plain values.
 
-Names only get added, never changed or removed; docs/guides/monitoring.md lists them.
+Names only get added, never changed or removed; docs/reference/metrics.md lists them.
 PURE.
 """
 

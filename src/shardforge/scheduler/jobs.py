@@ -51,7 +51,7 @@ class Lifetime(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """The declaration of a job. docs/guides/monitoring.md lists the names."""
+    """The declaration of a job. docs/reference/metrics.md lists the names."""
 
     name: str
     lifetime: Lifetime

@@ -70,4 +70,4 @@ async def test_every_job_is_reported_and_runs_again_after_an_error_and_a_bug(mon
     assert {job["name"] for job in status["jobs"] if job["failures"] >= 2} == declared
     log = (tmp_path / "data/logs/system.log").read_text()
     assert set(re.findall(r'the job \\"([^"]+)\\" has failed: internal error \(KeyError\)', log)) == declared
-    assert declared <= set(re.findall("`(.+?)`", (ROOT / "docs/guides/monitoring.md").read_text()))
+    assert declared <= set(re.findall("`(.+?)`", (ROOT / "docs/reference/metrics.md").read_text()))

@@ -13,17 +13,19 @@ import typer
 
 from docs.site import reference
 from shardforge import __version__
+from shardforge.backup.schedule import rules
 from shardforge.cli.main import app
-from shardforge.cluster import links, probation, sickness
+from shardforge.cluster import links, probation, sickness, size_limit
 from shardforge.config import Config, entries, load
 from shardforge.config.keys import SYSTEM
+from shardforge.config.sections import value_of
 from shardforge.node import lifecycle
 from shardforge.shard.client import client
-from shardforge.shard.leader import reclaim
+from shardforge.shard.leader import garbage, reclaim
 from shardforge.shard.leader.resolution import KEYS_A_STEP
-from shardforge.shard.oracle import authority
+from shardforge.shard.oracle import authority, clocks
 from shardforge.sql import pgdata
-from shardforge.txn import commit
+from shardforge.txn import commit, commit_keys
 from shardforge.txn.reclaim import KEYS_A_PAGE
 from tests.paths import ROOT
 
@@ -270,6 +272,13 @@ def test_the_readme_leads_to_every_page() -> None:
         assert f"({name_of(page)})" in table, page.name
 
 
+WORDS_MAX = 52_000
+
+
+def test_the_users_pages_stay_short() -> None:
+    assert sum(len(page.read_text(encoding="utf-8").split()) for page in [ROOT / "README.md", *USER_PAGES]) <= WORDS_MAX
+
+
 @pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
 def test_keys_and_benchmarks_named_exist(document: Path) -> None:
     text = document.read_text(encoding="utf-8")
@@ -288,25 +297,31 @@ def test_every_extension_is_in_the_table() -> None:
 
 
 QUOTED = [
-    ("guides/clusters.md", "| {:g} s, and up to two more", authority.DEAD_SECONDS),
-    ("guides/clusters.md", "logins wait. | {:g} s |", authority.LEASE_SECONDS),
+    ("reference/high-availability.md", "| {:g} s, and up to two more", authority.DEAD_SECONDS),
+    ("reference/high-availability.md", "logins wait. | {:g} s |", authority.LEASE_SECONDS),
     (
-        "guides/clusters.md",
+        "reference/high-availability.md",
         "every shard. | {:g} s |",
         authority.LEASE_SECONDS + lifecycle.STANDBY_TICKS * lifecycle.TICK_SECONDS,
     ),
     (
-        "guides/clusters.md",
+        "reference/high-availability.md",
         "57P01. | {:g} s,",
         authority.LEASE_SECONDS + lifecycle.CUT_OFF_TICKS * lifecycle.TICK_SECONDS,
     ),
-    ("guides/clusters.md", "40001. | {:g} s |", reclaim.ANSWER_SECONDS),
-    ("guides/clusters.md", "57P03. | {:g} s |", client.UNREACHABLE_SECONDS),
-    ("guides/clusters.md", "link has worked for {:g} s", probation.PROBATION_ROUNDS * links.ROUND_SECONDS),
-    ("guides/clusters.md", "doubles up to {:g} s", probation.PROBATION_ROUNDS_MAX * links.ROUND_SECONDS),
-    ("guides/clusters.md", "has been well for {:g} s", probation.PROBATION_ROUNDS * links.ROUND_SECONDS),
-    ("guides/clusters.md", "take more than {} ms", sickness.SYNC_MS),
-    ("guides/clusters.md", "round trip of more than {} ms", sickness.ROUND_TRIP_MS),
+    ("reference/high-availability.md", "40001. | {:g} s |", reclaim.ANSWER_SECONDS),
+    ("reference/high-availability.md", "57P03. | {:g} s |", client.UNREACHABLE_SECONDS),
+    ("reference/high-availability.md", "link has worked for {:g} s", probation.PROBATION_ROUNDS * links.ROUND_SECONDS),
+    ("reference/high-availability.md", "doubles up to {:g} s", probation.PROBATION_ROUNDS_MAX * links.ROUND_SECONDS),
+    ("reference/high-availability.md", "has been well for {:g} s", probation.PROBATION_ROUNDS * links.ROUND_SECONDS),
+    ("reference/high-availability.md", "take more than {} ms", sickness.SYNC_MS),
+    ("reference/high-availability.md", "round trip of more than {} ms", sickness.ROUND_TRIP_MS),
+    ("reference/guarantees.md", "expire after {:g} hours", commit_keys.RETENTION_US / 3600e6),
+    ("reference/guarantees.md", "a gap after {:g} minutes", rules.OUTAGE_SECONDS / 60),
+    ("reference/guarantees.md", "or after {:g} s while", rules.GRACE_SECONDS),
+    ("reference/guarantees.md", "the retention is {:g} s", garbage.FOLLOWERS_US / 1e6),
+    ("reference/guarantees.md", "agree within {:g} s", clocks.TOLERANCE_US / 1e6),
+    ("reference/shards.md", "never lower the limit below {:g} GB", size_limit.FLOOR_BYTES / 2**30),
     ("internals/sickness.md", "explains | {} ms |", sickness.PAUSE_MS),
     ("internals/sickness.md", "| {} ms a second |", sickness.CORE_WAIT_MS),
     ("internals/transactions.md", "each page of {:,} locks", KEYS_A_PAGE),
@@ -321,10 +336,25 @@ def test_timeouts_and_limits_are_those_of_the_code(page: str, words: str, number
     assert words.format(number) in read("docs", page)
 
 
+UNITS = {"": 1, "s": 1, "minutes": 60, "hours": 3600, "MB": 1 << 20}
+
+
+@pytest.mark.parametrize("page", USER_PAGES, ids=name_of)
+def test_a_default_in_brackets_is_that_of_the_code(page: Path) -> None:
+    for key, number, unit in re.findall(r"`(\w+\.\w+)` \((\d+) ?(\w*)", page.read_text(encoding="utf-8")):
+        default = value_of(Config(), key)
+        if isinstance(default, str):
+            assert default == f"{number}{unit[0]}", key
+        else:
+            assert default == int(number) * UNITS[unit] * (1000 if unit and key.endswith("_ms") else 1), key
+
+
 def test_metrics_named_exist() -> None:
     source = "\n".join(f.read_text(encoding="utf-8") for f in SOURCE.rglob("*.py"))
-    for metric in set(re.findall(r"`shardforge_(\w+)", read("docs", "guides/monitoring.md"))):
-        assert re.search(rf'"(shardforge_)?{metric}"', source), metric
+    known = set(re.findall(r'"(?:shardforge_)?(\w+)"', source))
+    text = "\n".join(page.read_text(encoding="utf-8") for page in USER_PAGES)
+    named = set(re.findall(r"`shardforge_(\w+)", text)) - {"db"}  # a fixture of pytest
+    assert not {name for name in named if known.isdisjoint((name, name.removeprefix("standby_")))}
 
 
 def test_the_version_is_the_same_everywhere() -> None:

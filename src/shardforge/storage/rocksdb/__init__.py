@@ -4,5 +4,5 @@ Start reading at `engine`. `options` sets an instance up, `memory` is the memory
 `errors` translates rocksdict's exceptions. `waits`, `sparse` and `large_values` deal with calls that could hold the
 interpreter for long. `checkpoints` lets another process read an engine's state.
 
-Invariant: RocksDB's own write-ahead log is off. The Raft log (`storage.wal`) makes writes durable.
+Invariant: only the Raft log (`storage.wal`) makes writes durable. RocksDB writes a log of its own only for mirrors.
 """
