@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +14,7 @@ import pytest
 from shardforge.storage.wal.format import unpack_mark
 from shardforge.storage.wal.recovery import segment_name
 from tests.e2e.clusters import STEADY, ClusterProcesses
+from tests.e2e.damage import damage_data, flip, put_aside
 
 pytestmark = pytest.mark.e2e
 
@@ -70,37 +71,6 @@ def writers(cluster: ClusterProcesses, host: int, *, read: bool = True) -> Itera
     assert not errors
 
 
-def flip(path: Path, *shares: float, end: int | None = None) -> None:
-    """Change bytes at some shares of a file's content, which ends at `end`."""
-    data = bytearray(path.read_bytes())
-    size = len(data) if end is None else end
-    for share in shares or [part / 8 for part in range(1, 8)]:
-        data[int(size * share)] ^= 0x5A
-    with path.open("r+b") as file:
-        file.write(data)
-
-
-def damage_data(cluster: ClusterProcesses, data: Path, shard: int, then: Callable[[], None] = lambda: None) -> None:
-    """Change bytes in a shard's largest file of data, call `then`, and return when the node has told of the damage."""
-    before = reports(data)
-    flipped: list[Path] = []
-
-    def found(_: object) -> bool:
-        # A compaction that had read the file already puts a sound one in its place.
-        replaced = not any(path.exists() for path in flipped)
-        if reports(data) > before:
-            return True
-        if replaced:
-            files = (data / f"shards/shard_{shard:03d}").glob("data/*.sst")
-            with suppress(FileNotFoundError):  # the next look finds what the compaction has made
-                flipped.append(max(files, key=lambda path: path.stat().st_size))
-                flip(flipped[-1])
-                then()
-        return False
-
-    cluster.until(found)
-
-
 def flip_log(folder: Path, share: float) -> Path:
     """Change a byte of the last segment, within what was synced; the rest of the file is room."""
     mark = unpack_mark((folder / "mark").read_bytes())
@@ -108,16 +78,6 @@ def flip_log(folder: Path, share: float) -> Path:
     path = folder / segment_name(mark.sequence)
     flip(path, share, end=mark.offset)
     return path
-
-
-def reports(data: Path) -> int:
-    """How often a node's error.log has told of damage."""
-    return (data / "logs" / "error.log").read_text().count("is damaged")
-
-
-def put_aside(data: Path) -> int:
-    """How many damaged replicas a node has put aside."""
-    return len(list((data / "damaged").glob("*")))
 
 
 def shard_of_data(cluster: ClusterProcesses) -> tuple[int, int]:

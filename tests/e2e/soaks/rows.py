@@ -88,6 +88,9 @@ _SPREAD = Soak(
     rounds=2,
 )
 _KILLS = Soak(faults=("kill:controller",), down=(0, 0), limits="seeded")
+_SIZE = Soak(
+    nodes=0, processes=2, settings={"sharding.max_shard_size": "64GB"}, workloads=(LongJobs,), folder="build/size-soak"
+)
 _STREAM = replace(_KILLS, settings={"sharding.initial_shard_count": 4}, workloads=(Stream,), size=3000)
 _SIX_SHARDS = Soak(
     settings={"sharding.strategy": "hash", "sharding.initial_shard_count": 6, "sql.max_connections": 400}
@@ -109,7 +112,7 @@ SOAKS: dict[str, list[Soak]] = {
     "debezium": [replace(_STREAM, faults=("kill:controller", "kill:any"), rounds=10)],
     "disk": [Soak(nodes=way.nodes, workloads=(FullDisk,), steps=(way.name,)) for way in WAYS],
     "memory": [Soak(nodes=1, settings={"storage.gc_retention_sec": 5}, workloads=(MemoryLimit,), size=3000)],
-    "size": [Soak(nodes=0, workloads=(LongJobs,), size=size, folder="build/size-soak") for size in (3000, 30_000)],
+    "size": [replace(_SIZE, size=size) for size in (3000, 30_000)],
 }
 """The rows of a name are played in turn, each on a new cluster."""
 

@@ -1,8 +1,9 @@
 """Every long job over a table that is far larger than the node's memory, beside a client that works by key.
 
-A node with 4 GB of memory loads the table, indexes it, gives it a column and a foreign key, is killed, backed up,
-changed, and backed up again. An empty node restores the backups, and its rows are compared. Then two nodes join one
-that has a third of the data. Each copy is deleted as soon as no later step needs it.
+A machine with 4 GB of memory loads the table, indexes it, gives it a column and a foreign key, is killed, backed up,
+changed, and backed up again. An empty machine restores the backups, and its rows are compared. Then two machines join
+one that has a third of the data. Its shard is split, moved, damaged, repaired and merged again, and a machine is killed
+amid the repair and amid the merge. Each copy is deleted as soon as no later step needs it.
 
 The folder keeps data and figures, so the steps can be run singly. Without `steps`, those run that have no figure.
 A figure is the processor time of nodes, workers and commands, until they have come to rest. The soak fails if the
@@ -21,7 +22,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from functools import partial
@@ -31,10 +32,14 @@ from typing import Any
 import psycopg
 
 from bench.servers import children_of, cpu_ticks
+from shardforge.cli.processes import data_shards
+from tests.e2e.damage import damage_data, put_aside
+from tests.e2e.machines import processes, runs
 from tests.e2e.servers import ServerProcess
 from tests.e2e.soaks.faults import WordError
 from tests.e2e.soaks.resources import MB, disk_of, limit_memory, peak_memory, pids_of
 from tests.e2e.soaks.runner import Workload
+from tests.e2e.waiting import until
 
 MEMORY = 4096 * MB
 ROW_BYTES = 1000
@@ -47,11 +52,15 @@ NOISE_SECONDS = 2.0
 """A step may take this much more than its size explains."""
 PAUSE_SECONDS = 0.1
 REST_SECONDS, REST_SHARE, REST_SECONDS_MAX = 2.0, 0.1, 600
-"""The nodes rest when they and the client's statements have taken no more than this share of a core for a while."""
+"""The machines rest when each has taken no more than this share of a core for a while, the client's work included."""
+ON_THREE = ("split", "move", "repair", "merge", "verify")
 STEPS = (
     *("load", "index", "column", "foreign_key", "kill", "backup", "change", "backup_again", "scan"),
-    *("restore", "compare", "load_third", "join", "verify"),
+    *("restore", "compare", "load_third", "join", *ON_THREE),
 )
+MERGES_MAX = 3
+"""A kill may end a merge, and so may the change of a leader after it."""
+MERGING_SECONDS = 2.0
 EMPTY_STARTS = ("load", "restore", "load_third")
 """These steps begin with an empty data directory."""
 BESIDE = "beside"
@@ -87,6 +96,12 @@ def loop_seconds(pid: int) -> float:
     return int(Path(f"/proc/{pid}/task/{pid}/schedstat").read_text().split()[0]) / 1e9
 
 
+def pids_of_machine(machine: ServerProcess) -> list[int]:
+    """The processes that are nodes."""
+    assert machine.process is not None
+    return list(processes(machine).values()) or [machine.process.pid]
+
+
 class LongJobs(Workload):
     """A table of `size` megabytes. The soak starts no node, because the steps need different data directories."""
 
@@ -101,6 +116,7 @@ class LongJobs(Workload):
         self.node = self.cluster.nodes[0] = ServerProcess(self._folder, settings=soak.variables)
         limit_memory(self.node, MEMORY, self.run.stack)
         self.cluster.folder = self._folder / "joining"
+        self.cluster.patience_seconds = STEP_SECONDS_MAX
         self.cluster.settings["SHARDFORGE_CLUSTER_MEMORY"] = f"{MEMORY // MB}MB"
         self._client_database: str | None = None
         self._event_rows = 0
@@ -151,10 +167,7 @@ class LongJobs(Workload):
             visits = self.notes.visits
             while self.notes.visits < visits + 20:
                 time.sleep(PAUSE_SECONDS)
-        self._command_seconds += self._nodes_seconds()  # they leave the sum with their process
-        self.node.kill()
-        self.node.start()
-        assert self._ask("SELECT sum(visits) FROM accounts") == (self.notes.visits,), "updates are lost"
+        self._kill_and_start(self.node)
 
     def backup(self) -> None:
         self._command("backup", "create", self._folder / "backups")
@@ -179,22 +192,51 @@ class LongJobs(Workload):
         assert least <= visits <= most, f"{visits} updates are restored, of {least} to {most}"
 
     def compare(self) -> None:
-        assert str(self._ask(DIGEST)) == self.notes.digest, "the restored rows differ"
+        assert str(self._ask(DIGEST)) == self.notes.digest, "the rows differ"
 
     def load_third(self) -> None:
         self.load(self.rows // 3)
+        self.column()
+        self.scan()
 
     def join(self) -> None:
-        self.cluster.add()
-        self.cluster.add()
-        while any(len(shard["voters"]) < 3 for shard in self.cluster.status()["shards"]):
-            time.sleep(REST_SECONDS)
-
-    def verify(self) -> None:
         while len(self.cluster.nodes) < 3:
             self.cluster.add()
-        self.cluster.settle()
+        self._whole_shards()
+
+    def split(self) -> None:
+        largest = max(self._whole_shards(), key=lambda shard: shard["bytes"])
+        self._command("shard", "split", "--shard", largest["id"])
+
+    def move(self) -> None:
+        """Each of three machines has every shard, so a replica can only move between the processes of one."""
+        shard, nodes = self._whole_shards()[-1], self.cluster.status()["nodes"]
+        machines = {node["id"]: node["machine"] for node in nodes}
+        [target, *_] = (node for node in machines if node not in shard["voters"])
+        [source] = (node for node in shard["voters"] if machines[node] == machines[target])
+        self._command("shard", "move", "--shard", shard["id"], "--from", source, "--to", target)
+
+    def repair(self) -> None:
+        """A check of the replicas finds the damage. The machine is killed when it has begun to replace its copy."""
+        shard, machine = self._whole_shards()[-1]["id"], self.cluster.nodes[1]
+        [folder] = (found.parents[1] for found in machine.data.glob(f"**/shards/shard_{shard:03d}"))
+        before = put_aside(folder)
+        damage_data(self.cluster, folder, shard, partial(self._succeeds, "cluster", "verify"))
+        self.cluster.until(lambda _: put_aside(folder) > before)
+        self._kill_and_start(machine)
+        self._whole_shards()
+
+    def merge(self) -> None:
+        count = len(shards := self._whole_shards())
+        merge = partial(self._succeeds, "shard", "merge", "--shard", shards[-2]["id"])
+        with ThreadPoolExecutor(1) as pool:
+            wait([pool.submit(merge)], MERGING_SECONDS)
+            self._kill_and_start(self.cluster.nodes[2])
+        assert any(len(self._whole_shards()) < count or merge() for _ in range(MERGES_MAX)), "the shards stay two"
+
+    def verify(self) -> None:
         self._command("cluster", "verify")
+        self.compare()
 
     # ---- what they share -------------------------------------------------------------------------
 
@@ -203,11 +245,30 @@ class LongJobs(Workload):
             cursor = connection.execute(statement)
             return cursor.fetchone() if cursor.description else None
 
+    def _whole_shards(self) -> list[dict[str, Any]]:
+        """Return the data shards in key order, once each shard has three sound voters."""
+
+        def is_whole(status: dict[str, Any]) -> bool:
+            return all(len(shard["voters"]) == 3 and shard["replicated"] for shard in status["shards"])
+
+        return data_shards(self.cluster.until(is_whole))
+
+    def _kill_and_start(self, machine: ServerProcess) -> None:
+        pids = pids_of_machine(machine)
+        self._command_seconds += sum(map(processor_seconds, pids))  # they leave the sum with their processes
+        machine.kill()
+        until(lambda: not any(map(runs, pids)))
+        machine.start()
+
     def _command(self, *words: object) -> None:
+        assert self._succeeds(*words), words
+
+    def _succeeds(self, *words: object) -> bool:
         before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
         line = [sys.executable, "-m", "shardforge", *map(str, words), "--host", self.node.advertised]
-        subprocess.run(line, stdout=subprocess.DEVNULL, timeout=STEP_SECONDS_MAX, check=True)
+        ended = subprocess.run(line, stdout=subprocess.DEVNULL, timeout=STEP_SECONDS_MAX, check=False)
         self._command_seconds += sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before
+        return not ended.returncode
 
     def _nodes_seconds(self) -> float:
         return sum(map(processor_seconds, pids_of(self.cluster)))
@@ -216,18 +277,18 @@ class LongJobs(Workload):
         return psycopg.connect(self.node.dsn, dbname=self._client_database, autocommit=True)
 
     def _visit(self, over: threading.Event) -> None:
-        """Read and update rows by key. A wait is measured in the processor time of the thread that runs SQL."""
-        draw, [pid, *_] = random.Random(self.notes.visits), pids_of(self.cluster)
+        """Read and update rows by key. A wait is measured in the processor time of the threads that run SQL."""
+        draw, pids = random.Random(self.notes.visits), pids_of_machine(self.node)
         statements = ["SELECT * FROM accounts WHERE id = %s", "UPDATE accounts SET visits = visits + 1 WHERE id = %s"]
         others = ["SELECT * FROM events WHERE id = %s", "UPDATE events SET seen = seen + 1 WHERE id = %s"]
         with self._connect_client() as connection:
             while not over.wait(PAUSE_SECONDS):
                 for statement in statements + others * bool(self._event_rows):
-                    before = loop_seconds(pid)
+                    before = {pid: loop_seconds(pid) for pid in pids}
                     connection.execute(
                         statement, [draw.randrange(self._event_rows if statement in others else ACCOUNTS)]
                     )
-                    self._longest_wait = max(self._longest_wait, loop_seconds(pid) - before)
+                    self._longest_wait = max(self._longest_wait, *(loop_seconds(pid) - before[pid] for pid in pids))
                     self.notes.visits += statement == statements[1]
 
     @contextmanager
@@ -245,7 +306,7 @@ class LongJobs(Workload):
         for _ in range(int(REST_SECONDS_MAX / REST_SECONDS)):
             before = self._nodes_seconds()
             time.sleep(REST_SECONDS)
-            if self._nodes_seconds() - before <= REST_SECONDS * REST_SHARE:
+            if self._nodes_seconds() - before <= REST_SECONDS * REST_SHARE * len(self.cluster.nodes):
                 return
 
     def _prepare(self, name: str) -> None:
@@ -256,6 +317,8 @@ class LongJobs(Workload):
                 shutil.rmtree(folder, ignore_errors=True)
         if self.node.process is None:
             self.node.start()
+        if name in ON_THREE:
+            self.join()
         self._client_database = BESIDE if name == "restore" else None
         if name == "restore":
             self._ask(f"CREATE DATABASE {BESIDE}")
@@ -264,7 +327,7 @@ class LongJobs(Workload):
                 connection.execute("CREATE TABLE accounts (id int PRIMARY KEY, visits int NOT NULL DEFAULT 0)")
                 connection.execute(f"INSERT INTO accounts SELECT generate_series(0, {ACCOUNTS - 1})")
             self.notes.visits = 0
-        self._event_rows = 0 if name in EMPTY_STARTS else self.rows // 3 if name in ("join", "verify") else self.rows
+        self._event_rows = 0 if name in EMPTY_STARTS else self.rows // 3 if name in ("join", *ON_THREE) else self.rows
         self._command_seconds = self._longest_wait = 0.0
 
     def _work(self, name: str) -> None:
@@ -272,6 +335,8 @@ class LongJobs(Workload):
             if name != "kill":  # it has a client of its own
                 stack.enter_context(self._client())
             getattr(self, name)()
+        if name in ("kill", *ON_THREE):
+            assert self._ask("SELECT sum(visits) FROM accounts") == (self.notes.visits,), "updates are lost"
         self._rest()
 
     def _measure(self, name: str) -> None:
