@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from shardforge.encoding.accounts import NOBODY, account_of
+from shardforge.encoding.accounts import account_of
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.storage.batches import Versions
 
@@ -148,7 +148,7 @@ class NewestCache:
 
     def forget_account(self, account: bytes) -> None:
         """Drop the keys of an index that was emptied. It would take too long to find them, so all others go too."""
-        if account != NOBODY and (account in self.young_accounts or account in self.old_accounts):
+        if account in self.young_accounts or account in self.old_accounts:
             self.clear()
 
     def share_with(self, other: NewestCache) -> None:

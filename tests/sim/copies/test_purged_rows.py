@@ -37,3 +37,14 @@ async def a_table_is_dropped(s: Stage, node: int, rows: int) -> None:
 @pytest.mark.parametrize("node", [1, 2, 4, 5], ids=["leader", "follower", "leader's mirror", "follower's mirror"])
 def test_purged_rows_are_in_no_cache_and_no_mirror(node: int, rows: int) -> None:
     play(partial(a_table_is_dropped, node=node, rows=rows))
+
+
+def test_a_split_amid_a_table_empties_no_cache() -> None:
+    async def scene(s: Stage) -> None:
+        await s.writer.run(*[f"SELECT n FROM t WHERE id = {key}" for key in (1, 2, 3)])
+        first, middle, last = (await stored_keys(s, 1))[0]
+        child = await s.cluster.split(1, middle)
+        assert s.cluster[1].host.find(1).machine.cache.get(first)
+        assert s.cluster[1].host.find(child).machine.cache.get(last)
+
+    play(scene)

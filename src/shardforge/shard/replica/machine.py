@@ -16,7 +16,6 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from shardforge import limits
-from shardforge.encoding.accounts import account_of
 from shardforge.errors import StorageError
 from shardforge.ids import Bounds, NodeId, ShardId
 from shardforge.raft.messages import Entry, EntryKind
@@ -352,8 +351,8 @@ class StateMachine:
             self.cache.wrote(versions, adds=not application.is_bulk)
         if application.purged:  # a standby's comparison may bring a dropped table's number back
             self.cache.forget(application.purged)
-        for start, _ in application.cleared:
-            self.cache.forget_account(account_of(start, 1))
+        for account in application.purged_accounts:
+            self.cache.forget_account(account)
         for key, target in application.assembled:
             self.cache.forget((key,))
             self.engine.end_ahead(target)

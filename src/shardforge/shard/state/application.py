@@ -19,6 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from shardforge import limits
+from shardforge.encoding.accounts import account_of
 from shardforge.ids import INFINITY, Timestamp, TxnId
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
@@ -139,6 +140,8 @@ class Application:
         """The spans of the engine to empty before the batch is written. Emptying them again changes nothing."""
         self.purged: list[bytes] = []
         """The user keys whose versions the batch removes, all of them."""
+        self.purged_accounts: list[bytes] = []
+        """The indexes whose versions are among the `cleared` spans."""
         self.files: list[Ingest] = []
         """The files to link into the engine before the batch is written. Linking them again changes nothing."""
         self.has_pieces = False
@@ -364,6 +367,7 @@ class Application:
         keys = self._reader.few_keys(spans, CLEARED_KEYS_MAX)
         if keys is None:
             self.cleared += spans
+            self.purged_accounts += [account_of(start) for start, _ in command.spans]
         elif keys:
             self.batch[:0] = [(key, None) for key in keys]  # before the entry's writes, as `cleared` is
             self.removed.append(keys)
