@@ -154,6 +154,7 @@ class _Scales:
         self._machines: dict[NodeId, list[NodeId]] = {}
         for node in self._held:
             self._machines.setdefault(view.machine_of(node), []).append(node)
+        self._machine_surplus = {first: sum(map(self._surplus, nodes)) for first, nodes in self._machines.items()}
         self._has_siblings = len(self._machines) < len(self._held)
         self._machine_band = max(balance.threshold * total / len(self._machines), float(balance.slack_bytes))
         self._known_legal: dict[tuple[ConfState, NodeId, NodeId], bool] = {}
@@ -180,13 +181,15 @@ class _Scales:
 
     def next_move_for_machines(self) -> Move | None:
         """The next move that brings machines into their band, which counts as made from then on."""
-        if not self._has_siblings:
+        if not self._has_siblings or self._view.up - self._view.ready:  # a silent process's bytes are not counted
             return None
-        machines = sorted(self._machines, key=lambda first: (self._machine_surplus(first), first))
+        band, surplus = self._machine_band, self._machine_surplus
+        machines = sorted(surplus, key=lambda first: (surplus[first], first))
+        targets = [first for first in machines if not self._view.roomless.issuperset(self._machines[first])]
         for source in reversed(machines):
-            for target in machines:
-                gap = self._machine_surplus(source) - self._machine_surplus(target)
-                if gap <= self._machine_band:
+            for target in targets[: TARGETS_EACH * self._view.factor]:
+                gap = surplus[source] - surplus[target]
+                if gap <= band or max(surplus[source], -surplus[target]) <= band:
                     break
                 if found := self._fitting_machines(source, target, gap):
                     return self._make(*found)
@@ -204,14 +207,12 @@ class _Scales:
                         return shard, giver, taker
         return None
 
-    def _machine_surplus(self, node: NodeId) -> float:
-        return sum(map(self._surplus, self._machines[self._view.machine_of(node)]))
-
     def _relief(self, source: NodeId, target: NodeId, size: int) -> int:
         """By how many bytes a move brings the machines of two nodes nearer to their band."""
-        if not self._has_siblings or self._view.machine_of(source) == self._view.machine_of(target):
+        giver, taker = self._view.machine_of(source), self._view.machine_of(target)
+        if not self._has_siblings or giver == taker:
             return 0
-        gives, gets = self._machine_surplus(source), self._machine_surplus(target)
+        gives, gets = self._machine_surplus[giver], self._machine_surplus[taker]
 
         def outside(*surpluses: float) -> float:
             return sum(max(0.0, abs(surplus) - self._machine_band) for surplus in surpluses)
@@ -276,6 +277,8 @@ class _Scales:
     def _make(self, shard: ShardState, source: NodeId, target: NodeId) -> Move:
         self._held[source] -= shard.size_bytes
         self._held[target] += shard.size_bytes
+        self._machine_surplus[self._view.machine_of(source)] -= shard.size_bytes
+        self._machine_surplus[self._view.machine_of(target)] += shard.size_bytes
         assert self._shards is not None, "the shard was found there"
         for voter in shard.members.voters:
             self._shards[NodeId(voter)].remove(shard)

@@ -6,6 +6,7 @@ One limit serves the whole cluster. A limit for each shard would change with its
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -19,6 +20,7 @@ DISK_PARTS: Final = 4
 """A repair needs room for a second copy of the shard, beside its compactions."""
 SHARE_PARTS: Final = 3
 """A machine's share of the bytes has at least this many shards, so that moves can bring it near that share."""
+REMEMBERED_SECONDS: Final = 7 * 86_400
 
 
 def size_limit(view: View, shards: Sequence[ShardState], configured: int, disks: Mapping[NodeId, int]) -> int:
@@ -29,3 +31,21 @@ def size_limit(view: View, shards: Sequence[ShardState], configured: int, disks:
     if data and machines > (copies := view.copies_wanted(data[0])):
         bounds.append(sum(shard.size_bytes for shard in data) * copies // machines // SHARE_PARTS)
     return min([configured, *(max(bound, FLOOR_BYTES) for bound in bounds)])
+
+
+class LowestLimit:
+    """Merges go by the lowest limit of a week. Else a table that comes and goes would merge and split the others."""
+
+    def __init__(self) -> None:
+        self._lows: deque[tuple[float, int]] = deque()
+        """Times and limits, which both rise."""
+
+    def after(self, limit: int, now: float) -> int:
+        """Note the present limit, and return the lowest one."""
+        lows = self._lows
+        while lows and lows[-1][1] >= limit:
+            lows.pop()
+        lows.append((now, limit))
+        while lows[0][0] < now - REMEMBERED_SECONDS:
+            lows.popleft()
+        return lows[0][1]

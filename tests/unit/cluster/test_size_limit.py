@@ -7,23 +7,28 @@ from random import Random
 
 import pytest
 
+from shardforge.cluster import rebalance
 from shardforge.cluster.liveness import Sight
 from shardforge.cluster.members import Member
 from shardforge.cluster.placement import ShardState, View
-from shardforge.cluster.rebalance import Balance, byte_moves, will_hold
-from shardforge.cluster.size_limit import size_limit
+from shardforge.cluster.rebalance import Balance, byte_moves, movable, will_hold
+from shardforge.cluster.size_limit import LowestLimit, size_limit
 from shardforge.ids import NodeId, ShardId
 from shardforge.raft.messages import ConfState
 
 GB = 1 << 30
 
 
-def view(machines: int, processes: int = 1, down: frozenset[int] = frozenset()) -> View:
-    members = [
+def members_of(machines: int, processes: int) -> list[Member]:
+    return [
         Member(NodeId(100 * machine + process), "", machine=NodeId(100 * machine) if process else None)
         for machine in range(1, machines + 1)
         for process in range(processes)
     ]
+
+
+def view(machines: int, processes: int = 1, down: frozenset[int] = frozenset()) -> View:
+    members = members_of(machines, processes)
     return View(members, Sight(frozenset(one.id for one in members) - down, down, down), 3)
 
 
@@ -88,3 +93,23 @@ def test_machines_that_join_get_their_share_of_a_few_large_shards(machines: int,
         due = 3 * sum(sizes) / machines
         assert len(sizes) <= 2 * machines + 3
         assert all(0.65 * due < held[machine] < 1.35 * due for machine in range(1, machines + 1)), (held, due)
+
+
+def test_a_process_that_starts_again_moves_nothing() -> None:
+    shards = settled(view(4, 8), shards_of([12 * GB] * 4, 7))
+    for silent in view(4, 8).able:
+        seen = View(members_of(4, 8), Sight(view(4, 8).able - {silent}, frozenset(), frozenset()), 3)
+        assert not byte_moves(seen, movable(seen, shards, ()), will_hold(shards, {}, seen.able), Balance(0.2), 4)
+
+
+def test_machines_within_their_band_cost_no_search(monkeypatch: pytest.MonkeyPatch) -> None:
+    seen = view(4, 2)
+    monkeypatch.setattr(rebalance._Scales, "_fitting_machines", None)
+    held = {node: (112 if node < 300 else 88) * GB for node in seen.able}
+    assert not byte_moves(seen, shards_of([GB]), held, Balance(0.2), 4)
+
+
+def test_shards_merge_by_the_lowest_limit_of_the_last_week() -> None:
+    lowest = LowestLimit()
+    assert [lowest.after(limit, day * 86400) for day, limit in enumerate([5, 3, 20, 4, 20])] == [5, 3, 3, 3, 3]
+    assert [lowest.after(20, day * 86400) for day in (9, 11)] == [4, 20]

@@ -88,7 +88,7 @@ class ShardMerger:
             return None
         busy = controller.history.moving() | {one.id for one in shards if one.occupied or not view.is_fully_placed(one)}
         free = {node: space.free for node, space in self.disks().items()}
-        limits = Limits(controller.splitting.size_limit(), config.max_shard_load, free)
+        limits = Limits(controller.splitting.merging_limit(), config.max_shard_load, free)
         found = small_neighbours(view, shards, limits, busy, sticky_of(controller.map.rows.values()))
         epochs = {shard.id: shard.epoch for shard in known}
         pairs = [(left, epochs[left], right, epochs[right]) for left, right in found]

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from shardforge.cluster.goal import nodes_of
 from shardforge.cluster.placement import ShardState
-from shardforge.cluster.size_limit import size_limit
+from shardforge.cluster.size_limit import LowestLimit, size_limit
 from shardforge.cluster.splitpoint import before_filling
 from shardforge.cluster.work import is_beyond, overloaded
 from shardforge.errors import ConsensusError, DatabaseError, QueryError
@@ -47,6 +47,7 @@ FIRST_BUSY_TICKS = 15
 """A cluster's only shard waits for this many: a burst is not worth commits over several shards from then on."""
 AHEAD_AGAIN_SECONDS = 60.0
 """How long a restore goes on without such cuts after one has failed. Each attempt may hold it up for seconds."""
+_ANY_SIZE = 1 << 60
 
 ANNOUNCE = Method("shard.announce", list[tuple[bytes, int]], NOTHING, CUT.seconds)
 """Rows are about to come. See `before_filling`."""
@@ -69,6 +70,7 @@ class ShardSplitter:
         self._futile: dict[ShardId, int] = {}
         """The sizes at which shards were surveyed in vain: one row is all that they hold, or most was removed."""
         self._ahead_not_before = 0.0
+        self._limits, self._lowest_limit = LowestLimit(), _ANY_SIZE
 
     @property
     def shards(self) -> list[ShardId]:
@@ -88,8 +90,8 @@ class ShardSplitter:
         """Split the shards that are too large or too busy."""
         now = self._controller.now()
         self._rests = {shard: until for shard, until in self._rests.items() if until > now}
-        while large := self._first_too_large():
-            await self._try(large.state.id, self._by_size(large.state))
+        while large := self._first_too_large(limit := self._size_limit()):
+            await self._try(large.state.id, self._by_size(large.state, limit))
         shards = [sight.state for sight in self._controller.shards()]
         for busy in self._too_busy(shards):
             is_ordered = is_beyond(busy, shards, self._controller.config.sharding.max_shard_load)
@@ -102,16 +104,21 @@ class ShardSplitter:
             self._rests[shard] = self._controller.now() + AGAIN_SECONDS
             log.info("shard %d is not split now: %s", shard, error)
 
-    def size_limit(self) -> int:
+    def _size_limit(self) -> int:
         """The bytes above which a shard is split."""
         controller = self._controller
         shards = [sight.state for sight in controller.shards()]
         disks = {node: space.total for node, space in controller.merging.disks().items()}
-        every = shards if len(shards) == len(self._map.shards) else []
-        return size_limit(controller.view(), every, controller.config.sharding.max_shard_size, disks)
+        every = shards if self._map.whole and len(shards) == len(self._map.shards) else []
+        limit = size_limit(controller.view(), every, _ANY_SIZE, disks)
+        self._lowest_limit = self._limits.after(limit, controller.now())
+        return min(limit, controller.config.sharding.max_shard_size)
 
-    def _first_too_large(self) -> ShardSight | None:
-        limit = self.size_limit()
+    def merging_limit(self) -> int:
+        """The bytes that a merged shard must stay far below. A higher configured size counts at once."""
+        return min(self._size_limit(), self._lowest_limit)
+
+    def _first_too_large(self, limit: int) -> ShardSight | None:
         return next((sight for sight in self._controller.shards() if self._too_large(sight, limit)), None)
 
     def _too_large(self, sight: ShardSight, limit: int) -> bool:
@@ -139,9 +146,9 @@ class ShardSplitter:
         waiting = {*self._rests, *self._controller.history.under_way, *filter(self._map.is_merging, self._busy)}
         return [one for one in found if self._busy[one.id] >= ticks and not one.occupied and one.id not in waiting]
 
-    async def _by_size(self, shard: ShardState) -> None:
+    async def _by_size(self, shard: ShardState, limit: int) -> None:
         balance = await self._map.ask(shard.id, SURVEY, shard.id)
-        if balance.total <= self.size_limit() / 2 or not balance.at:
+        if balance.total <= limit / 2 or not balance.at:
             self._futile[shard.id] = shard.size_bytes
             return
         self._futile.pop(shard.id, None)
@@ -165,7 +172,7 @@ class ShardSplitter:
         shard = next((one for one in self._map.shards if one.span.start <= first < one.span.end), None)
         if shard is None or shard.id == META_SHARD or self._controller.now() < self._ahead_not_before:
             return
-        at = before_filling(marks, *shard.span.bounds, self.size_limit())
+        at = before_filling(marks, *shard.span.bounds, self._size_limit())
         try:
             if at is not None and not self._map.is_merging(shard.id):
                 await self._split(shard.id, at)
