@@ -26,7 +26,6 @@ from shardforge.shard.client.client import Shard
 from shardforge.sql.bulk.choice import Chooser
 from shardforge.sql.bulk.messages import Packed, PagesRequest, Renumbered, RestoreRequest
 from shardforge.sql.bulk.restored_pages import Marks, new_marks, new_rows, size_of
-from shardforge.sql.bulk.sources import linked
 from shardforge.sql.bulk.workers import Work, Workers
 from shardforge.sql.stored.copied_pairs import Keys
 from shardforge.storage.engine import Pair
@@ -157,7 +156,7 @@ class FilePages:
     async def _give_copy(self, work: Work, shard: Shard, wanted: Wanted, place: Place) -> bool:
         path, end = work.folder / "copy", Place(shard.descriptor.span.end)
         try:
-            if not await linked(shard, (), wanted.until, work, path):
+            if not await self._coordinator.copies.checkpoints.make(shard, (), wanted.until, path):
                 return False
         except MovedError:
             return False

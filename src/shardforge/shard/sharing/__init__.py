@@ -6,6 +6,7 @@
     commit_ends     waits on a busy leader's board for the commits that hide a key
     mirrors         opens the replicas of other processes, and closes those that do not pay
     loans           the owner's side: it posts a replica's writes, pending commits and lease
+    checkpoints     links to a replica's files, which a bulk worker reads
     rounds          one question for all who have come before it leaves
     machine         the other processes, as this one sees them
 

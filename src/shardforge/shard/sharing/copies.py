@@ -16,6 +16,7 @@ from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.reads import read_index
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.oracle.authority import Authority, ControllerState
+from shardforge.shard.sharing.checkpoints import Checkpoints
 from shardforge.shard.sharing.commit_ends import CommitEnds
 from shardforge.shard.sharing.loans import Loans
 from shardforge.shard.sharing.mirrors import Mirroring, Mirrors
@@ -43,6 +44,7 @@ class Copies:
         self._snapshots = SnapshotSource(client, oracle, clock, machine)
         self._indexes = ReadIndexes(client, oracle, calls, clock, tasks)
         self._commit_ends = CommitEnds(clock, tasks)
+        self.checkpoints = Checkpoints(client, calls, leaders.blocking, machine)
         self._mirrors: Mirrors | None = None
         self._loans: Loans | None = None
         if mirroring is not None:

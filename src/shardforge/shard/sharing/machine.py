@@ -7,6 +7,8 @@ from typing import Final, TypeAlias
 
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import MachineMemory
+from shardforge.shard.calls.stored import Describe
+from shardforge.shard.client.client import Shard
 from shardforge.shard.copies.boards import Page
 from shardforge.storage.engine import MirrorEngine
 
@@ -38,3 +40,11 @@ class Machine:
     def others_asked_ns(self) -> int:
         """Return when another process has last asked for a snapshot."""
         return max([page.asked_ns for page in self.pages if page is not self.own], default=0)
+
+
+async def owner_of(machine: Machine, shard: Shard) -> NodeId | None:
+    """Return the process of a machine that has a replica of a shard, and best its leader."""
+    if machine.page_of(shard.node) is not None:
+        return shard.node
+    members = (await shard.ask(Describe())).members
+    return next((NodeId(one) for one in (*members.voters, *members.learners) if machine.page_of(one)), None)

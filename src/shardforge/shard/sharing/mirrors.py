@@ -15,12 +15,11 @@ from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import Calls
 from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.waiting import Tasks
-from shardforge.shard.calls.stored import Describe
 from shardforge.shard.client.client import Shard, ShardClient
 from shardforge.shard.copies.mirror import LeaderMirror, Mirror
 from shardforge.shard.oracle.client import Oracle
 from shardforge.shard.sharing.loans import KEEP, LEND
-from shardforge.shard.sharing.machine import Machine, OpenMirror
+from shardforge.shard.sharing.machine import Machine, OpenMirror, owner_of
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import NewestCache
 
@@ -100,7 +99,7 @@ class Mirrors:
     async def _attend(self, shard: Shard) -> None:
         is_wanted = True
         try:
-            owner = await self._owner_of(shard)
+            owner = await owner_of(self._with.machine, shard)
             is_wanted = owner is not None and await self._keep(shard, await self._open(shard, owner))
         except (DatabaseError, OSError) as error:
             log.debug("shard %d has no mirror here: %s", shard.id, error)
@@ -115,14 +114,6 @@ class Mirrors:
     def _longer_pause(self, shard: ShardId) -> float:
         pause = self._pauses[shard] = PAUSES.after(self._pauses.get(shard, 0.0)) or PAUSES.first
         return pause
-
-    async def _owner_of(self, shard: Shard) -> NodeId | None:
-        """Return the process of this machine that has a replica of a shard, and best its leader."""
-        machine = self._with.machine
-        if machine.page_of(shard.node) is not None:
-            return shard.node
-        members = (await shard.ask(Describe())).members
-        return next((NodeId(one) for one in (*members.voters, *members.learners) if machine.page_of(one)), None)
 
     async def _open(self, shard: Shard, owner: NodeId) -> Mirror:
         """Borrow a replica, and open its engine. Raises DatabaseError."""

@@ -1,6 +1,6 @@
 """The node's side of a job that reads stored rows: it gives the worker a copy of each shard's part.
 
-A copy of a replica on this node, leader or follower, costs no more than some links. The versions in any other shard
+A copy of a replica on this machine, leader or follower, costs only some links. The versions in any other shard
 are fetched from its leader in pages, into a file. The caller keeps the versions of its timestamp meanwhile.
 """
 
@@ -15,13 +15,11 @@ from typing import Final
 import msgspec
 
 from shardforge import limits
-from shardforge.encoding.accounts import account_of
 from shardforge.errors import StorageError
 from shardforge.ids import INFINITY, Bounds, Timestamp
 from shardforge.shard.calls.messages import MovedError
 from shardforge.shard.calls.reads import Close
 from shardforge.shard.calls.stored import Portion, ReadPortion
-from shardforge.shard.client.client import Shard
 from shardforge.sql.bulk.amounts import amount_in, by_shard
 from shardforge.sql.bulk.messages import PAGE_HEAD_BYTES, ShardCopy
 from shardforge.sql.bulk.workers import Work
@@ -57,7 +55,7 @@ async def engine_copies(
     """Copies of a table's rows in ascending spans, with every commit on the table up to a timestamp that was allocated.
 
     With an `index`, they are copies of its entries.
-    They end before the spans do once `fetch_bytes` have come from other nodes. Raises: 57P03, StorageError.
+    They end before the spans do once `fetch_bytes` have come from other machines. Raises: 57P03, StorageError.
     """
     # Who reads a span of an engine also finds the row before it, so a commit on that one counts as well.
     rows = IndexSpace(table, index or table.indexes[0]).whole()
@@ -66,7 +64,7 @@ async def engine_copies(
         shard, parts = next(iter(by_shard(coordinator, spans).items()))
         path, end = work.new_path("copy"), parts[-1][1]
         with suppress(MovedError):
-            if not await linked(shard, rows, timestamp, work, path):
+            if not await coordinator.copies.checkpoints.make(shard, rows, timestamp, path):
                 await shard.ask(Close(timestamp, wait=True, spans=rows))
                 path = work.new_path("pages")
                 end, fetch_bytes = await _fetch(coordinator, parts, work, path, fetch_bytes)
@@ -78,29 +76,6 @@ async def engine_copies(
 def spans_from(spans: Sequence[Bounds], key: bytes) -> list[Bounds]:
     """The part of the spans from a key on."""
     return [(max(start, key), end) for start, end in spans if key < end]
-
-
-async def linked(shard: Shard, rows: Sequence[Bounds], timestamp: Timestamp, work: Work, folder: Path) -> bool:
-    """Copy this node's replica of a shard; false if there is none that has all rows.
-
-    `rows` are the spans of one index, and only they are sure to be current. Without spans, everything is.
-    """
-    replica = await shard.copy_at(timestamp, rows)
-    if replica is None or replica.damage is not None:
-        return False
-    engine = replica.machine.engine
-
-    def is_unchanged() -> bool:  # one that was split, replaced or removed meanwhile has let go of rows
-        return (
-            replica.is_whole and replica.machine.engine is engine and replica.descriptor.epoch == shard.descriptor.epoch
-        )
-
-    try:
-        await work.blocking.run(partial(engine.checkpoint, folder, {account_of(start) for start, _ in rows}))
-    except StorageError:
-        if is_unchanged():
-            raise
-    return is_unchanged()
 
 
 async def _fetch(
