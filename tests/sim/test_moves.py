@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shardforge.cluster import splitpoint
+from shardforge.cluster import forecast
 from shardforge.ids import ShardId
 from shardforge.node import parts
 from shardforge.node.controller.splits import ShardSplitter
@@ -38,7 +38,8 @@ def test_a_shard_moves_under_every_fault() -> None:
 @pytest.mark.slow
 def test_shards_that_are_asked_much_are_split(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "SHARD_LOAD_MAX", 4)
-    monkeypatch.setattr(splitpoint, "SAMPLE_MIN", 12)
+    monkeypatch.setattr(forecast, "KEYS_MIN", 12)
+    monkeypatch.setattr(forecast, "GAIN_MIN", 1.01)
     cut: list[ShardId] = []
 
     async def counted(watch: ShardSplitter, *of: Any, **how: Any) -> ShardId:
