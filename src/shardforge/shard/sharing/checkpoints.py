@@ -1,7 +1,6 @@
 """Gives a worker links to the files of a replica on this machine, whichever process owns it.
 
 Fetching a table's versions from the leader instead costs ten times as much, and as much disk as the table.
-The processes of a machine run one release, so the call needs no cluster version.
 """
 
 from __future__ import annotations
@@ -25,6 +24,7 @@ from shardforge.shard.client.client import Shard, ShardClient
 from shardforge.shard.sharing.machine import Machine, owner_of
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage.files import failure
+from shardforge.versions import ClusterVersion
 
 
 class Wanted(msgspec.Struct, frozen=True, array_like=True):
@@ -36,7 +36,7 @@ class Wanted(msgspec.Struct, frozen=True, array_like=True):
     folder: str
 
 
-LINK: Final = Method("copies.link", Wanted, bool, 30.0)
+LINK: Final = Method("copies.link", Wanted, bool, 30.0, ClusterVersion.V0_6)
 
 log = logging.getLogger("shardforge.shard")
 
@@ -60,7 +60,7 @@ class Checkpoints:
         """
         if self._machine is None or self._client.host.find(shard.id) is not None:
             return await self._own(shard, rows, timestamp, folder)
-        if (owner := await owner_of(self._machine, shard)) is None:
+        if not self._client.host.gate.allows(LINK.since) or (owner := await owner_of(self._machine, shard)) is None:
             return False
         wanted = Wanted(shard.descriptor, list(rows), timestamp, str(folder))
         try:
