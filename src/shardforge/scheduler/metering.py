@@ -66,15 +66,21 @@ class Meter:
         """The bytes that threads are about to take for statements."""
         self._least = sys.maxsize
         """The least memory of the process since statements are watched."""
+        self._stays_beyond = False
+        """Whether the process is beyond its limit though nothing is left to free, such as by its catalog."""
 
     def room(self) -> int:
         """Measure the bytes that watched statements may still take, and report them to the budget."""
         limit, resident = self.budget.limit, self.resident()
         self._least = min(self._least, resident)
-        # A process that is beyond its limit without them, such as by its catalog, still gives them their least part.
-        ceiling = self._least + limit // LEAST_PART if self._least > limit else limit - limit // MARGIN_PART
+        self._stays_beyond &= resident > limit
+        ceiling = self._least + limit // LEAST_PART if self._stays_beyond else limit - limit // MARGIN_PART
         self.budget.measured_room = ceiling - resident - self.promised
         return self.budget.measured_room
+
+    def settle(self) -> None:
+        """No more memory comes back. A process that is beyond its limit still gives statements their least part."""
+        self._stays_beyond = self._least > self.budget.limit
 
     def forget(self, statement: _Metered[Any]) -> None:
         """A watched statement has ended."""
@@ -176,7 +182,8 @@ class _Metered(Generic[T]):
                 return True
             polls = 0 if room > best + STEP_BYTES or self is not max(meter.watched, key=_need) else polls + 1
             best = max(best, room)
-        return False
+        meter.settle()
+        return meter.room() >= self.wanted
 
 
 def _need(statement: _Metered[Any]) -> int:

@@ -92,6 +92,13 @@ async def test_statements_get_an_eighth_where_others_have_passed_the_limit(proce
     assert [await process.statement(18), await process.statement(25)] == ["done", "53200"]
 
 
+async def test_memory_that_can_be_freed_does_not_raise_the_limit(process, monkeypatch) -> None:
+    process.base = LIMIT_MB + 8
+    monkeypatch.setattr(metering, "trim", lambda: setattr(process, "base", 20))
+    assert await process.statement(15) == "done"
+    assert process.peak <= LIMIT_MB + 8 + 6  # a small statement is never held up
+
+
 async def test_a_statement_that_waits_for_room_can_be_cancelled(process: Process) -> None:
     waiting = asyncio.create_task(process.statement(500))
     await process.reaches(150)
