@@ -22,7 +22,7 @@ from shardforge import unpatched
 from shardforge.errors import QueryError
 from shardforge.scheduler.budget import LEAST_PART, STEP_BYTES, WAIT_SECONDS, Budget
 from shardforge.scheduler.heap import trim
-from shardforge.scheduler.yielding import may_wait, wait_here
+from shardforge.scheduler.yielding import may_wait, takes_long, wait_here
 
 T = TypeVar("T")
 
@@ -222,8 +222,14 @@ def make_room(size: int, *, for_thread: bool = False) -> None:
     `for_thread`: they are taken during the statement's next wait, so the others must leave them free.
     """
     meter = _meter
-    statement = None if meter is None else meter.running
-    if meter is None or statement is None or not may_wait():
+    if meter is None:
+        return
+    takes_long()  # nothing measures a fast path
+    if not may_wait():
+        return
+    if meter.running is None:
+        wait_here(unpatched.sleep(0))  # a statement is metered from its first wait on
+    if (statement := meter.running) is None:
         return
     if for_thread:
         meter.watched.add(statement)

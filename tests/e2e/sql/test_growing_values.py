@@ -71,6 +71,7 @@ def assert_unharmed(node: ServerProcess) -> None:
 @pytest.mark.parametrize("statement", [*QUICK, *(pytest.param(one, marks=pytest.mark.slow) for one in OTHERS)])
 def test_a_value_beyond_the_limit_is_refused(node: ServerProcess, statement: str) -> None:
     assert state_of(node, statement) == "53200"
+    assert state_of(node, statement) == "53200"  # with a cached plan, it begins before it is metered
     assert_unharmed(node)
 
 

@@ -14,7 +14,8 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import metering, sliced
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.metering import Meter, RefusedError, metered
-from shardforge.scheduler.yielding import preemptible, run_preemptible
+from shardforge.scheduler.yielding import DeclinedError, preemptible, run_or_decline, run_preemptible
+from shardforge.server.begun import Begun
 from shardforge.sql.execute.spilling.accounts import Account, Allowance
 from shardforge.storage.spill import SpillSpace
 from shardforge.txn.transaction import Transaction
@@ -131,6 +132,18 @@ async def test_a_large_copy_is_refused_before_it_is_made(process: Process) -> No
     for make, pieces in ((sliced.joined, [bytes(MB)] * 11), (sliced.grown, ["x" * 4 * MB, "😀"])):
         with pytest.raises(QueryError, match="out of memory"):
             await metered(run_preemptible(make, pieces))
+
+
+async def test_a_fast_path_declines_a_large_value_because_nothing_measures_it(process: Process) -> None:
+    with pytest.raises(DeclinedError):
+        run_or_decline(metering.make_room, 10 * MB)
+
+
+async def test_a_statement_that_has_begun_before_it_is_metered_is_refused_too(process: Process) -> None:
+    begun = Begun(run_preemptible(metering.make_room, LIMIT_MB * MB))
+    assert not begun.ended
+    with pytest.raises(QueryError, match="out of memory"):
+        await metered(begun)
 
 
 async def test_an_operator_spills_before_it_is_refused_in_a_nearly_full_process(process: Process) -> None:
