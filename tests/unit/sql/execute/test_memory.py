@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import tracemalloc
 from dataclasses import replace
 from decimal import Decimal
@@ -146,3 +147,23 @@ async def test_a_sort_that_spills_draws_each_random_key_once(monkeypatch: pytest
         await run(session, "CREATE TABLE t AS SELECT generate_series(1, 2500) n")
         session.context().work_memory = 10_000
         assert len(set(await run(session, "SELECT n FROM t TABLESAMPLE system_rows(2400)"))) == 2400
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "WITH r AS MATERIALIZED (SELECT repeat('v', n * 1000000) v FROM generate_series(1, 4) n) TABLE r",
+        "WITH RECURSIVE r (v) AS (SELECT 'v' UNION ALL SELECT v || v FROM r WHERE length(v) < 4000000) TABLE r",
+    ],
+)
+async def test_the_rows_of_with_are_freed_without_the_collector(session, query: str) -> None:
+    statement = f"SELECT 1 FROM ({query}) q WHERE length(v) >= 4000000 LIMIT 1"
+    await run(session, statement)  # the first run imports modules
+    gc.disable()
+    tracemalloc.start()
+    try:
+        assert await run(session, statement) == [(1,)]
+        assert tracemalloc.get_traced_memory()[0] < MIB
+    finally:
+        tracemalloc.stop()
+        gc.enable()

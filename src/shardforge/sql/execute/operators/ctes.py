@@ -94,6 +94,7 @@ class CteRows:
     """The rows of one WITH query in one execution: computed once, as far as somebody reads them."""
 
     def __init__(self, cte: CteOperator, run: Run) -> None:
+        self._name = cte.name
         self._run = run
         self._memo = run.memo
         self._account = Account(run)
@@ -130,6 +131,8 @@ class CteRows:
         if self._source is not None:
             self._source.close()
         self._account.close()
+        if self._memo.get(self._name) is self:
+            del self._memo[self._name]  # in this cycle, its rows would wait for the garbage collector
 
 
 async def _next(source: Cursor, goal: int, run: Run, memo: dict[Any, Any]) -> list[Row] | None:
@@ -213,6 +216,7 @@ class _Recursion(Cursor):
             account.close()
         if self._seen is not None:
             self._seen.close()
+        self._memo = {}  # it refers to the rows that own this cursor
 
 
 class CteScan(Operator):
