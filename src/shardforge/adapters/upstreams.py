@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from importlib import import_module
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from shardforge import unpatched
 from shardforge.errors import NetworkError, QueryError
@@ -49,10 +49,20 @@ class LibpqUpstreams:
         import psycopg.conninfo
 
         whole = psycopg.conninfo.make_conninfo("", **chosen | {"replication": "database", "client_encoding": "UTF8"})
-        try:  # psycopg's timeouts need a task, which a statement is not
-            return LibpqUpstream(await asyncio.create_task(psycopg.AsyncConnection.connect(whole, autocommit=True)))  # noqa: TID251
+        # psycopg's timeouts need a task, which a statement is not.
+        opening = asyncio.create_task(psycopg.AsyncConnection.connect(whole, autocommit=True))  # noqa: TID251
+        try:
+            return LibpqUpstream(await opening)
+        except asyncio.CancelledError:
+            opening.add_done_callback(_close_unwanted)  # it may have succeeded just before
+            raise
         except psycopg.Error as error:
             raise NetworkError(f"could not connect to the publisher: {_line(error)}", "08006") from None
+
+
+def _close_unwanted(opening: asyncio.Task[AsyncConnection[Any]]) -> None:
+    if not opening.cancelled() and opening.exception() is None:
+        opening.result().pgconn.finish()
 
 
 def _line(error: object) -> str:
