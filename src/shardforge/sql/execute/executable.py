@@ -36,7 +36,7 @@ from shardforge.sql.execute.dml.triggers import BEGUN
 from shardforge.sql.execute.fastpath.onerow import OneRow
 from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.execute.fastpath.short_query import ShortQuery, short_query_of
-from shardforge.sql.execute.instrument import Counters
+from shardforge.sql.execute.instrument import Counted, Counters
 from shardforge.sql.execute.large import LargeQuery
 from shardforge.sql.execute.open_query import open_query
 from shardforge.sql.execute.operators.basic import Change, spooled
@@ -92,6 +92,7 @@ class Executable:
         if like is None and counters is None:
             self.compiled = with_stored_rows(plan.root, packed=packed)
         self.root = compiler.compile(self.compiled)
+        self._is_change = isinstance(self.root.inner if isinstance(self.root, Counted) else self.root, Change)
         self._precautions: Precautions = precautions_for(plan.root) if like is None else like[0]._precautions
         self.has_effects = compiler.has_effects()
         """Whether computing a row has side effects, so that it matters how many rows are taken."""
@@ -152,7 +153,7 @@ class Executable:
     ) -> Rows:
         """Run the statement to its end. A query stops after `max_rows` rows, unless that is 0."""
         self.check(params)
-        if isinstance(self.root, Change):
+        if self._is_change:
             return await self._change(context, params, planning)
         rows: list[Row] = []
         async with aclosing(self.stream(context, params, max_rows, planning)) as batches:
@@ -297,7 +298,7 @@ class Executable:
     async def _stream(
         self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning | None
     ) -> AsyncGenerator[list[Row], None]:
-        if isinstance(self.root, Change):
+        if self._is_change:
             changed = await self._change(context, params, planning)
             for batch in chunks(changed.rows):
                 yield batch

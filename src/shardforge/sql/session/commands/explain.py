@@ -74,12 +74,12 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
     inner = session.runner.with_partitions(inner, None if len(params) < len(whole.parameter_types) else values)
     if inner.steps is not None:
         lines = _explain_steps(session, inner)
+        if analyzes:
+            lines.append(await _timed(session, whole, params))
     elif inner.executable is None:
         lines = ["Utility Statement"]
     elif analyzes and (whole.kind == "createtableasstmt" or "intoClause" in whole.node.get("SelectStmt", ())):
-        begun_ns, lines = session.instance.clock.monotonic_ns(), inner.executable.plan.explain()
-        await session.runner.run(whole, params)
-        lines.append(_time_since(session, begun_ns))
+        lines = [*inner.executable.plan.explain(), await _timed(session, whole, params)]
     elif analyzes:
         lines = await _analyze(session, inner, values)
     elif is_unbound:
@@ -144,6 +144,13 @@ async def _analyze(session: SessionState, inner: Prepared, params: Sequence[Any]
     begun_ns = session.instance.clock.monotonic_ns()
     planning = Replanner(session, inner, executable) if session.stale is None else None
     return [*await executable.analyze(context, params, planning), _time_since(session, begun_ns)]
+
+
+async def _timed(session: SessionState, whole: Prepared, params: Sequence[Any]) -> str:
+    """Run a statement that is more than one plan, and whose nodes are therefore not counted."""
+    begun_ns = session.instance.clock.monotonic_ns()
+    await session.runner.run(whole, params)
+    return _time_since(session, begun_ns)
 
 
 def _time_since(session: SessionState, begun_ns: int) -> str:
