@@ -17,6 +17,8 @@ _UNREADABLE: Final = re.compile(
     r"(pread|read|reading).*(Input/output error|Structure needs cleaning|Bad message|No such file)", re.DOTALL
 )
 """How RocksDB says that a file of its own is gone, or that the disk does not give it back."""
+_FOLDERS: Final = re.compile(r"\S*/(?!output error)")
+"""The folders of a path, whose names may be any words."""
 _LIST: Final = re.compile(r"Corruption.*(MANIFEST|CURRENT)", re.DOTALL)
 """How it says that it cannot tell which files there are."""
 _CLOSING: Final = "Already mutably borrowed"
@@ -40,7 +42,8 @@ def failure(error: Exception, doing: str) -> StorageError:
     text = without_anchors(str(error))
     if isinstance(error, rocksdict.DbClosedError) or text == _CLOSING or is_cancelled(error):
         return EngineClosedError()
-    if "Corruption" in text or _UNREADABLE.search(text):
+    words = _FOLDERS.sub("", text)
+    if "Corruption" in words or _UNREADABLE.search(words):
         return DamageError(f"data is damaged: {text}")
     if "No space left" in text:
         return NoSpaceError("could not write data: No space left on device", detail=text)
