@@ -76,6 +76,8 @@ def prepare_stop(
                 raise typer.Exit(EXIT_NEEDED)
             told = reason
             time.sleep(PAUSE_SECONDS * random.uniform(0.5, 1.5))  # two that ask in step would refuse each other
+        if sign is _Sign.ABSENT:  # a wrong address must not pass for an answer
+            typer.echo(f"no node listens at {address}, so there is none to wait for", err=True)
     except DatabaseError as error:
         fail(error)
     typer.echo("the node could stop now" if check else "the node may stop")
