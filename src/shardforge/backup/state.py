@@ -421,4 +421,5 @@ def _nearest(backups: Sequence[Backup], at: Timestamp) -> str:
     after = [timeline.time_of(first) for first, _ in moments(backups) if first >= at]
     found = [f"the last before it is {shown(before[-1])}"] if before else []
     found += [f"the first after it is {shown(after[0])}"] if after else []
-    return f"{' and '.join(found).capitalize()}."
+    later = "" if after else " Under a schedule, `shardforge backup create` makes the latest moments restorable."
+    return f"{' and '.join(found).capitalize()}.{later}"

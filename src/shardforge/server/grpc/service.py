@@ -180,7 +180,7 @@ class Service:
         client = self._gateway.client(context.peer())
         if client is None:
             raise NetworkError("the connection is being closed", "08006")
-        check_tls(self._sessions.config.security, client, "Use TLS channel credentials.")
+        check_tls(self._sessions.config.security, client, "Use TLS channel credentials, or a command's --tls-ca.")
         return client
 
     async def _served(self, method: str, work: Work, request: bytes, context: Context) -> bytes:
