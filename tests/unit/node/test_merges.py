@@ -30,6 +30,7 @@ class Watch:
         self.view = view(1, 2, 3)
         self.controller: Any = SimpleNamespace(view=lambda: self.view, config=replace(Config(), sharding=config))
         self.controller.reports = {}
+        self.controller.splitting = SimpleNamespace(merging_limit=lambda: config.max_shard_size)
         self.host: Any = SimpleNamespace(node=1, gate=VersionGate(), space=Space(Pressure.OK, 0, 0))
         self.host.gate.version = NEWEST
         self.merging = ShardMerger(self.controller, cast("Clock", None), self.host)
