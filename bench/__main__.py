@@ -19,7 +19,9 @@ class Benchmark(NamedTuple):
 
 _SPREAD = "--servers shardforge --processes 8 --no-shard-keys --items 20000 --customers 600 --seconds 300"
 BENCHMARKS = {
-    "results": Benchmark("the run behind docs/reference/benchmarks.md, in about twenty minutes", "initdb pgbench"),
+    "results": Benchmark("the run that writes docs/reference/benchmarks.md, in twenty minutes", "initdb pgbench"),
+    "page": Benchmark("that page again, from the figures of the last run", "", "page.main"),
+    "latency": Benchmark("pgbench's latency at the median and the 99th percentile", "pgbench"),
     "pgbench": Benchmark("pgbench, COPY, start and memory, on one node or three; puts and gets beside etcd", "pgbench"),
     "statements": Benchmark("the short statements that applications send most", "pgbench"),
     "routines": Benchmark("triggers and functions in PL/pgSQL, and the same work without them", "pgbench"),

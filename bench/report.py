@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import json
+import os
 import platform
 import statistics
 from collections.abc import Sequence
 from pathlib import Path
 
+FOLDER_VARIABLE = "BENCH_RESULTS"
+
 
 def keep(name: str, document: object) -> None:
-    """Write figures to bench/results."""
-    folder = Path(__file__).parent / "results"
+    """Write figures to bench/results, or to the folder that the environment names."""
+    folder = Path(os.environ.get(FOLDER_VARIABLE) or Path(__file__).parent / "results")
     folder.mkdir(exist_ok=True)
     (folder / f"{name}.json").write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
 

@@ -15,6 +15,7 @@ from typing import Any
 import psycopg
 
 from bench.options import parse
+from bench.report import keep
 from bench.servers import Node, Running, Servers, idle_percents, started_nodes
 from shardforge.cli.remote import Remote
 from shardforge.encoding.keys import colocated_boundary, hash16_of
@@ -98,8 +99,8 @@ def write_one(connection: Connection, key: int) -> float:
     return time.monotonic()
 
 
-def kill_and_write(three: Servers, rows: list[int]) -> None:
-    """Kill the controller. Clients of the other nodes then write to shards that it led, both old and new ones."""
+def kill_and_write(three: Servers, rows: list[int]) -> float:
+    """Kill the controller, and return the longest wait of other nodes' writes to old and new shards that it led."""
     [controller] = [node for node in status_at(three[0])["nodes"] if node["serving"]]
     [victim] = [node for node in three if controller["address"].endswith(f":{node.port}")]
     others = [node for node in three if node is not victim]
@@ -116,6 +117,7 @@ def kill_and_write(three: Servers, rows: list[int]) -> None:
         print(f"after kill -9 of the controller, which led {len(led)} shards:")
         print(f"  one row in each of {len(keys)}: median {statistics.median(waits):.2f} s, slowest {max(waits):.2f} s")
         print(f"  then a write to all shards: {write_all(clients[0]):.2f} s", flush=True)
+    return max(waits)
 
 
 def fill(three: Servers, rows: list[int]) -> None:
@@ -138,4 +140,4 @@ def main() -> None:
         settle(three[0])
         shares = idle_percents(three, options.seconds)
         print(f"at rest: {sum(shares):.1f} % of a core, by node {shares}", flush=True)
-        kill_and_write(three, rows)
+        keep("rest", {"percent of a core": sum(shares), "slowest write, s": kill_and_write(three, rows)})

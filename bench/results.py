@@ -1,11 +1,13 @@
-"""The one run from which docs/reference/benchmarks.md has its figures. It takes about twenty minutes on two idle cores.
+"""The one run that writes docs/reference/benchmarks.md. It takes about twenty minutes on two idle cores.
 
-The steps run in turn, and the run goes on after one has failed. It prints the machine, the commit, each step's output,
-and at the end each step's duration. The exit status is 1 if a step has failed.
+The steps run in turn, and the run goes on after one has failed. It prints each step's output, and at the end each
+step's duration. The page is written once every step has figures of the same source and machine, so a step that has
+failed can be repeated alone. The exit status is 1 if a step has failed.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import platform
 import re
@@ -13,23 +15,31 @@ import shlex
 import signal
 import subprocess
 import sys
+import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 
 from bench.options import parse
+from bench.page import main as page
+from bench.report import FOLDER_VARIABLE
 from bench.servers import postgres_folder
 
 ROOT = Path(__file__).parents[1]
+UNDER_WAY = ROOT / "bench" / "results" / "run.json"
 STEPS = {
     "pgbench": "bench pgbench --seconds 5 --clients 8",
+    "latency": "bench latency --seconds 4",
+    "latency-three": "bench latency --seconds 4 --nodes 3",
     "applications": "bench applications wagtail synapse",
     "applications-three": "bench applications wagtail synapse --nodes 3",
     "scale": "bench scale --clusters 3:1,1x4:4,8:8 --loads read,update,transfer --length 0.2",
+    "cores": "bench cores --clusters 1:1,3x2:1,3x4:1,3x8:1 --loads application --length 2",
     "tpch": "bench tpch --scale 0.3",
     "tpcc": "bench tpcc --items 20000 --customers 600 --seconds 20 --servers postgres,shardforge",
     "routines": "bench routines --seconds 2",
-    "queues": "bench queues --others 20000 --jobs 50",
+    "queues": "bench queues --others 20000 --jobs 1000",
     "bulk": "bench bulk --rounds 1",
     "lost-node": (
         "tests.e2e.soaks chaos rounds=10 limits= seed=1"
@@ -40,6 +50,8 @@ STEPS = {
 """The module of each step, with its arguments."""
 STEP_SECONDS_MAX = 600
 STOP_SECONDS_MAX = 60
+
+Figures = Mapping[str, object]
 
 
 def _output(*command: str | Path) -> str:
@@ -55,12 +67,13 @@ def machine() -> str:
     models = re.findall(r"^model name\s*: (.*)", cpuinfo.read_text() if cpuinfo.exists() else "", re.MULTILINE)
     gigabytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
     processor = models[0] if models else platform.machine()
-    return f"{processor}, {os.cpu_count()} cores, {gigabytes:.0f} GB, {platform.platform()}"
+    return f"{processor}, {os.cpu_count()} cores, {gigabytes:.0f} GB, {platform.system()}"
 
 
-def run_step(arguments: str, seconds_max: float) -> str:
+def run_step(arguments: str, seconds_max: float, folder: str = "") -> str:
     """Run one module, and return how it ended. One that takes too long is interrupted, so that it stops its servers."""
     environment = os.environ | {"PYTHONUNBUFFERED": "1", "E2E_PROXIES": "1"}  # links are cut by proxies on loopback
+    environment[FOLDER_VARIABLE] = folder
     with subprocess.Popen([sys.executable, "-m", *shlex.split(arguments)], cwd=ROOT, env=environment) as process:
         try:
             status = process.wait(seconds_max)
@@ -74,13 +87,17 @@ def run_step(arguments: str, seconds_max: float) -> str:
     return f"failed with status {status}" if status else "ok"
 
 
-def run(steps: Mapping[str, str], seconds_max: float = STEP_SECONDS_MAX) -> bool:
-    """Run the steps in turn, and print their durations. Returns whether all have succeeded."""
+def run(steps: Mapping[str, str], measured: Callable[[str, Figures], None]) -> bool:
+    """Run the steps in turn, and print their durations. `measured` gets what each has kept, unless it has failed."""
     ended = []
     for name, arguments in steps.items():
         print(f"\n== {name}: python -m {arguments} (load average {os.getloadavg()[0]:.1f})", flush=True)
         began = time.monotonic()
-        outcome = run_step(arguments, seconds_max)
+        with tempfile.TemporaryDirectory() as folder:
+            outcome = run_step(arguments, STEP_SECONDS_MAX, folder)
+            kept = [json.loads(file.read_text(encoding="utf-8")) for file in sorted(Path(folder).glob("*.json"))]
+        if outcome == "ok":
+            measured(name, {key: value for document in kept for key, value in document.items()})
         ended.append((name, time.monotonic() - began, outcome))
     print("\n== durations")
     for name, seconds, outcome in ended:
@@ -93,7 +110,24 @@ def main() -> int:
     build = _output(sys.executable, "-m", "shardforge", "version")
     if "compiled" not in build:
         options.error("the figures are those of the compiled build: run `make compiled`, and use .venv-compiled")
-    print(f"machine: {machine()}")
-    print(f"commit: {_output('git', 'describe', '--always', '--dirty')}")
-    print(f"builds: {build}; {_output(postgres_folder() / 'postgres', '--version')}", flush=True)
-    return 0 if run({name: STEPS[name] for name in options.parts}) else 1
+    if _output("git", "status", "--porcelain", "src"):
+        options.error("the page names a commit, so commit the changes of the source first")
+    setting = {
+        "machine": machine(),
+        "commit": _output("git", "log", "-1", "--format=%h", "src"),
+        "postgresql": "PostgreSQL " + _output(postgres_folder() / "postgres", "--version").split()[2],
+    }
+    print(*setting.values(), build, sep="\n", flush=True)
+    return 0 if run({name: STEPS[name] for name in options.parts}, partial(note, setting)) else 1
+
+
+def note(setting: Mapping[str, str], step: str, figures: Figures) -> None:
+    """Add a step to the run under way, and write the page if that is whole now."""
+    before = json.loads(UNDER_WAY.read_text(encoding="utf-8")) if UNDER_WAY.exists() else {}
+    steps = (before["steps"] if before.get("setting") == setting else {}) | {step: figures}
+    text = json.dumps({"setting": setting, "steps": steps}, indent=1) + "\n"
+    UNDER_WAY.parent.mkdir(exist_ok=True)
+    UNDER_WAY.write_text(text, encoding="utf-8")
+    if steps.keys() >= STEPS.keys():
+        page.FIGURES.write_text(text, encoding="utf-8")
+        page.write()

@@ -30,6 +30,7 @@ from bench.applications.prefect import Prefect
 from bench.applications.synapse import Synapse
 from bench.applications.wagtail import Wagtail
 from bench.options import Options, parse
+from bench.report import keep
 from bench.servers import postgres_folder
 
 APPLICATIONS = {"wagtail": Wagtail, "synapse": Synapse, "prefect": Prefect, "dagster": Dagster}
@@ -62,8 +63,8 @@ def figures(sides: dict[str, list[Run]]) -> dict[str, object]:
     return found
 
 
-def _report(name: str, options: Options) -> bool:
-    """Measure an application and print its line. Returns whether no answers differed."""
+def _measured(name: str, options: Options) -> dict[str, object]:
+    """Measure an application, and print and return its line."""
     kind = APPLICATIONS[name]
     sides: dict[str, list[Run]] = {side: [] for side in SIDES if options.only in (None, side)}
     different: list[str] = []
@@ -82,7 +83,7 @@ def _report(name: str, options: Options) -> bool:
     if not options.only:
         line |= {"answers": sum(len(run.answers) for run in sides["postgresql"]), "differences": len(different)}
     print(json.dumps(line | {"load": round(os.getloadavg()[0], 1)}), flush=True)
-    return not different
+    return line
 
 
 def main() -> int:
@@ -98,5 +99,6 @@ def main() -> int:
         options.error("--runs must be at least 1")
     if options.only != "shardforge" and postgres_folder() is None:
         options.error("PostgreSQL's initdb is not on the PATH; --only shardforge runs without it")
-    agreed = [_report(name, options) for name in options.parts]
-    return 0 if all(agreed) else 1
+    lines = {name: _measured(name, options) for name in options.parts}
+    keep(f"applications-{options.nodes}", lines)
+    return 1 if any(line.get("differences") for line in lines.values()) else 0

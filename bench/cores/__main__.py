@@ -30,6 +30,7 @@ from bench.cores.clients import LOADS
 from bench.cores.cluster import Cluster
 from bench.cores.loop import Timing
 from bench.cores.measurement import Measurement, medians
+from bench.report import keep
 from bench.scale.shapes import Shape
 
 LENGTH = 4.0
@@ -101,6 +102,7 @@ def report(cluster: Cluster, shape: str, loads: Sequence[str], args: argparse.Na
             if not args.callgrind:  # there it would take longer than the rounds
                 line |= measurement.in_sequence()
             print(json.dumps(line), flush=True)
+            keep(f"cores-{shape.replace(':', '-')}-{load}", {f"{shape} {load}": line})
 
 
 def measure(shape: str, loads: Sequence[str], folder: Path, args: argparse.Namespace) -> None:

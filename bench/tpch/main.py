@@ -23,6 +23,7 @@ import psycopg
 
 from bench.load import copy_csv
 from bench.options import parse
+from bench.report import keep
 from bench.servers import Running, beside_postgres, peak_memory
 
 HERE = Path(__file__).parent
@@ -103,8 +104,8 @@ def writing(servers: Sequence[Running], clients: int) -> Iterator[None]:
         print(f"orders updated a second: {', '.join(rates)}")
 
 
-def compare(servers: Sequence[Running], rounds: int) -> bool:
-    """Print each query's times; whether all answers are equal."""
+def compare(servers: Sequence[Running], rounds: int) -> tuple[list[float], bool]:
+    """Print each query's times. Return how many times as fast each is, and whether all answers are equal."""
     connections = [server.connect() for server in servers]
     for connection in connections:
         connection.execute(f"SET statement_timeout = '{TIMEOUT}'")
@@ -124,7 +125,7 @@ def compare(servers: Sequence[Running], rounds: int) -> bool:
         note = "" if answers[0] == answers[1] else "  ANOTHER ANSWER"
         print(f"{number:>5} {theirs:>14.0f} {ours:>14.0f} {speedup:>14.1f}{note}", flush=True)
     print(f"geometric mean of {len(speedups)} queries: {geometric_mean(speedups):.1f} times as fast as PostgreSQL")
-    return equal
+    return speedups, equal
 
 
 def generator() -> Path:
@@ -148,6 +149,8 @@ def main() -> int:
                 with server.connect() as connection:
                     ask(connection, queries()[9])  # copies the large tables to columns, which takes a while
             with writing(servers, options.writers), peak_memory(servers[1]) as memory:
-                equal = compare(servers, options.rounds)
+                speedups, equal = compare(servers, options.rounds)
             print(f"ShardForge's memory: {max(memory):.0f} MB at most")
+            spread = {"geometric mean": geometric_mean(speedups), "best": max(speedups), "worst": min(speedups)}
+            keep("tpch", spread | {"queries": len(speedups), "MB": max(memory)})
             return 0 if equal or options.writers else 1

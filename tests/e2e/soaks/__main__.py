@@ -18,7 +18,9 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
+from statistics import median
 
+from bench.report import keep
 from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.soaks.faults import KINDS, WordError
 from tests.e2e.soaks.rows import FIELDS, SEARCHES, SOAKS, WORKLOADS, soaks_of
@@ -41,7 +43,8 @@ def _play(*words: str) -> None:
     for soak in soaks_of(*words):
         folder = Path(soak.folder or tempfile.mkdtemp(prefix="shardforge-soak-")).resolve()
         print(f"{shlex.join(words)}, in {folder}, with {soak.variables}", flush=True)
-        play(soak, ClusterProcesses(folder))
+        times = play(soak, ClusterProcesses(folder)).times
+        keep("soak", {name: {"median": median(some), "worst": max(some)} for name, some in times.items()})
         if not soak.folder:
             shutil.rmtree(folder)
 

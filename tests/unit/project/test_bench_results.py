@@ -2,21 +2,45 @@
 
 from __future__ import annotations
 
+import json
 import re
 import sys
+from pathlib import Path
 
 import pytest
 
 from bench import results
 from bench.__main__ import BENCHMARKS, main
+from bench.page import main as page
 from tests.e2e.soaks.rows import soaks_of
 from tests.paths import ROOT
 
 
 def test_the_run_goes_on_after_a_step_that_fails(capfd: pytest.CaptureFixture[str]) -> None:
-    assert not results.run({"first": "json.tool no-such-file", "second": "platform"})
+    kept = {}
+    keeping = "timeit -n 1 -r 1 -s 'from bench.report import keep' 'keep(\"any\", dict(rate=7))'"
+    assert not results.run({"first": "json.tool no-such-file", "second": keeping}, kept.__setitem__)
+    assert kept == {"second": {"rate": 7}}
     durations = capfd.readouterr().out.partition("== durations")[2]
     assert re.fullmatch(r"\nfirst +\d+ s  failed with status \d\nsecond +\d+ s  ok\n", durations)
+
+
+def test_the_page_and_its_charts_are_those_of_the_kept_figures() -> None:
+    for path, text in page.files(json.loads(page.FIGURES.read_text(encoding="utf-8"))).items():
+        assert path.read_text(encoding="utf-8") == text, "run `python -m bench page`"
+
+
+def test_the_page_waits_for_all_steps_of_one_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(results, "UNDER_WAY", tmp_path / "run.json")
+    monkeypatch.setattr(page, "FIGURES", tmp_path / "figures.json")
+    monkeypatch.setattr(page, "write", lambda: None)
+    first, *others = results.STEPS
+    results.note({"commit": "old"}, first, {})
+    for step in others:
+        results.note({"commit": "new"}, step, {})
+    assert not page.FIGURES.exists()
+    results.note({"commit": "new"}, first, {})
+    assert json.loads(page.FIGURES.read_text())["steps"].keys() == results.STEPS.keys()
 
 
 def test_a_step_that_takes_too_long_is_ended() -> None:
