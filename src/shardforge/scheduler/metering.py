@@ -66,21 +66,21 @@ class Meter:
         """The bytes that threads are about to take for statements."""
         self._least = sys.maxsize
         """The least memory of the process since statements are watched."""
-        self._stays_beyond = False
-        """Whether the process is beyond its limit though nothing is left to free, such as by its catalog."""
+        self._settled = 0
+        """The memory that the process kept when nothing was left to free, such as its catalog; 0 within the limit."""
 
     def room(self) -> int:
         """Measure the bytes that watched statements may still take, and report them to the budget."""
         limit, resident = self.budget.limit, self.resident()
         self._least = min(self._least, resident)
-        self._stays_beyond &= resident > limit
-        ceiling = self._least + limit // LEAST_PART if self._stays_beyond else limit - limit // MARGIN_PART
+        self._settled = min(self._settled, resident) if resident > limit else 0
+        ceiling = self._settled + limit // LEAST_PART if self._settled else limit - limit // MARGIN_PART
         self.budget.measured_room = ceiling - resident - self.promised
         return self.budget.measured_room
 
     def settle(self) -> None:
         """No more memory comes back. A process that is beyond its limit still gives statements their least part."""
-        self._stays_beyond = self._least > self.budget.limit
+        self._settled = self._least if self._least > self.budget.limit else 0
 
     def forget(self, statement: _Metered[Any]) -> None:
         """A watched statement has ended."""

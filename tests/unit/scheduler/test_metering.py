@@ -100,6 +100,15 @@ async def test_memory_that_can_be_freed_does_not_raise_the_limit(process, monkey
     assert process.peak <= LIMIT_MB + 8 + 6  # a small statement is never held up
 
 
+async def test_what_a_refused_statement_leaves_does_not_raise_the_eighth_of_the_next(process, monkeypatch) -> None:
+    process.base = LIMIT_MB + 10
+    monkeypatch.setattr(metering, "trim", lambda: setattr(process, "base", LIMIT_MB + 10))
+    assert await process.statement(500) == "53200"
+    first = process.base = process.peak  # only a trim gives it back
+    assert await process.statement(500) == "53200"
+    assert process.peak <= first + 6  # a small statement is never held up
+
+
 async def test_a_statement_that_waits_for_room_can_be_cancelled(process: Process) -> None:
     waiting = asyncio.create_task(process.statement(500))
     await process.reaches(150)
