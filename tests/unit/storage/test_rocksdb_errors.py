@@ -10,7 +10,7 @@ from shardforge.storage.rocksdb.errors import failure
 GONE = "No such file or directory"
 
 
-@pytest.mark.parametrize("folder", ["/srv/data", "/srv/read-replica", "reading/data", "/srv/Corruption"])
+@pytest.mark.parametrize("folder", ["/srv/data", "/srv/read-replica", "reading/data", "/srv/Corruption", "/read only"])
 @pytest.mark.parametrize(
     ("text", "is_damage"),
     [

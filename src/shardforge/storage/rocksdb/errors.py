@@ -17,8 +17,8 @@ _UNREADABLE: Final = re.compile(
     r"(pread|read|reading).*(Input/output error|Structure needs cleaning|Bad message|No such file)", re.DOTALL
 )
 """How RocksDB says that a file of its own is gone, or that the disk does not give it back."""
-_FOLDERS: Final = re.compile(r"\S*/(?!output error)")
-"""The folders of a path, whose names may be any words."""
+_FOLDERS: Final = re.compile(r"(?<!\S)(?:/[^:]*|\S*)/(?!output error)")
+"""The folders of a path, whose names may be any words. Only an absolute path shows where one with spaces begins."""
 _LIST: Final = re.compile(r"Corruption.*(MANIFEST|CURRENT)", re.DOTALL)
 """How it says that it cannot tell which files there are."""
 _CLOSING: Final = "Already mutably borrowed"
