@@ -77,3 +77,19 @@ def test_yaml_and_xml_say_the_same() -> None:
     names = [node.text for node in root.iter(f"{space}Node-Type")]
     assert names == ["Limit", "Top-N Sort", "Hash Join", "Seq Scan", "Index Scan"]
     assert [key.text for key in root.iter(f"{space}Item")] == ["i.id", "i.name DESC"]
+
+
+def test_each_statement_that_rules_make_has_its_own_entry() -> None:
+    plans = [f"Insert on {table}  (cost=0.50..2.00 rows=1 width=8)" for table in ("orders", "log")]
+    lines = [plans[0], "", plans[1], "", "Utility Statement", "Execution Time: 1.500 ms"]
+    first, second, utility = json.loads(as_json(lines))
+    assert [one["Plan"]["Relation Name"] for one in (first, second)] == ["orders", "log"]
+    assert (utility, second["Execution Time"]) == ("Utility Statement", 1.5)
+    tags = [one.tag.partition("}")[2] for one in ElementTree.fromstring(as_xml(lines))]
+    assert tags == ["Query", "Query", "Utility-Statement"]
+
+
+def test_a_statement_without_a_plan_has_the_entries_of_postgresql() -> None:
+    nothing = ["Query rewrites to nothing", "Execution Time: 1.500 ms"]
+    assert (json.loads(as_json(nothing)), as_yaml(nothing), len(ElementTree.fromstring(as_xml(nothing)))) == ([], "", 0)
+    assert as_yaml(["Utility Statement"]) == '- "Utility Statement"'

@@ -12,7 +12,7 @@ from shardforge.sql.catalog.typenames import visible_types
 from shardforge.sql.ddl.tables.storage_options import option_text
 from shardforge.sql.parse.options import flag
 from shardforge.sql.parse.without_effect import ignored_options
-from shardforge.sql.session.commands.explain_formats import FORMATS, without_costs
+from shardforge.sql.session.commands.explain_formats import FORMATS, NOTHING, UTILITY, without_costs
 from shardforge.sql.session.commands.prepared_sql import executed
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome
@@ -77,7 +77,7 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
         if analyzes:
             lines.append(await _timed(session, whole, params))
     elif inner.executable is None:
-        lines = ["Utility Statement"]
+        lines = [UTILITY]
     elif analyzes and (whole.kind == "createtableasstmt" or "intoClause" in whole.node.get("SelectStmt", ())):
         lines = [*inner.executable.plan.explain(), await _timed(session, whole, params)]
     elif analyzes:
@@ -129,9 +129,9 @@ def _explain_steps(session: SessionState, prepared: Prepared) -> list[str]:
         if found.executable is not None:
             own = found.executable.explain()
         else:
-            own = _explain_steps(session, found) if found.steps is not None else ["Utility Statement"]
+            own = _explain_steps(session, found) if found.steps is not None else [UTILITY]
         lines += ["", *own]
-    return lines[1:] or ["Query rewrites to nothing"]
+    return lines[1:] or [NOTHING]
 
 
 async def _analyze(session: SessionState, inner: Prepared, params: Sequence[Any]) -> list[str]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import groupby
 from typing import Any, Final
 from xml.sax.saxutils import escape
 
@@ -16,6 +17,10 @@ from shardforge.sql.types import oids
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 
 Properties = dict[str, Any]
+
+UTILITY: Final = "Utility Statement"
+NOTHING: Final = "Query rewrites to nothing"
+"""The lines that stand in the place of a plan."""
 
 _NODE: Final = re.compile(
     r"(?P<indent> *)(?:->  )?(?P<title>.*?)"
@@ -59,7 +64,7 @@ def _value(name: str, text: str) -> Any:
     return text if milliseconds is None else float(milliseconds[1])
 
 
-def tree_of(lines: Sequence[str]) -> Properties:
+def _tree_of(lines: Sequence[str]) -> Properties:
     """The plan under `Plan`, and what is said of the whole statement beside it."""
     whole: Properties = {"Plan": {}}
     path: list[tuple[int, Properties]] = []
@@ -126,6 +131,22 @@ def _ordered(value: Any) -> Any:
     return [_ordered(inner) for inner in value] if isinstance(value, list) else value
 
 
+def _entries(lines: Sequence[str], *, with_lines: bool = False) -> list[Properties | str]:
+    """An entry for each statement. Rules make none or several of one, and an empty line stands between their plans."""
+    entries: list[Properties | str] = []
+    last: Properties = {}
+    for own in [list(group) for has_text, group in groupby(lines, bool) if has_text]:
+        if own[0] in (UTILITY, NOTHING):
+            entries += [UTILITY] if own[0] == UTILITY else []
+            last |= {name: _value(name, text) for name, _, text in (line.partition(": ") for line in own[1:])}
+            continue
+        last = _ordered(_tree_of(own))
+        if with_lines:
+            last["Plan"]["Lines"] = own
+        entries.append(last)
+    return entries
+
+
 def _yaml(value: Any, indent: str) -> Iterator[str]:
     """The lines of a list or an object; the first is behind its key or dash already."""
     if isinstance(value, list):
@@ -164,20 +185,20 @@ def without_costs(line: str) -> str:
 
 def as_json(lines: Sequence[str]) -> str:
     """FORMAT JSON. `Lines` are those of the text format."""
-    whole = _ordered(tree_of(lines))
-    whole["Plan"]["Lines"] = list(lines)
-    return json.dumps([whole], indent=2, ensure_ascii=False)
+    return json.dumps(_entries(lines, with_lines=True), indent=2, ensure_ascii=False)
 
 
 def as_yaml(lines: Sequence[str]) -> str:
     """FORMAT YAML."""
-    return "\n".join(_yaml([_ordered(tree_of(lines))], ""))
+    return "\n".join(_yaml(_entries(lines), ""))
 
 
 def as_xml(lines: Sequence[str]) -> str:
     """FORMAT XML."""
-    inside = "\n".join(_xml("Query", _ordered(tree_of(lines)), "  "))
-    return f'<explain xmlns="http://www.postgresql.org/2009/explain">\n{inside}\n</explain>'
+    inside: list[str] = []
+    for entry in _entries(lines):
+        inside += ["  <Utility-Statement />"] if entry == UTILITY else _xml("Query", entry, "  ")
+    return "\n".join(['<explain xmlns="http://www.postgresql.org/2009/explain">', *inside, "</explain>"])
 
 
 FORMATS: Final[dict[str, tuple[int, Callable[[Sequence[str]], str]]]] = {
