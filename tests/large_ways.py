@@ -19,7 +19,8 @@ from bench.servers import free_port, start_postgres, start_shardforge
 from shardforge import limits
 from tests.e2e.clusters import STEADY, ClusterProcesses
 
-CHOICE = f"{limits.CHOICE or 'all'},sql.execute.spilling,txn.writes"
+CHOICE = f"{limits.CHOICE or 'all'},sql.execute.spilling,txn.writes,-cluster.size_limit"
+"""The data must stay in one shard, though there are more machines than replicas."""
 SETTINGS = STEADY | {
     limits.VARIABLE: CHOICE,
     "SHARDFORGE_SQL_BULK_WORK": "workers",
