@@ -9,6 +9,9 @@ Traps of a secondary instance, held by tests:
 - After a flush it keeps its old memtable until the next log has a record, and `get` finds the old values there. Its
   user can tell that by a key that every batch writes.
 - rocksdict makes the primary's folder if that is missing. So the instance reaches it through a symbolic link.
+
+No test holds this race: if the primary removes files that the instance is just opening for the first time, the instance
+may keep some of them open until it is closed.
 """
 
 from __future__ import annotations
