@@ -25,7 +25,7 @@ class Watch:
     """A controller of three nodes, over shards of so many MiB."""
 
     def __init__(self, after: int = 60, least: int = 1) -> None:
-        config = replace(Config().sharding, merge_after_sec=after, initial_shard_count=least)
+        config = replace(Config().sharding, merge_after_sec=after, initial_shard_count=least, max_shard_size=1 << 30)
         self.sticky: set[ShardId] = set()
         self.view = view(1, 2, 3)
         self.controller: Any = SimpleNamespace(view=lambda: self.view, config=replace(Config(), sharding=config))
