@@ -317,7 +317,10 @@ WIDE = (
 
 
 def file_bytes(directory):
-    return database._file_bytes(directory / "columns")
+    try:
+        return database._file_bytes(directory / "columns")
+    except FileNotFoundError:  # a thread has removed the folder just as it was to be listed
+        return 0
 
 
 @pytest.fixture
