@@ -135,6 +135,7 @@ class Listener:
         self._sockets: list[socket.socket] = []
         self._silent: dict[socket.socket, asyncio.TimerHandle] = {}
         self._adoptions = Tasks()
+        self._adopting: set[socket.socket] = set()
         self.arriving: set[socket.socket] = set()
         """The PostgreSQL clients that stay in this process, and whose connection or TLS is still being set up."""
         self.takes_clients = True
@@ -188,7 +189,11 @@ class Listener:
 
     async def abort(self) -> None:
         """End what is being handed on."""
-        await self._adoptions.stop()
+        # After a cancellation, uvloop would not tell a protocol that has its connection already of the end.
+        for sock in self._adopting:
+            with contextlib.suppress(OSError):  # it may have gone
+                sock.shutdown(socket.SHUT_RDWR)
+        await self._adoptions.join()
 
     # ---- accepting -------------------------------------------------------------------------------
 
@@ -267,6 +272,7 @@ class Listener:
         if is_clients(said):
             self.arriving.add(sock)
             protocol = partial(_Arrival, protocol, partial(self.arriving.discard, sock))
+        self._adopting.add(sock)
         _ = self._adoptions.spawn(self._adopt(sock, protocol, tls))
 
     def _refuse(self, sock: socket.socket, first: bytes) -> None:
@@ -297,6 +303,7 @@ class Listener:
             raise
         finally:
             self.arriving.discard(sock)
+            self._adopting.discard(sock)
 
 
 def _lowered(sock: socket.socket) -> socket.socket:

@@ -192,3 +192,26 @@ def free_descriptor(skipped: int) -> int:
     """The one that has so many free ones below it. Earlier tests of this process may have left others open anywhere."""
     taken = descriptors()
     return [number for number in range(len(taken) + skipped + 1) if number not in taken][skipped]
+
+
+@pytest.mark.parametrize("turns", range(8))
+async def test_a_protocol_learns_of_the_end_of_a_connection_that_is_aborted_at_its_beginning(loop, turns) -> None:
+    made, lost = [], asyncio.Event()
+
+    class Noting(asyncio.Protocol):
+        def connection_made(self, transport: Any) -> None:
+            made.append(transport)
+
+        def connection_lost(self, exc: Exception | None) -> None:
+            lost.set()
+
+    listener = Listener(Callers(lambda _: Noting()), 60)
+    _, port = await listener.listen("127.0.0.1", 0)
+    with socket.create_connection(("127.0.0.1", port)) as client:
+        client.sendall(b"\0")
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        listener.close()
+        await listener.abort()
+    if made:
+        await asyncio.wait_for(lost.wait(), 5)
