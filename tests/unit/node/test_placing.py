@@ -137,10 +137,9 @@ async def test_a_move_that_ends_otherwise_is_said_to_have(four: Four, monkeypatc
     shard = ShardId(1)
     _, target = homes(controller, 1)
     source = NodeId(next(iter(voters(controller, 1) - {controller_node.id})))
-    begin = controller.history.begin
-    monkeypatch.setattr(controller.history, "begin", lambda moves, _: begin(moves, -1_000.0))
+    monkeypatch.setattr("shardforge.cluster.plan.MOVE_SECONDS", -1.0)  # late even if its copy gets further
     with fails_with("55000"):
-        await controller_node.operations.move(shard, source, target)  # it has begun long ago
+        await controller_node.operations.move(shard, source, target)
 
 
 SHARDS = (1, 2, 3)
