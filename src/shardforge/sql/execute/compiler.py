@@ -33,6 +33,7 @@ from shardforge.sql.execute.operators.index_join import IndexJoin
 from shardforge.sql.execute.operators.kept_keys import KeptKeys
 from shardforge.sql.execute.operators.merge_append import MergeAppend
 from shardforge.sql.execute.operators.nearest import NearestRows
+from shardforge.sql.execute.operators.nearest_texts import NearestTexts
 from shardforge.sql.execute.operators.streamed_windows import StreamedWindow
 from shardforge.sql.execute.operators.ties import ByTies, Stretch
 from shardforge.sql.execute.rows import row_key_function
@@ -77,8 +78,8 @@ class Compiler:
         match node:
             case nodes.TableScan():
                 return self._scan(node)
-            case nodes.NearestScan():
-                return NearestRows(node)
+            case nodes.NearestScan(index=index):
+                return NearestTexts(node) if index.inverted else NearestRows(node)
             case nodes.VectorScan(scan=scan, race=race):
                 from shardforge.sql.execute.operators.nearest_vectors import VectorRows  # loads numpy
 

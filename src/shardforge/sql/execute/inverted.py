@@ -67,7 +67,8 @@ class InvertedReader:
         if isinstance(question, Some):
             if question.least == len(question.parts):
                 return await self._all(question.parts, run)
-            return await self._at_least(question.least, question.parts, run)
+            counts = await self.counts(question.parts, run)
+            return {key: None for key, count in counts.items() if count >= question.least}
         found: Keys = {}
         scan = self._entries(question, run)
         try:
@@ -124,12 +125,13 @@ class InvertedReader:
                 source.close()
         return rows or {}
 
-    async def _at_least(self, count: int, parts: Sequence[Question], run: Run) -> Keys:
+    async def counts(self, parts: Sequence[Question], run: Run) -> dict[bytes, int]:
+        """How many of the questions each row may pass, by its key. Rows that pass none are left out."""
         counts: dict[bytes, int] = {}
         for part in parts:
             for key in await self.row_keys(part, run):
                 counts[key] = counts.get(key, 0) + 1
-        return {key: None for key, number in counts.items() if number >= count}
+        return counts
 
     def _entries(self, term: Any, run: Run) -> Scan:
         return run.reader.open_scan(self._spans(term), reverse=False)

@@ -82,12 +82,13 @@ class Race(Node):
 class NearestScan(Node):
     """Rows of a table among which are the first of a sort by distance.
 
-    `scan` reads all of it. `index` keeps it by its points, and `distance` is that of a row's point from `around`. `top`
-    is how many rows the sort wants.
+    `scan` reads all of it. `index` keeps it by the points or the trigrams of its column `place`, and `distance` is that
+    of a row from `around`. `top` is how many rows the sort wants.
     """
 
     scan: TableScan
     index: Index
+    place: int
     distance: Expression
     around: Expression
     top: tuple[Expression | None, Expression | None]

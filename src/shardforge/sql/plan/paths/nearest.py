@@ -1,7 +1,8 @@
-"""`ORDER BY place <-> point '(1,2)' LIMIT 5`: where an index keeps the points, not all of the table is read."""
+"""`ORDER BY place <-> point '(1,2)' LIMIT 5`, and the same for texts: an index spares most of the table."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import cache
 from typing import Final
@@ -9,10 +10,12 @@ from typing import Final
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.operator_classes import term_classes
 from shardforge.sql.functions.geometry.extents import EXTENTS
 from shardforge.sql.plan import costs, nodes, steps
+from shardforge.sql.plan.comparisons import without_relabel
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.indexed import numbered, stored
 from shardforge.sql.plan.paths.indexes import readable
@@ -21,22 +24,27 @@ from shardforge.sql.types import oids
 
 _SMALL: Final = 1000
 """Rows of a table that is read as a whole."""
+_OF_TRIGRAMS: Final = ("gist_trgm_ops", "gin_trgm_ops")
+_OF_TEXTS: Final = {"<->": (0, 1), "<->>": (0,), "<->>>": (0,), "<<->": (1,), "<<<->": (1,)}
+"""The distances of pg_trgm, and the operands in which they look for the other one's trigrams."""
 
 
 @cache
-def _distances() -> frozenset[int]:
-    """The functions of <-> between a point and a shape."""
-    return frozenset(
-        row.oprcode
+def _distances() -> dict[int, tuple[int, ...]]:
+    """The functions of distances between a point and a shape, or between texts, with the sides that an index serves."""
+    of_points = {
+        row.oprcode: (0, 1)
         for row in pgdata.operators()
         if row.oprname == "<->"
         and oids.POINT in (row.oprleft, row.oprright)
         and {row.oprleft, row.oprright} <= {*EXTENTS}
-    )
+    }
+    of_texts = (row for row in pgdata.operators("pg_trgm") if row.oprname in _OF_TEXTS)
+    return of_points | {row.oprcode: _OF_TEXTS[row.oprname] for row in of_texts}
 
 
 def with_nearest(node: Node, key: tree.SortKey, top: tuple[Expression | None, Expression | None]) -> Node:
-    """`node`, below a sort of which only the first rows are wanted, with its table read around a point if it can be."""
+    """`node`, below a sort of which only the first rows are wanted, with its table read by distance if it can be."""
     if key.descending or key.nulls_first:
         return node
     return _below(node, key.expression, top)
@@ -62,34 +70,37 @@ def _below(node: Node, key: Expression, top: tuple[Expression | None, Expression
         return node
     if not isinstance(key, tree.Call) or key.proc not in _distances():
         return node
-    own = set(node.columns)
-    for point, around in (key.args, key.args[::-1]):
-        if point.type == oids.POINT and not walk.references(around) & own and not walk.is_volatile(around):
-            index = _index_over(node, point)
-            if index is not None:
+    for side in _distances()[key.proc]:
+        own, around = key.args[side], key.args[1 - side]
+        if not walk.references(around) & set(node.columns) and not walk.is_volatile(around):
+            for index, place in _places_of(node, own):
                 return nodes.NearestScan(
-                    columns=node.columns, rows=node.rows, scan=node, index=index, distance=key, around=around, top=top
+                    columns=node.columns,
+                    rows=node.rows,
+                    scan=node,
+                    index=index,
+                    place=place,
+                    distance=key,
+                    around=around,
+                    top=top,
                 )
     return node
 
 
-def _index_over(scan: nodes.TableScan, point: Expression) -> Index | None:
-    """An index whose first column is this point."""
-    wanted = numbered(tuple(zip(scan.columns, scan.attnums, strict=True)), point)
-    return next(
-        (
-            index
-            for index in scan.table.indexes
-            if index.columns and index.columns[0].type_oid == oids.POINT and _usable(scan.table, index, wanted)
-        ),
-        None,
-    )
+def _places_of(scan: nodes.TableScan, operand: Expression) -> Iterator[tuple[Index, int]]:
+    """The indexes that begin with this point or have the trigrams of this text, each with that column's place."""
+    wanted = without_relabel(numbered(tuple(zip(scan.columns, scan.attnums, strict=True)), operand))
+    for index in scan.table.indexes:
+        if index.inverted and operand.type != oids.POINT:
+            places = [place for place, (name, _) in enumerate(term_classes(index)) if name in _OF_TRIGRAMS]
+        else:
+            places = [0] if index.columns and index.columns[0].type_oid == operand.type == oids.POINT else []
+        if places and readable(index) and IndexSpace(scan.table, index).kind != "colocated":
+            yield from ((index, place) for place in places if _is_part(scan.table, index.columns[place], wanted))
 
 
-def _usable(table: Table, index: Index, wanted: Expression) -> bool:
-    if not readable(index) or IndexSpace(table, index).kind == "colocated":
-        return False
-    first = index.columns[0]
-    if first.expression is not None:
-        return stored(table, first.expression) == wanted
-    return isinstance(wanted, tree.ColumnRef) and wanted.column == first.column_id
+def _is_part(table: Table, part: IndexColumn, wanted: Expression) -> bool:
+    if part.expression is None:
+        return isinstance(wanted, tree.ColumnRef) and wanted.column == part.column_id
+    indexed = stored(table, part.expression)
+    return indexed is not None and without_relabel(indexed) == wanted

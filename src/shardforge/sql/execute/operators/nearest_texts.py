@@ -1,0 +1,102 @@
+"""The rows whose texts are most like one text, by an index of trigrams.
+
+A row's distance is at least the share of the text's trigrams that the row lacks. So rows are fetched by how many of
+them they have, the most first, until no other row can be as near as the last one that is wanted.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator
+from typing import Final
+
+from shardforge.scheduler.yielding import each
+from shardforge.sql.catalog.operator_classes import term_classes
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Staged, one_batch
+from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.execute.inverted import InvertedReader
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.operators.scans import TableScanOperator
+from shardforge.sql.execute.operators.sorting import compiled_top, first_rows
+from shardforge.sql.functions.inverted import Term, term_class
+from shardforge.sql.plan.accesses import Access
+from shardforge.sql.plan.nodes import NearestScan
+
+_ROUNDING: Final = 1e-6
+"""Distances have single precision."""
+
+_Candidates = list[tuple[float, list[bytes]]]
+"""Batches of row keys, each with the least distance that its rows can have. The nearest batch is the last."""
+
+
+class NearestTexts(Operator):
+    """Rows among which are the nearest ones, with all their ties; all rows where the index cannot tell."""
+
+    def __init__(self, node: NearestScan) -> None:
+        super().__init__(node.columns)
+        self.whole = TableScanOperator(node.scan)
+        self.distance = compile_expression(node.distance, self.layout)
+        self._top = compiled_top(node.top)
+        self._around = compile_expression(node.around, {})
+        self._place = node.place
+        self._terms = term_class(*term_classes(node.index)[node.place]).terms
+        self._reader = InvertedReader(node.scan.table, Access(node.index), {})
+
+    def open(self, run: Run) -> Cursor:
+        wanted, text = first_rows(self._top, run), self._around((), run)
+        if not wanted or text is None or self.whole.may_wait:
+            return self.whole.open(run)
+        return _Nearest(self, [Term(term, column=self._place) for term in sorted(self._terms(text))], wanted, run)
+
+    async def candidates(self, terms: list[Term], run: Run) -> tuple[_Candidates, dict[bytes, int]]:
+        """The rows that have any of the terms, and how many each one has."""
+        counts = await self._reader.counts(terms, run)
+        by_count: list[list[bytes]] = [[] for _ in range(len(terms) + 1)]
+        for key, count in each(counts.items()):
+            by_count[count].append(key)
+        return [
+            (1 - count / len(terms), keys[start : start + BATCH_ROWS])
+            for count, keys in enumerate(by_count)
+            for start in range(0, len(keys), BATCH_ROWS)
+        ], counts
+
+
+class _Nearest(Staged):
+    def __init__(self, operator: NearestTexts, terms: list[Term], wanted: int, run: Run) -> None:
+        super().__init__()
+        self._operator = operator
+        self._terms = terms
+        self._wanted = wanted
+        self._run = run
+        self._candidates: _Candidates | None = None
+        self._counts: dict[bytes, int] = {}
+        self._nearest: list[float] = []
+        """A heap of the least distances so far, negated."""
+        self._others: Cursor | None = None
+
+    async def stage(self, goal: int) -> Iterator[list[Row]]:
+        if self._candidates is None:
+            self._candidates, self._counts = await self._operator.candidates(self._terms, self._run)
+        least, keys = self._candidates.pop() if self._candidates else (1.0, [])
+        if len(self._nearest) == self._wanted and -self._nearest[0] < least - _ROUNDING:
+            self.ended = True
+            return one_batch([])
+        return one_batch(await self._fetched(keys) if keys else await self._without_terms(goal))
+
+    async def _fetched(self, keys: list[bytes]) -> list[Row]:
+        operator, run = self._operator, self._run
+        stored = zip(keys, await run.reader.get_many(keys), strict=True)
+        rows = operator.whole.rows([(key, value) for key, value in stored if value is not None], run)
+        for row in each(rows):
+            push = heapq.heappush if len(self._nearest) < self._wanted else heapq.heappushpop
+            push(self._nearest, -operator.distance(row, run))
+        return rows
+
+    async def _without_terms(self, goal: int) -> list[Row]:
+        whole = self._operator.whole
+        if self._others is None:
+            self._others = self.hold(whole.open_pairs(self._run, ALL_ROWS) or Listed([]))
+        found = await self._others.next(goal)
+        self.ended = found is None
+        return whole.rows([pair for pair in found or () if pair[0] not in self._counts], self._run)
