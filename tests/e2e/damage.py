@@ -20,7 +20,10 @@ def flip(path: Path, *shares: float, end: int | None = None) -> None:
 
 
 def damage_data(cluster: ClusterProcesses, data: Path, shard: int, then: Callable[[], None] = lambda: None) -> None:
-    """Change bytes in a shard's largest file of data, call `then`, and return when the node has told of the damage."""
+    """Change bytes in a shard's largest file of data, call `then`, and return when the node has told of the damage.
+
+    The replica may move between the processes of the machine whose directory is `data`.
+    """
     before = reports(data)
     flipped: list[Path] = []
 
@@ -29,22 +32,28 @@ def damage_data(cluster: ClusterProcesses, data: Path, shard: int, then: Callabl
         replaced = not any(path.exists() for path in flipped)
         if reports(data) > before:
             return True
-        if replaced:
-            files = (data / f"shards/shard_{shard:03d}").glob("data/*.sst")
+        if replaced and (files := of_processes(data, f"shards/shard_{shard:03d}/data/*.sst")):
             with suppress(FileNotFoundError):  # the next look finds what the compaction has made
-                flipped.append(max(files, key=lambda path: path.stat().st_size))
-                flip(flipped[-1])
+                largest = max(files, key=lambda path: path.stat().st_size)
+                if largest.name not in [path.name for path in flipped]:  # a move links it, and a second flip mends it
+                    flip(largest)
+                flipped.append(largest)
                 then()
         return False
 
     cluster.until(found)
 
 
+def of_processes(data: Path, pattern: str) -> list[Path]:
+    """The files that match a pattern in the directory of any process of a machine."""
+    return [*data.glob(pattern), *data.glob(f"process_*/{pattern}")]
+
+
 def reports(data: Path) -> int:
     """How often a node's error.log has told of damage."""
-    return (data / "logs" / "error.log").read_text().count("is damaged")
+    return sum(log.read_text().count("is damaged") for log in of_processes(data, "logs/error.log"))
 
 
 def put_aside(data: Path) -> int:
     """How many damaged replicas a node has put aside."""
-    return len(list((data / "damaged").glob("*")))
+    return len(of_processes(data, "damaged/*"))

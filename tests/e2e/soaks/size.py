@@ -219,10 +219,9 @@ class LongJobs(Workload):
     def repair(self) -> None:
         """A check of the replicas finds the damage. The machine is killed when it has begun to replace its copy."""
         shard, machine = self._whole_shards()[-1]["id"], self.cluster.nodes[1]
-        [folder] = (found.parents[1] for found in machine.data.glob(f"**/shards/shard_{shard:03d}"))
-        before = put_aside(folder)
-        damage_data(self.cluster, folder, shard, partial(self._succeeds, "cluster", "verify"))
-        self.cluster.until(lambda _: put_aside(folder) > before)
+        before = put_aside(machine.data)
+        damage_data(self.cluster, machine.data, shard, partial(self._succeeds, "cluster", "verify"))
+        self.cluster.until(lambda _: put_aside(machine.data) > before)
         self._kill_and_start(machine)
         self._whole_shards()
 
