@@ -97,3 +97,10 @@ async def test_a_copy_ends_when_the_writers_are_faster() -> None:
             right.apply(Commit(TxnId(step), Timestamp(step), 1, [(key, b"x") for key in KEYS]))
     with pytest.raises(ConsensusError, match="written faster than it is copied"):
         await next_page(copy, right, page)
+
+
+async def test_a_page_of_small_pairs_is_limited_by_their_number() -> None:
+    right, keys = Machine(RIGHT), [b"h\x00\x30%05d" % number for number in range(merge_copy.KEYS_A_PAGE + 1)]
+    right.apply(Commit(TxnId(1), Timestamp(10), 1, [(key, b"") for key in keys]))
+    page = await next_page(MergeCopy(RIGHT, MERGE_ATTEMPT, right.state.index), right, None)
+    assert (len(page.part.pairs), page.is_complete) == (merge_copy.KEYS_A_PAGE, False)

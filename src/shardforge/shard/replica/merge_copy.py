@@ -26,9 +26,10 @@ from shardforge.storage.batches import Versions
 from shardforge.storage.engine import Engine, Pair, Snapshot
 from shardforge.storage.files import off_loop
 
-PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 128 << 10, small=500)
+PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 1 << 20, small=500)
 """A page has about this much of the next pairs, and up to as much of changed ones."""
 KEYS_A_PAGE: Final = 4_000
+"""It has at most so many of each, because a replica applies a page in one piece."""
 CHANGED_MAX: Final = 200_000
 """With more keys to send again, the writers are faster than the copy."""
 LATE_PAGES_MAX: Final = 1_000
@@ -159,6 +160,6 @@ def _read(engine: Engine, state: Snapshot, changed: list[bytes], unread: list[Bo
         for key, value in state.scan(start, end):
             pairs.append((key, value))
             size += len(key) + len(value)
-            if size >= PAGE_BYTES:
+            if size >= PAGE_BYTES or len(pairs) + len(removed) - count >= KEYS_A_PAGE:
                 return _Read(pairs, removed, count, [(key + b"\x00", end), *unread[place + 1 :]])
     return _Read(pairs, removed, count, [])
