@@ -6,6 +6,7 @@ one that has a third of the data. Its shard is split, moved, damaged, repaired a
 amid the repair and amid the merge. Each copy is deleted as soon as no later step needs it.
 
 The folder keeps data and figures, so the steps can be run singly. Without `steps`, those run that have no figure.
+The steps from `join` on need one run, because a new run gives all machines other ports.
 A figure is the processor time of nodes, workers and commands, until they have come to rest. The soak fails if the
 client has waited for too much of a node's work, if a node has passed its memory, or if a gigabyte has cost much more
 than in the next smaller run of the folder.
