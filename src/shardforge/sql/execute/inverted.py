@@ -67,10 +67,9 @@ class InvertedReader:
         if isinstance(question, Some):
             if question.least == len(question.parts):
                 return await self._all(question.parts, run)
-            counts = await self.counts(question.parts, run)
-            return {key: None for key, count in counts.items() if count >= question.least}
+            return await self._at_least(question.least, question.parts, run)
         found: Keys = {}
-        scan = self._entries(question, run)
+        scan = self.entries(question, run)
         try:
             while (chunk := await scan.next(BATCH_ROWS)) is not None:
                 found.update({entry[1]: None for entry in chunk})
@@ -105,7 +104,7 @@ class InvertedReader:
 
     async def _rarest(self, terms: Sequence[Question], run: Run) -> Keys:
         found: list[Keys] = [{} for _ in terms]
-        sources = [self._entries(term, run) for term in terms]
+        sources = [self.entries(term, run) for term in terms]
         rows: Keys | None = None
         try:
             left = list(range(len(terms)))
@@ -125,15 +124,15 @@ class InvertedReader:
                 source.close()
         return rows or {}
 
-    async def counts(self, parts: Sequence[Question], run: Run) -> dict[bytes, int]:
-        """How many of the questions each row may pass, by its key. Rows that pass none are left out."""
+    async def _at_least(self, count: int, parts: Sequence[Question], run: Run) -> Keys:
         counts: dict[bytes, int] = {}
         for part in parts:
             for key in await self.row_keys(part, run):
                 counts[key] = counts.get(key, 0) + 1
-        return counts
+        return {key: None for key, number in counts.items() if number >= count}
 
-    def _entries(self, term: Any, run: Run) -> Scan:
+    def entries(self, term: Any, run: Run) -> Scan:
+        """The entries of one term, whose values are the keys of rows."""
         return run.reader.open_scan(self._spans(term), reverse=False)
 
     def _spans(self, term: Any) -> list[Bounds]:

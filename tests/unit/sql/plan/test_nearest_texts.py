@@ -4,7 +4,8 @@ import random
 
 import pytest
 
-from tests.inprocess import run, run_script
+from shardforge.sql.execute.spilling import accounts
+from tests.inprocess import failure, run, run_script
 from tests.unit.sql.plan.test_index_operators import answer_and_read
 
 ROWS = 1500
@@ -63,3 +64,20 @@ async def test_no_tie_is_lost_and_no_row_comes_twice(session):
     await run_script(session, "INSERT INTO t VALUES (2000, 'xq aaaaaxy'), (2001, 'xz'); DELETE FROM t WHERE id = -2")
     assert await run(session, "SELECT id FROM t ORDER BY name <->> 'xy', id DESC LIMIT 1") == [(2001,)]
     assert await run(session, "SELECT id FROM t ORDER BY name <->> 'xy', id LIMIT 3") == [(2000,), (2001,), (0,)]
+
+
+async def test_an_operand_does_not_fail_where_no_row_passes(session):
+    await fill(session, "range", "gist (name gist_trgm_ops)")
+    await run_script(session, "ALTER TABLE t ADD at point; CREATE INDEX ON t USING gist (at); ANALYZE t")
+    for distance in ("name <-> (10 / x)::text", "at <-> point(10 / x, 0)"):
+        query = f"SELECT (SELECT 1 FROM t WHERE {{}} ORDER BY {distance} LIMIT 1) FROM (VALUES (0), (2)) v(x)"
+        assert await run(session, query.format("x <> 0")) == [(None,), (1,)]
+        assert (await failure(session, query.format("true"))).sqlstate == "22012"
+
+
+@pytest.mark.interpreted
+async def test_the_table_is_read_if_the_counts_have_no_room(session, monkeypatch):
+    text = max(await fill(session, "range", "gist (name gist_trgm_ops)"), key=len)
+    monkeypatch.setattr(accounts, "KEPT_BYTES_MAX", 10_000)
+    found, read = await answer_and_read(session, f"SELECT name FROM t ORDER BY name <-> '{text}' LIMIT 1")
+    assert (found, read) == (text, ROWS + 2)

@@ -11,14 +11,15 @@ import heapq
 import math
 from collections.abc import Iterator
 from contextlib import aclosing
-from typing import Final
+from typing import Any, Final
 
+from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import ColumnId, ColumnRef
 from shardforge.sql.catalog.keyspace import IndexSpace, Limit
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Staged, one_batch
-from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.operators.sorting import compiled_top, first_rows
@@ -31,6 +32,14 @@ from shardforge.sql.types import oids
 _ROWS_ASSUMED: Final = 100_000
 """The assumed row count of a table that was never counted."""
 _LOW, _HIGH = ColumnId(-1), ColumnId(-2)
+
+
+def value_ahead(operand: Function, run: Run) -> Any:
+    """The value from which distances are taken; None if that fails. The sort raises the error if any row passes."""
+    try:
+        return operand((), run)
+    except QueryError:
+        return None
 
 
 class NearestRows(Operator):
@@ -58,7 +67,7 @@ class NearestRows(Operator):
 
     async def _strip_around(self, run: Run) -> tuple[float, float] | None:
         """Between which edges the nearest points are; None: anywhere."""
-        wanted, around = first_rows(self._top, run), self._around((), run)
+        wanted, around = first_rows(self._top, run), value_ahead(self._around, run)
         if not wanted or around is None or self._whole.may_wait:
             return None
         left, right = self._extent(around)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Final
 
 from shardforge.scheduler.yielding import each
@@ -17,14 +18,18 @@ from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Staged, one
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.inverted import InvertedReader
 from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.operators.nearest import value_ahead
 from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.operators.sorting import compiled_top, first_rows
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.functions.inverted import Term, term_class
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.nodes import NearestScan
 
 _ROUNDING: Final = 1e-6
 """Distances have single precision."""
+_COUNT_BYTES: Final = 100
+"""The memory for a row's count, besides the bytes of its key."""
 
 _Candidates = list[tuple[float, list[bytes]]]
 """Batches of row keys, each with the least distance that its rows can have. The nearest batch is the last."""
@@ -44,22 +49,35 @@ class NearestTexts(Operator):
         self._reader = InvertedReader(node.scan.table, Access(node.index), {})
 
     def open(self, run: Run) -> Cursor:
-        wanted, text = first_rows(self._top, run), self._around((), run)
+        wanted, text = first_rows(self._top, run), value_ahead(self._around, run)
         if not wanted or text is None or self.whole.may_wait:
             return self.whole.open(run)
         return _Nearest(self, [Term(term, column=self._place) for term in sorted(self._terms(text))], wanted, run)
 
-    async def candidates(self, terms: list[Term], run: Run) -> tuple[_Candidates, dict[bytes, int]]:
-        """The rows that have any of the terms, and how many each one has."""
-        counts = await self._reader.counts(terms, run)
-        by_count: list[list[bytes]] = [[] for _ in range(len(terms) + 1)]
-        for key, count in each(counts.items()):
-            by_count[count].append(key)
-        return [
-            (1 - count / len(terms), keys[start : start + BATCH_ROWS])
-            for count, keys in enumerate(by_count)
-            for start in range(0, len(keys), BATCH_ROWS)
-        ], counts
+    async def counts(self, terms: list[Term], account: Account, run: Run) -> dict[bytes, int]:
+        """How many of the terms each row has, by its key. It is empty if the account has no room for all."""
+        counts: dict[bytes, int] = {}
+        for term in terms:
+            with closing(self._reader.entries(term, run)) as entries:
+                while (chunk := await entries.next(BATCH_ROWS)) is not None:
+                    account.keep_bytes(sum([len(key) + _COUNT_BYTES for _, key in chunk if key not in counts]))
+                    if account.is_full:
+                        account.release()
+                        return {}
+                    for _, key in chunk:
+                        counts[key] = counts.get(key, 0) + 1
+        return counts
+
+
+def _candidates(counts: dict[bytes, int], terms: int) -> _Candidates:
+    by_count: list[list[bytes]] = [[] for _ in range(terms + 1)]
+    for key, count in each(counts.items()):
+        by_count[count].append(key)
+    return [
+        (1 - count / terms, keys[start : start + BATCH_ROWS])
+        for count, keys in enumerate(by_count)
+        for start in range(0, len(keys), BATCH_ROWS)
+    ]
 
 
 class _Nearest(Staged):
@@ -77,12 +95,13 @@ class _Nearest(Staged):
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         if self._candidates is None:
-            self._candidates, self._counts = await self._operator.candidates(self._terms, self._run)
+            self._counts = await self._operator.counts(self._terms, self.hold(Account(self._run)), self._run)
+            self._candidates = _candidates(self._counts, len(self._terms))
         least, keys = self._candidates.pop() if self._candidates else (1.0, [])
         if len(self._nearest) == self._wanted and -self._nearest[0] < least - _ROUNDING:
             self.ended = True
             return one_batch([])
-        return one_batch(await self._fetched(keys) if keys else await self._without_terms(goal))
+        return one_batch(await self._fetched(keys) if keys else await self._not_counted(goal))
 
     async def _fetched(self, keys: list[bytes]) -> list[Row]:
         operator, run = self._operator, self._run
@@ -93,7 +112,7 @@ class _Nearest(Staged):
             push(self._nearest, -operator.distance(row, run))
         return rows
 
-    async def _without_terms(self, goal: int) -> list[Row]:
+    async def _not_counted(self, goal: int) -> list[Row]:
         whole = self._operator.whole
         if self._others is None:
             self._others = self.hold(whole.open_pairs(self._run, ALL_ROWS) or Listed([]))
