@@ -54,7 +54,8 @@ async def test_few_rows_are_read_for_the_nearest_texts(session):
     for distance in DISTANCES:
         query = "SELECT name FROM t ORDER BY " + distance.format("name", f"'{text[:-1]}'") + " LIMIT 1"
         found, read = await answer_and_read(session, query)
-        assert (found, read < 20) == (text, True), (query, read)
+        assert (found, 0 < read < 20) == (text, True), (query, read)
+    assert await run(session, "SELECT idx_scan FROM pg_stat_user_indexes WHERE indexrelname = 't_name_idx'") == [(6,)]
     inside = "SELECT name FROM {} ORDER BY name <<-> 'a xylophone solo', id LIMIT 1"  # the index does not bound this
     assert await run(session, inside.format("t")) == await run(session, inside.format("plain"))
 
@@ -81,3 +82,18 @@ async def test_the_table_is_read_if_the_counts_have_no_room(session, monkeypatch
     monkeypatch.setattr(accounts, "KEPT_BYTES_MAX", 10_000)
     found, read = await answer_and_read(session, f"SELECT name FROM t ORDER BY name <-> '{text}' LIMIT 1")
     assert (found, read) == (text, ROWS + 2)
+
+
+async def test_schemas_that_share_a_plan_search_their_own_indexes(session):
+    await run(session, "CREATE EXTENSION pg_trgm")
+    for schema in ("one", "two"):
+        await run_script(
+            session,
+            f"""CREATE SCHEMA {schema}; SET search_path = {schema}, public;
+            CREATE TABLE t AS SELECT '{schema} ' || n AS name FROM generate_series(1, 300) n;
+            CREATE INDEX ON t USING gist (name gist_trgm_ops); ANALYZE t""",
+        )
+    for schema in ("one", "two"):
+        await run(session, f"SET search_path = {schema}, public")
+        found, read = await answer_and_read(session, "SELECT name FROM t ORDER BY name <-> '123' LIMIT 1")
+        assert (found, 0 < read < 20) == (f"{schema} 123", True)

@@ -21,6 +21,7 @@ from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.nearest import value_ahead
 from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.operators.sorting import compiled_top, first_rows
+from shardforge.sql.execute.pairs import present
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.functions.inverted import Term, term_class
 from shardforge.sql.plan.accesses import Access
@@ -42,6 +43,7 @@ class NearestTexts(Operator):
         super().__init__(node.columns)
         self.whole = TableScanOperator(node.scan)
         self.distance = compile_expression(node.distance, self.layout)
+        self.index = node.index.id
         self._top = compiled_top(node.top)
         self._around = compile_expression(node.around, {})
         self._place = node.place
@@ -56,6 +58,7 @@ class NearestTexts(Operator):
 
     async def counts(self, terms: list[Term], account: Account, run: Run) -> dict[bytes, int]:
         """How many of the terms each row has, by its key. It is empty if the account has no room for all."""
+        run.exec.usage.of(self.index).scans += 1
         counts: dict[bytes, int] = {}
         for term in terms:
             with closing(self._reader.entries(term, run)) as entries:
@@ -105,8 +108,10 @@ class _Nearest(Staged):
 
     async def _fetched(self, keys: list[bytes]) -> list[Row]:
         operator, run = self._operator, self._run
-        stored = zip(keys, await run.reader.get_many(keys), strict=True)
-        rows = operator.whole.rows([(key, value) for key, value in stored if value is not None], run)
+        run.see(len(keys))
+        found = await present(keys, run)
+        run.exec.usage.of(operator.index).rows_read += len(found)
+        rows = operator.whole.rows(found, run)
         for row in each(rows):
             push = heapq.heappush if len(self._nearest) < self._wanted else heapq.heappushpop
             push(self._nearest, -operator.distance(row, run))

@@ -22,8 +22,9 @@ from shardforge.sql.plan.paths.indexes import readable
 from shardforge.sql.plan.paths.nearest_vectors import is_vector_distance, with_nearest_vectors
 from shardforge.sql.types import oids
 
-_SMALL: Final = 1000
-"""Rows of a table that is read as a whole."""
+_FEW_POINTS: Final = 1000
+_FEW_TEXTS: Final = 100
+"""A table with fewer rows is read as a whole. The distance of texts costs far more."""
 _OF_TRIGRAMS: Final = ("gist_trgm_ops", "gin_trgm_ops")
 _OF_TEXTS: Final = {"<->": (0, 1), "<->>": (0,), "<->>>": (0,), "<<->": (1,), "<<<->": (1,)}
 """The distances of pg_trgm, and the operands in which they look for the other one's trigrams."""
@@ -64,7 +65,7 @@ def _below(node: Node, key: Expression, top: tuple[Expression | None, Expression
         return replace(
             node, inputs=tuple(_below(one, replace(key, column=one.columns[at]), top) for one in node.inputs)
         )
-    if not isinstance(node, nodes.TableScan) or not node.access.whole or node.cost < _SMALL * costs.ROW:
+    if not isinstance(node, nodes.TableScan) or not node.access.whole:
         return node
     if node.access.conditions or not node.access.index.primary:  # another index would not check these
         return node
@@ -74,6 +75,8 @@ def _below(node: Node, key: Expression, top: tuple[Expression | None, Expression
         own, around = key.args[side], key.args[1 - side]
         if not walk.references(around) & set(node.columns) and not walk.is_volatile(around):
             for index, place in _places_of(node, own):
+                if node.cost < (_FEW_TEXTS if index.inverted else _FEW_POINTS) * costs.ROW:
+                    return node
                 return nodes.NearestScan(
                     columns=node.columns,
                     rows=node.rows,
