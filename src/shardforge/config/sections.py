@@ -248,10 +248,10 @@ class ShardingConfig:
         1, values.integer(1, 64), "an integer from 1 to 64", "Shards made at the first start, besides the meta shard."
     )
     max_shard_size: int = key(
-        1024 * MIB,
+        64 * 1024 * MIB,
         values.size(MIB),
         'a size like "512MB", 1MB or more',
-        "A larger shard is split in two while it serves.",
+        "A larger shard is split in two while it serves. Small disks and further machines lower this limit.",
         SYSTEM,
     )
     max_shard_load: int = key(

@@ -88,9 +88,7 @@ _SPREAD = Soak(
     rounds=2,
 )
 _KILLS = Soak(faults=("kill:controller",), down=(0, 0), limits="seeded")
-_SIZE = Soak(
-    nodes=0, processes=2, settings={"sharding.max_shard_size": "64GB"}, workloads=(LongJobs,), folder="build/size-soak"
-)
+_SIZE = Soak(nodes=0, processes=2, workloads=(LongJobs,), folder="build/size-soak")
 _STREAM = replace(_KILLS, settings={"sharding.initial_shard_count": 4}, workloads=(Stream,), size=3000)
 _SIX_SHARDS = Soak(
     settings={"sharding.strategy": "hash", "sharding.initial_shard_count": 6, "sql.max_connections": 400}
