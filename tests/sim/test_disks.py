@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import tempfile
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import Any
@@ -21,8 +22,10 @@ from shardforge.shard.replica.repair import Repair
 from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.sim import faults
+from shardforge.sim.cluster import SimNode
 from shardforge.sim.run import simulate
 from shardforge.sim.workloads.basic import WORKLOADS
+from shardforge.sim.world import World
 from shardforge.storage.engine import Engine
 from shardforge.storage.files import NoSpaceError
 from shardforge.storage.wal.log import RaftLog
@@ -182,3 +185,14 @@ async def _take_it_for_done(_room: Room, work: Callable[[], Awaitable[Any]]) -> 
 def test_a_build_that_takes_what_a_full_disk_refused_for_written_is_noticed() -> None:
     with patch.object(Room, "found_for", _take_it_for_done), pytest.raises(AssertionError, match="on one disk"):
         run_scene(the_disks_of_both_followers_are_full)
+
+
+async def test_a_node_that_takes_the_configuration_of_one_with_rocksdb_has_a_real_folder() -> None:
+    world = World(1)
+    old = SimNode(world, 1, 1, rocksdb=True)
+    new = SimNode(world, 2, 1, configure=lambda _: old.config)
+    try:
+        assert new.disk.directory.path.is_relative_to(tempfile.gettempdir())
+    finally:
+        old.disk.close()
+        new.disk.close()

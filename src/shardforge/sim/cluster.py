@@ -163,8 +163,6 @@ class SimNode:
         """
         self.id = NodeId(number)
         self.address = f"node{number}:{PORT}"
-        files = SimFiles(self.address, world.random)
-        self.disk: SimDisk = SimRocksDisk(files) if rocksdb else SimMemoryDisk(files)
         escalating = streaming and number % 2 == 1  # so that locks on spans meet each other, and row locks too
         self.config = configure(
             _config(
@@ -176,6 +174,8 @@ class SimNode:
             )
         )
         """The configuration file, which the node reads at a start and at a reload."""
+        files = SimFiles(self.address, world.random)
+        self.disk: SimDisk = SimRocksDisk(files) if self.config.storage.engine == "rocksdb" else SimMemoryDisk(files)
         self.agent = NodeAgent
         """It stands for the release that is installed, from the next start on."""
         self.failures: list[str] = []
