@@ -85,7 +85,8 @@ def main() -> int:
     parser.add_argument("--for", dest="seconds", type=seconds_in, default=600, help="the time for each fault")
     parser.add_argument("--jobs", type=int, default=2, help="how many seeds run at once")
     given = parser.parse_args()
-    return int(not all([is_found(name, given.seed, given.seconds, given.jobs) for name in given.names]))
+    missed = [name for name in given.names if not is_found(name, given.seed, given.seconds, given.jobs)]
+    return int(bool(missed))
 
 
 if __name__ == "__main__":
