@@ -31,6 +31,8 @@ class IndexColumn(msgspec.Struct, frozen=True):
     """The digest of the library ICU that has made the keys of either. Releases up to 0.4.0 store none."""
     grouped: Annotated[bool, Declared(ClusterVersion.V0_6, copied=True)] = False
     """Whether its entries are kept by networks, or by the widths of ranges (`regions`). One column at most is."""
+    sorted_terms: Annotated[bool, Declared(ClusterVersion.V0_6, copied=True)] = False
+    """Whether the terms of btree_gin begin as the values do. Otherwise a long value has only its digest."""
 
     @property
     def recorded_sort_keys(self) -> str:

@@ -15,6 +15,8 @@ from shardforge.sql.catalog.extensions import EVERY
 from shardforge.sql.pgdata import OpclassRow
 from shardforge.sql.types.registry import find_type, format_type
 
+SORTED: Final = "sorted"
+"""It stands for the class of a column of an inverted index that has `sorted_terms`."""
 ACCESS_METHODS: Final = {
     "btree": 403,
     "hash": 405,
@@ -107,5 +109,5 @@ def term_classes(index: Index) -> list[tuple[str, int]]:
     for part in index.columns:
         known = class_of(index.method, part)
         assert known is not None, "an index column has a class"
-        found.append((known.opcname, part.type_oid))
+        found.append((SORTED if part.sorted_terms else known.opcname, part.type_oid))
     return found

@@ -21,6 +21,7 @@ from shardforge.encoding.keys import key_encoder
 from shardforge.encoding.letters import lower
 from shardforge.encoding.storedtypes import element_of, kind_of
 from shardforge.scheduler.yielding import each
+from shardforge.sql.catalog.operator_classes import SORTED
 from shardforge.sql.functions.contrib import pg_trgm
 from shardforge.sql.types import oids
 from shardforge.sql.types.contrib.query_int import query_tree
@@ -37,6 +38,7 @@ _SHORT_KINDS: Final = frozenset(
 )
 _SHORT_TYPES: Final = (oids.CHAR, oids.CIDR, oids.INET, oids.MACADDR, oids.MACADDR8, oids.NAME)
 """No key of these kinds and types is longer, so their terms sort as the values do."""
+_DIGEST_BYTES: Final = 16
 
 
 class Term(NamedTuple):
@@ -92,8 +94,8 @@ class TermClass:
     """Whether the other operand asks for any of some terms, and every row that has one passes."""
 
 
-def _short(term: bytes) -> bytes:
-    return term if len(term) <= TERM_BYTES_MAX else term[:1] + blake2b(term, digest_size=16).digest()
+def _short(term: bytes, kept: int = 1) -> bytes:
+    return term if len(term) <= TERM_BYTES_MAX else term[:kept] + blake2b(term, digest_size=_DIGEST_BYTES).digest()
 
 
 # ---- jsonb ---------------------------------------------------------------------------------------
@@ -263,18 +265,29 @@ _HSTORE: Final = TermClass(
 )
 
 
-def _single(type_oid: int) -> TermClass:
+def _single(type_oid: int, *, sorted_terms: bool) -> TermClass:
     """btree_gin: a value is its own term. The planner knows the sign of each function that compares it."""
     encode = key_encoder([(type_oid, False, False)])
 
+    def term(value: Any) -> bytes:
+        return _short(encode((value,)), TERM_BYTES_MAX if sorted_terms else 1)
+
+    def bound(value: Any, *, is_end: bool, is_behind: bool) -> Question:
+        key = encode((value,))
+        if len(key) > TERM_BYTES_MAX:  # the digests of all values that begin so lie in any order
+            key = key[:TERM_BYTES_MAX] + b"\xff" * (_DIGEST_BYTES + 1) * is_end
+        elif is_behind:
+            key += b"\0"
+        return Between(end=key) if is_end else Between(start=key)
+
     asks: dict[tuple[str, int], Ask] = {}
-    asks["=", 0] = asks["=", 1] = lambda _context, value: Term(_short(encode((value,))))
-    if kind_of(type_oid) in _SHORT_KINDS or type_oid in _SHORT_TYPES:
-        asks["<", 0] = asks[">", 1] = lambda _context, value: Between(end=encode((value,)))
-        asks["<=", 0] = asks[">=", 1] = lambda _context, value: Between(end=encode((value,)) + b"\0")
-        asks[">", 0] = asks["<", 1] = lambda _context, value: Between(start=encode((value,)) + b"\0")
-        asks[">=", 0] = asks["<=", 1] = lambda _context, value: Between(start=encode((value,)))
-    return TermClass(lambda value: (_short(encode((value,))),), asks)
+    asks["=", 0] = asks["=", 1] = lambda _context, value: Term(term(value))
+    if sorted_terms or kind_of(type_oid) in _SHORT_KINDS or type_oid in _SHORT_TYPES:
+        asks["<", 0] = asks[">", 1] = lambda _context, value: bound(value, is_end=True, is_behind=False)
+        asks["<=", 0] = asks[">=", 1] = lambda _context, value: bound(value, is_end=True, is_behind=True)
+        asks[">", 0] = asks["<", 1] = lambda _context, value: bound(value, is_end=False, is_behind=True)
+        asks[">=", 0] = asks["<=", 1] = lambda _context, value: bound(value, is_end=False, is_behind=False)
+    return TermClass(lambda value: (term(value),), asks)
 
 
 # ---- trigrams ------------------------------------------------------------------------------------
@@ -440,4 +453,9 @@ def term_class(name: str, type_oid: int) -> TermClass:
     """The operator class of that name over a type; btree_gin's have the names of btree's."""
     if name in ("array_ops", "gin__int_ops", "gist__int_ops", "gist__intbig_ops"):
         return _array(type_oid)
-    return _CLASSES.get(name) or _single(type_oid)
+    return _CLASSES.get(name) or _single(type_oid, sorted_terms=name == SORTED)
+
+
+def answers_only_equality(name: str, type_oid: int) -> bool:
+    """Whether it is a class of btree_gin whose terms do not sort as the values do."""
+    return {function for function, _ in term_class(name, type_oid).asks} == {"="}

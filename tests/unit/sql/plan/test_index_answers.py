@@ -185,10 +185,16 @@ SCALAR_TYPES = {
     "inet": ["0.0.0.0/0", "0.0.0.0", "10.0.0.0/8", "10.0.0.1/8", "10.0.0.1", "::", "::/0", "ffff::1"],
     "interval": ["-1 year", "0", "24 hours", "1 day", "30 days", "1 month", "1 month 1 second"],
     "name": ["", "A", "a", "aa", "é", "z" * 63],
+    # A key of over 128 bytes is cut.
+    "text": ["", "b", *("a" * n + end for n in (124, 125, 126, 127, 128, 300) for end in ("", "b"))],
+    "bpchar": ["", " ", "a", "a ", "a" * 200, "a" * 200 + " ", "a" * 200 + "b", "b"],
+    "bytea": ["\\x" + byte * n for byte in ("00", "ff") for n in (0, 1, 62, 63, 64, 125, 126, 127, 200, 201)],
+    "varbit": [bit * n for bit in "01" for n in (0, 1, 125, 126, 127, 128, 2000, 2001)],
+    "numeric": ["NaN", "0", "1.0", "1", *(f"{sign}1.{'1' * 300}{last}" for sign in "+-" for last in "0123")],
 }
 
 
-@pytest.mark.parametrize(("kind", "layout"), cases(list(SCALAR_TYPES), LAYOUTS, quick=[("inet", LAYOUTS[1])]))
+@pytest.mark.parametrize(("kind", "layout"), cases(list(SCALAR_TYPES), LAYOUTS, quick=[("text", LAYOUTS[1])]))
 async def test_comparisons_under_btree_gin(session: Session, kind: str, layout: str) -> None:
     rng = random.Random(kind + layout)
     make = partial(rng.choice, SCALAR_TYPES[kind])

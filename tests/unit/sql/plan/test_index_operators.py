@@ -123,6 +123,9 @@ async def test_an_index_from_before_the_raise_stays_right_and_reindex_makes_it_f
             session_of(node, database="held"),
             "CREATE TABLE t (during int4range, EXCLUDE USING gist (during WITH &&))",
             "INSERT INTO t SELECT int4range(n, n + 1) FROM generate_series(1, 600) n",
+            "CREATE EXTENSION btree_gin",
+            "CREATE TABLE named AS SELECT rpad(n::text, 200) AS name FROM generate_series(1, 600) n",
+            "CREATE INDEX ON named USING gin (name)",
         )
     async with running_node(config) as node:
         held = session_of(node, database="held")
@@ -132,6 +135,11 @@ async def test_an_index_from_before_the_raise_stays_right_and_reindex_makes_it_f
         assert await answer_and_read(held, query) == (1, 490)
         await run(held, "REINDEX TABLE t")
         assert await answer_and_read(held, query) == (1, 2)
+        below = "SELECT count(*) FROM named WHERE name < '101'"
+        await check_counts(held, "named", {"name = rpad('7', 200)": 1}, spare=0)
+        assert await answer_and_read(held, below) == (3, 600)
+        await run(held, "REINDEX TABLE named")
+        assert await answer_and_read(held, below) == (3, 3)
 
 
 @pytest.mark.parametrize("layout", ["sharding = 'hash'", "shard_key = 'tenant'"])
@@ -235,6 +243,19 @@ async def test_btree_gin_answers_comparisons(session: Session, sharding: str) ->
     await check_counts(session, "t", counts, spare=0)
 
 
+async def test_btree_gin_answers_comparisons_of_texts_in_byte_order(session: Session) -> None:
+    await run_script(
+        session,
+        f"""CREATE EXTENSION btree_gin; CREATE TABLE t (name text, spoken text COLLATE "en-x-icu");
+        INSERT INTO t SELECT v, v FROM (SELECT n || repeat('x', n % 2 * 200) FROM generate_series(1, {ROWS}) n
+            UNION ALL VALUES ('a'), ('B')) s (v);
+        CREATE INDEX ON t USING gin (name, spoken); ANALYZE t""",
+    )
+    counts = {"name < '1002'": 4, "name > '998'": 5, "name = 7 || repeat('x', 200)": 1, "name >= 'a'": 1}
+    await check_counts(session, "t", counts, spare=0)
+    assert await run(session, "SELECT name FROM t WHERE spoken >= 'a' ORDER BY spoken") == [("a",), ("B",)]
+
+
 @pytest.mark.parametrize("column", ['text COLLATE "C"', "varchar(20)", 'text COLLATE "en_US.utf8"'])
 async def test_a_btree_answers_a_regular_expression_by_its_prefix(session: Session, column: str) -> None:
     await run_script(
@@ -290,8 +311,7 @@ async def test_create_index_says_what_the_index_will_not_do(session: Session) ->
         "gist (paths)": 'index "i" does not speed up the operators of class "gist__ltree_ops"',
         "gist (q)": 'index "i" does not speed up the operators of class "tsquery_ops"',
         "brin (a, b)": 'index "i" serves only queries with a condition on its first column',
-        "gin (name)": 'index "i" does not speed up <, <=, > and >= of class "text_ops"',
-        "gin (a, tags)": None,
+        "gin (a, name, tags)": None,
         "brin (a)": None,
         "btree (q, a)": None,
     }.items():

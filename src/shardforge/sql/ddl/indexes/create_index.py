@@ -29,7 +29,6 @@ from shardforge.sql.ddl.tables.in_use import refuse_in_use
 from shardforge.sql.ddl.tables.partition_keys import check_unique
 from shardforge.sql.ddl.tables.storage_options import check_class_options, kept, read_options
 from shardforge.sql.ddl.tables.text_orders import check_nondeterministic, renewed, with_order, with_text_order
-from shardforge.sql.functions.inverted import term_class
 from shardforge.sql.pgdata import CORE
 from shardforge.sql.stored.chosen_names import index_names
 from shardforge.sql.stored.definitions import collation_below
@@ -119,16 +118,9 @@ def _report_limits(ddl: Ddl, index: Index) -> None:
         if used is not None and (index.method, used.opcname) in _WITHOUT_EFFECT:
             message = f'index "{index.name}" does not speed up the operators of class "{used.opcname}"'
             ddl.notice(message, detail="Queries with these operators read the table.")
-        elif used is not None and index.method == "gin" and _answers_only_equality(used.opcname, part.type_oid):
-            message = f'index "{index.name}" does not speed up <, <=, > and >= of class "{used.opcname}"'
-            ddl.notice(message, detail="It answers = and IN. The other comparisons need a btree index.")
     if index.method in ("brin", "bloom") and len(index.columns) > 1:
         message = f'index "{index.name}" serves only queries with a condition on its first column'
         ddl.notice(message, detail="It is kept in the order of its columns. The others need indexes of their own.")
-
-
-def _answers_only_equality(name: str, type_oid: int) -> bool:
-    return {function for function, _ in term_class(name, type_oid).asks} == {"="}
 
 
 def check_kept(index: Index) -> None:

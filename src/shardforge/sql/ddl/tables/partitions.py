@@ -447,10 +447,10 @@ def same_definition(table: Table, index: Index, partition: Table, own: Index) ->
     """Whether an index of a partition has the entries that one of its table asks for, in whatever order."""
 
     def unordered(columns: tuple[IndexColumn, ...]) -> list[IndexColumn]:
-        return [
-            replace(part, descending=False, nulls_first=False, order="", sort_keys="", digest="", grouped=False)
-            for part in columns
-        ]
+        plain = (
+            replace(part, descending=False, nulls_first=False, order="", sort_keys="", digest="") for part in columns
+        )
+        return [replace(part, grouped=False, sorted_terms=False) for part in plain]
 
     columns, include = _columns_for(table, partition, index)
     facts = ("unique", "predicate", "method", "deferrable", "nulls_not_distinct", "exclusion")

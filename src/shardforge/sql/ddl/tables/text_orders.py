@@ -12,10 +12,12 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.collations import column_order, is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table, fields_of
 from shardforge.sql.catalog.keyspace import equal_places, is_misplaced
+from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.regions import has_regions
 from shardforge.sql.catalog.sharing.libraries import expressions_of, has_unchecked_expressions
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.functions.inverted import answers_only_equality
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.collation.orders import is_of_icu, recorded, without_digest
 from shardforge.sql.types.collation.values import names_in
@@ -84,7 +86,10 @@ def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
         return index
     grouped = _place_to_group(ddl, table, index)
     parts = (with_order(ddl, table, part, index.method) for part in index.columns)
-    columns = tuple(replace(part, grouped=place == grouped) for place, part in enumerate(parts))
+    columns = tuple(
+        replace(part, grouped=place == grouped, sorted_terms=_wants_sorted_terms(ddl, index, part))
+        for place, part in enumerate(parts)
+    )
     made = with_placement(table, replace(index, columns=columns, computed_by=None))
     orders = computing_orders(ddl, table, made)
     return replace(made, computed_by=orders) if orders or has_unchecked_expressions(table, made) else made
@@ -99,6 +104,13 @@ def _place_to_group(ddl: Ddl, table: Table, index: Index) -> int | None:
         if has_regions(part.type_oid) and place not in guarded and part.column_id not in table.sharding.shard_key:
             return place
     return None
+
+
+def _wants_sorted_terms(ddl: Ddl, index: Index, part: IndexColumn) -> bool:
+    if index.method != "gin" or ddl.store.coordinator.cluster_version < ClusterVersion.V0_6:
+        return False
+    used = class_of(index.method, part)
+    return used is not None and answers_only_equality(used.opcname, part.type_oid)
 
 
 def with_placement(table: Table, index: Index) -> Index:
