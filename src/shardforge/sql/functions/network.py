@@ -53,7 +53,7 @@ implements("inet_same_family")(lambda a, b: a[0] == b[0])
 
 implements("network_family")(lambda value: 4 if value[0] == V4 else 6)
 implements("network_masklen")(lambda value: network_of(value).length)
-implements("network_host")(lambda value: address_text(network_of(value)))
+implements("network_host")(address_text)
 implements("network_show")(format_cidr)
 implements("inet_abbrev")(format_inet)
 

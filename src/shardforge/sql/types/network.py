@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import re
 from ipaddress import AddressValueError, IPv6Address
-from itertools import groupby
+from socket import AF_INET, inet_ntoa, inet_pton
+from struct import unpack
 from typing import NamedTuple
 
 from shardforge.encoding.letters import BLANKS
@@ -57,6 +58,8 @@ def network_of(value: bytes) -> Network:
 # ---------------------------------------------------------------- input
 
 _V4 = re.compile(r"\d{1,3}(?:\.\d{1,3}){0,3}", re.ASCII)
+_PLAIN_V4 = re.compile(r"\.".join([r"(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"] * 4))
+"""A whole address without leading zeros, which all C libraries read alike."""
 _HEX = re.compile(r"0[xX]([0-9a-fA-F]{1,8})")
 _LENGTH = re.compile(r"\d{1,3}", re.ASCII)
 
@@ -116,6 +119,9 @@ def _parse_v6(address: str, length: int | None) -> Network | None:
 
 def parse_inet(text: str) -> bytes:
     """inet_in."""
+    if _PLAIN_V4.fullmatch(text) is not None:  # the commonest form, four times as fast
+        address = inet_pton(AF_INET, text)
+        return b"%c%b%c%b" % (V4, address, 32, address)
     found = _parse(text, is_cidr=False)
     if found is None:
         raise invalid_input("inet", text)
@@ -140,43 +146,32 @@ def parse_cidr(text: str) -> bytes:
 
 # ---------------------------------------------------------------- output
 
+_ZEROS = re.compile(r"(?::0){2,}:")
 
-def address_text(network: Network) -> str:
+
+def address_text(value: bytes) -> str:
     """The address alone."""
-    raw = network.address.to_bytes(_SIZES[network.family], "big")
-    if network.family == V4:
-        return ".".join(map(str, raw))
-    words = [int.from_bytes(raw[at : at + 2], "big") for at in range(0, 16, 2)]
-    start, length = _longest_zeros(words)
-    if start == 0 and (length == 6 or (length == 5 and words[5] == 0xFFFF)):
-        last = ".".join(map(str, raw[12:]))
-        return f"::ffff:{last}" if length == 5 else f"::{last}"
-    shown = [f"{word:x}" for word in words]
-    if length < 2:
-        return ":".join(shown)
-    return ":".join(shown[:start]) + "::" + ":".join(shown[start + length :])
-
-
-def _longest_zeros(words: list[int]) -> tuple[int, int]:
-    best, at = (0, 0), 0
-    for is_zero, run in groupby(words, lambda word: word == 0):
-        length = len(list(run))
-        if is_zero and length > best[1]:
-            best = (at, length)
-        at += length
-    return best
+    if value[0] == V4:
+        return inet_ntoa(value[-4:])
+    text = ":%x:%x:%x:%x:%x:%x:%x:%x:" % unpack("!8H", value[-16:])  # noqa: UP031 - it takes the tuple as it is
+    zeros = max(_ZEROS.findall(text), key=len, default="")
+    if not zeros:
+        return text[1:-1]
+    before, _, behind = text.partition(zeros)
+    if not before and (len(zeros) == len(":0" * 6 + ":") or text.startswith(":0" * 5 + ":ffff:")):
+        return f"::{'ffff:' * bool(value[-5])}{inet_ntoa(value[-4:])}"
+    return f"{before[1:]}::{behind[:-1]}"
 
 
 def format_inet(value: bytes) -> str:
     """inet_out: the netmask is left out when it covers the whole address."""
-    network = network_of(value)
-    return address_text(network) + ("" if network.length == network.width else f"/{network.length}")
+    size = _SIZES[value[0]]
+    return address_text(value) if value[size + 1] == 8 * size else format_cidr(value)
 
 
 def format_cidr(value: bytes) -> str:
     """cidr_out."""
-    network = network_of(value)
-    return f"{address_text(network)}/{network.length}"
+    return f"{address_text(value)}/{value[_SIZES[value[0]] + 1]}"
 
 
 # ---------------------------------------------------------------- binary form
