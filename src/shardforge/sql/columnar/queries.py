@@ -63,7 +63,8 @@ class ColumnarQueries:
     def rows_worth(self, scans: Sequence[tree.Scan]) -> int:
         """How many rows take about as long as an answer from the columns of these scans."""
         values = sum(self.copy.rows_of(scan.table) * (len(scan.columns) + 1) for scan in scans)
-        return max(self.rows_min, self.rows_min * values // VALUES_OF_ROWS_MIN)
+        planning = self.rows_min * max(len(scans) - 1, 0)  # DuckDB takes about 4 ms for each further table
+        return max(self.rows_min, self.rows_min * values // VALUES_OF_ROWS_MIN) + planning
 
     def explain(self, query: tree.Query, run: Run, scans: Sequence[tree.Scan], rows_max: int) -> list[str]:
         """The lines of EXPLAIN about the execution of a query that may read many rows."""

@@ -497,3 +497,9 @@ async def test_local_times_are_those_of_rows(node, session, zone):
     found = await run(session, query)
     await run(session, "SET shardforge.columnar = off")
     assert found == await run(session, query)
+
+
+async def test_each_further_table_keeps_a_query_longer_with_rows(node, session):
+    await run(session, "ANALYZE")
+    query = "SELECT count(*) FROM sale a JOIN sale b USING (id) JOIN person p ON p.id = a.person"
+    assert ("Columnar: yes, after 150 rows",) in await run(session, f"EXPLAIN {query}")
