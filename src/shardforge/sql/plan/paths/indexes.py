@@ -55,6 +55,8 @@ class Path:
     """The conditions that narrow it, by their id()."""
     guard: Expression = TRUE
     """It has all rows only in executions in which this is true."""
+    present: float = 0.0
+    """The entries for values that the index has, by its statistics. `entries` is a mean over those that it lacks too."""
 
     def cost(self, *, fetches: bool = True) -> float:
         """The cost of reading all of it. `fetches`: the rows behind the entries are read too."""
@@ -258,11 +260,12 @@ class _IndexPaths:
             seeks *= len(width_classes(self._parts[len(equal)].type_oid))
         used = frozenset(id(condition) for condition in (*(term.condition for term in taken), *self._narrowing))
         guard = joined("and", (self._guard, *(term.guard for term in taken if term.guard is not None)))
-        entries = keys if point else self._entries(equal[:own], taken[min(len(equal), own) :], keys)
-        return Path(access, max(entries, 1.0), seeks, used, guard)
+        entries, present = (keys, keys) if point else self._entries(equal[:own], taken[min(len(equal), own) :], keys)
+        return Path(access, max(entries, 1.0), seeks, used, guard, present)
 
-    def _entries(self, equal: Sequence[Term], others: Sequence[Term], keys: float) -> float:
-        estimates = self._estimates
+    def _entries(self, equal: Sequence[Term], others: Sequence[Term], keys: float) -> tuple[float, float]:
+        """`Path.entries` and `Path.present`."""
+        estimates, mean = self._estimates, 0.0
         # A list that follows from an OR lets more pass than the OR.
         lists = math.prod(list_size(term.value) / DEFAULT_DISTINCT for term in equal if not term.exact)
         share = lists * math.prod(estimates.share((term.condition,)) for term in equal if term.exact)
@@ -272,7 +275,7 @@ class _IndexPaths:
             share = mean if is_unknown else max(share, mean) if len(equal) > 1 else share
         rest = list({id(term.condition): term.condition for term in others if term not in equal}.values())
         narrowed = BOUND_SHARE if any(len(arms_of(condition)) > 1 for condition in rest) else estimates.share(rest)
-        return self._rows * min(share, 1.0) * narrowed
+        return self._rows * min(share, 1.0) * narrowed, self._rows * min(mean, 1.0) * narrowed
 
     def _bound(self, term: Term | None, inclusive: int, space: IndexSpace, at: int) -> Bound | None:
         if term is None:

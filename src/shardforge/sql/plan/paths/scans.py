@@ -120,7 +120,9 @@ def look_up(context: PlanContext, scan: tree.Scan, own: list[Expression], joinin
     paths = [path for path in paths if not (path.access.whole or path.access.arms)]
     if not paths:
         return None
-    best = min((reader.scan_by(path, checked=own) for path in paths), key=lambda node: node.cost)
+    # An outer row without partners is cheap by any index, so the cost of one with partners decides.
+    scans = [(reader.scan_by(path, checked=own), max(path.present / path.entries, 1.0)) for path in paths]
+    best, _ = min(scans, key=lambda pair: pair[0].cost * pair[1])
     return LookUp(best, [condition for condition in joining if condition not in best.access.conditions])
 
 
