@@ -41,6 +41,18 @@ def plan_limit(context: PlanContext, limit: tree.Limit, want: Want) -> Node:
         below = replace(context.build(inner, Want(rows=taken.rows)), order=0)
     if _leaves_a_row(limit) and _is_one_key(below) and "single_rows" not in context.off:
         return below
+    if limit.offset is None and not ties and isinstance(below, nodes.Project) and _can_wait(below):
+        return steps.projected(_limited(limit, below.input, ()), tuple(zip(below.columns, below.outputs, strict=True)))
+    return _limited(limit, below, ties)
+
+
+def _can_wait(project: nodes.Project) -> bool:
+    """Whether it is better computed behind a LIMIT. A sort or a scan may give a thousand rows where ten are taken."""
+    return costs.evaluation(project.outputs) > 0 and not walk.is_volatile(project.outputs)
+
+
+def _limited(limit: tree.Limit, below: Node, ties: tuple[tree.SortKey, ...]) -> Node:
+    skipped, count = rows_in(limit.offset, 0.0), rows_in(limit.limit, math.inf)
     return nodes.Limit(
         columns=below.columns,
         rows=max(min(below.rows - skipped, count), 1.0),
@@ -124,9 +136,29 @@ def _better(context: PlanContext, walking: Node, sorting: Node, want: Want, top:
         plans=(steps.with_columns(first, columns), other),
         sorting=int(walks),
         top=top,
-        budget=max(round(min(walk_cost, sorting.cost) * 2 / costs.FETCH), _BUDGET_MIN),
+        budget=max(round(max(min(walk_cost, sorting.cost) * 2, _sure_cost(sorting)) / costs.FETCH), _BUDGET_MIN),
         **steps.streaming(first),
     )
+
+
+def _sure_cost(node: Node) -> float:
+    """What a plan that sorts costs at least, for any parameters. A shorter turn of it would be in vain."""
+    match node:
+        case nodes.TableScan(access=access):
+            is_fixed = not (access.low or access.high or access.region or access.gathers or access.shard)
+            return (
+                node.cost if is_fixed and all(isinstance(one.expression, tree.Const) for one in access.equal) else 0.0
+            )
+        case nodes.Race(scan=scan, rivals=rivals):
+            return min(map(_sure_cost, (scan, *(rival.plan for rival in rivals))))
+        case (
+            nodes.IndexJoin(left=inner)
+            | nodes.Project(input=inner)
+            | nodes.Filter(input=inner)
+            | nodes.Sort(input=inner)
+        ):
+            return _sure_cost(inner)
+    return 0.0
 
 
 def _shared(one: Node, other: Node) -> tuple[tree.ColumnId, ...]:

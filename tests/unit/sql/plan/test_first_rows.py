@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from shardforge.sql.execute.operators import basic
 from shardforge.sql.session.session import Session
 from tests.fixtures import session_after
 from tests.inprocess import run
@@ -52,3 +53,19 @@ async def test_a_subquery_reads_nothing_for_an_outer_row_that_fails_its_conditio
     assert len(await run(session, f"SELECT id, EXISTS ({rival} AND a.id > post.id) FROM post WHERE id < 4")) == 3
     [[after]] = await run(session, counted)
     assert after - before < ROWS / 10
+
+
+@pytest.mark.interpreted
+async def test_a_key_of_the_order_is_computed_only_for_the_rows_of_the_page(session: Session, monkeypatch) -> None:
+    computed, made = [], basic.project_function
+
+    def counting(*given):
+        project = made(*given)
+        return lambda rows, run: computed.extend(rows) or project(rows, run)
+
+    monkeypatch.setattr(basic, "project_function", counting)
+    await run(session, "CREATE INDEX ON post (abs(at))")
+    computed.clear()
+    rows = await run(session, "SELECT id, abs(at) FROM post WHERE at + 0 > 2000 ORDER BY 2 LIMIT 3")
+    assert rows == [(n, n) for n in (2001, 2002, 2003)]
+    assert len(computed) == 3

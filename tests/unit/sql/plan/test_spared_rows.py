@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import pytest
 
 from shardforge.sql.functions.textsearch import functions
@@ -99,3 +101,35 @@ async def test_a_join_does_not_hash_a_large_table_whose_size_is_not_known(sessio
     )
     keys = ",".join(map(str, range(1, 501)))
     assert await answer_and_rows_read(session, f"EXECUTE total('{{{keys}}}')") == ([(500,)], 500)
+
+
+async def test_a_look_up_takes_the_index_that_suits_an_outer_row_with_partners(session: Session) -> None:
+    """Django's generic relations: all tagged objects are of one type among many."""
+    await run_script(
+        session,
+        """CREATE TABLE kind (id int PRIMARY KEY, name text UNIQUE);
+        CREATE TABLE tagged (id int PRIMARY KEY, kind int, object int);
+        INSERT INTO kind SELECT n, n FROM generate_series(1, 200) n;
+        INSERT INTO tagged SELECT n, 7, n * 10 FROM generate_series(1, 2000) n;
+        CREATE INDEX ON tagged (kind); CREATE INDEX ON tagged (kind, object); ANALYZE""",
+    )
+    page = ", ".join(map(str, range(1, 51)))
+    query = f"SELECT t.id FROM tagged t JOIN kind k ON k.id = t.kind WHERE name = '7' AND object IN ({page})"
+    rows, read = await answer_and_rows_read(session, query)
+    assert sorted(rows) == [(n,) for n in range(1, 6)]
+    assert read < 50
+
+
+async def test_a_walk_is_not_interrupted_for_a_plan_that_has_to_read_the_whole_table(session: Session) -> None:
+    await run_script(
+        session,
+        """CREATE TABLE product (id int PRIMARY KEY, parent int, title text, at int);
+        INSERT INTO product SELECT n, CASE WHEN n > 13000 THEN n % 99 END, 'tea', n FROM generate_series(1, 15000) n;
+        CREATE INDEX ON product (at); ANALYZE; SET shardforge.columnar = off""",
+    )
+    query = """SELECT p.id FROM product p LEFT JOIN product above ON above.id = p.parent
+        WHERE p.parent IS NULL AND (p.title LIKE '%tea%' OR above.title LIKE '%tea%') ORDER BY p.at DESC LIMIT 2"""
+    assert await run(session, query) == [(13000,), (12999,)]
+    plan = [line.strip() for (line,) in await run(session, f"EXPLAIN ANALYZE {query}")]
+    rival = next(below for line, below in pairwise(plan) if line.startswith("Rival plan"))
+    assert rival.endswith("(never executed)")
