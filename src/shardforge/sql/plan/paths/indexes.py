@@ -56,7 +56,7 @@ class Path:
     guard: Expression = TRUE
     """It has all rows only in executions in which this is true."""
     present: float = 0.0
-    """The entries for values that the index has, by its statistics. `entries` is a mean over those that it lacks too."""
+    """The entries for values that the index has. `entries` is a mean over those that it lacks too."""
 
     def cost(self, *, fetches: bool = True) -> float:
         """The cost of reading all of it. `fetches`: the rows behind the entries are read too."""
