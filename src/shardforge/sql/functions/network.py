@@ -15,6 +15,7 @@ from shardforge.sql.types.network import (
     address_text,
     format_cidr,
     format_inet,
+    mask_length,
     network_of,
     widened,
 )
@@ -22,25 +23,19 @@ from shardforge.sql.types.network import (
 # ---------------------------------------------------------------- one within another; `comparison` has the order
 
 
-def _contains(outer: Network, inner: Network) -> bool:
-    return (
-        outer.family == inner.family
-        and outer.length <= inner.length
-        and not (outer.address ^ inner.address) & ~outer.host_mask
-    )
-
-
 @implements("network_subeq")
 def network_subeq(a: bytes, b: bytes) -> bool:
     """a <<= b."""
-    return _contains(network_of(b), network_of(a))
+    size = len(b) // 2 - 1  # of an address
+    if a[0] != b[0] or a[size + 1] < b[size + 1]:
+        return False
+    return not (int.from_bytes(a[-size:]) ^ int.from_bytes(b[-size:])) >> (8 * size - b[size + 1])
 
 
 @implements("network_sub")
 def network_sub(a: bytes, b: bytes) -> bool:
     """a << b."""
-    inner, outer = network_of(a), network_of(b)
-    return inner.length > outer.length and _contains(outer, inner)
+    return mask_length(a) > mask_length(b) and network_subeq(a, b)
 
 
 implements("network_supeq")(lambda a, b: network_subeq(b, a))
@@ -52,7 +47,7 @@ implements("inet_same_family")(lambda a, b: a[0] == b[0])
 # ---------------------------------------------------------------- parts
 
 implements("network_family")(lambda value: 4 if value[0] == V4 else 6)
-implements("network_masklen")(lambda value: network_of(value).length)
+implements("network_masklen")(mask_length)
 implements("network_host")(address_text)
 implements("network_show")(format_cidr)
 implements("inet_abbrev")(format_inet)

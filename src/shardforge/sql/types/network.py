@@ -55,6 +55,11 @@ def network_of(value: bytes) -> Network:
     return Network(value[0], int.from_bytes(value[-size:], "big"), value[size + 1])
 
 
+def mask_length(value: bytes) -> int:
+    """The bits of a value's netmask."""
+    return value[len(value) // 2]
+
+
 # ---------------------------------------------------------------- input
 
 _V4 = re.compile(r"\d{1,3}(?:\.\d{1,3}){0,3}", re.ASCII)
@@ -165,13 +170,12 @@ def address_text(value: bytes) -> str:
 
 def format_inet(value: bytes) -> str:
     """inet_out: the netmask is left out when it covers the whole address."""
-    size = _SIZES[value[0]]
-    return address_text(value) if value[size + 1] == 8 * size else format_cidr(value)
+    return address_text(value) if mask_length(value) == 8 * _SIZES[value[0]] else format_cidr(value)
 
 
 def format_cidr(value: bytes) -> str:
     """cidr_out."""
-    return f"{address_text(value)}/{value[_SIZES[value[0]] + 1]}"
+    return f"{address_text(value)}/{mask_length(value)}"
 
 
 # ---------------------------------------------------------------- binary form
