@@ -53,6 +53,8 @@ RANGE_SHARE: Final = 0.01
 SEARCH_SHARE: Final = 0.01
 """The share of rows that match a pattern, contain a value, or pass any other operator."""
 _LIST_SIZE: Final = 10.0
+_PRESENT_MIN: Final = 0.01
+"""The share of a join's keys that are not NULL, at least: a new column may have been filled since the sample."""
 _NULL_SHARE: Final = 0.05
 _WIDTH: Final = 32
 
@@ -246,7 +248,9 @@ class Estimates:
     def _equal(self, column: Expression, value: Expression) -> float:
         statistics, distinct = self._statistics(column), self.distinct(column)
         if self._source(value) is not None:
-            return 1.0 / max(distinct, self.distinct(value))
+            sides = (statistics, self._statistics(value))
+            present = math.prod(1.0 - side.null_share for side in sides if side is not None)
+            return max(present, _PRESENT_MIN) / max(distinct, self.distinct(value))
         if statistics is None:
             return 1.0 / distinct
         shares = statistics.common_shares

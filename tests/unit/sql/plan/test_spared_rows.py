@@ -133,3 +133,15 @@ async def test_a_walk_is_not_interrupted_for_a_plan_that_has_to_read_the_whole_t
     plan = [line.strip() for (line,) in await run(session, f"EXPLAIN ANALYZE {query}")]
     rival = next(below for line, below in pairwise(plan) if line.startswith("Rival plan"))
     assert rival.endswith("(never executed)")
+
+
+async def test_a_join_by_a_column_that_is_mostly_null_looks_its_rows_up(session: Session) -> None:
+    await run_script(
+        session,
+        """CREATE TABLE vrf (id int PRIMARY KEY, name text); CREATE TABLE address (id int PRIMARY KEY, vrf int, n int);
+        INSERT INTO vrf SELECT n, n FROM generate_series(1, 10) n;
+        INSERT INTO address SELECT n, CASE WHEN n <= 100 THEN n % 10 + 1 END, 1 FROM generate_series(1, 3000) n;
+        CREATE INDEX ON address (vrf); ANALYZE""",
+    )
+    query = "SELECT sum(n), max(name) FROM address JOIN vrf ON vrf.id = address.vrf"
+    assert await answer_and_rows_read(session, query) == ([(100, "9")], 110)
