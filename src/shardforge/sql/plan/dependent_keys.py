@@ -1,6 +1,7 @@
 """The keys of a grouping that its other keys determine. They are taken from a group's first row, and not compared.
 
     SELECT p.*, min(price) FROM product p JOIN variant ... GROUP BY p.id, p.name   ->   the groups go by p.id alone
+    SELECT DISTINCT p.* FROM product p JOIN variant ...                            ->   so does DISTINCT
 
 That holds behind an outer join too: where it has put NULL in a primary key, it has done so in all columns of the table.
 """
@@ -13,7 +14,8 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.plan.logical import Apply, Parameter, Relation
+from shardforge.sql.plan.logical import Apply, Parameter, Relation, columns_of
+from shardforge.sql.plan.uniqueness import has_one_partner
 
 _PASSING = (tree.Filter, tree.AllowedRows, tree.Sort, tree.Limit, tree.Distinct, tree.Window, Apply, Parameter)
 
@@ -33,6 +35,36 @@ def dependent_keys(aggregate: tree.Aggregate) -> set[ColumnId]:
             if column not in deciding and not walk.is_volatile(value) and walk.references(value) <= attnums.keys():
                 found.add(column)
     return found
+
+
+def dependent_columns(relation: Relation) -> set[ColumnId]:
+    """The columns that a relation gives unchanged from one table, beside all columns of that table's primary key."""
+    found: set[ColumnId] = set()
+    for table, attnums in _tables(relation):
+        primary = _primary_key(table)
+        if primary and primary <= set(attnums.values()):
+            found.update(column for column, attnum in attnums.items() if attnum not in primary)
+    return found
+
+
+def has_distinct_rows(relation: Relation) -> bool:
+    """Whether a relation gives each row of its first table once at most, with that row's primary key."""
+    return _is_keyed(relation, set(columns_of(relation)))
+
+
+def _is_keyed(relation: Relation, given: set[ColumnId]) -> bool:
+    yield_point()
+    match relation:
+        case tree.Scan(table=table, columns=columns):
+            primary = _primary_key(table)
+            return bool(primary) and primary <= {attnum for column, attnum in columns if column in given}
+        case tree.Join(kind="semi" | "anti", left=left):
+            return _is_keyed(left, given)
+        case tree.Join(kind="inner" | "left", left=left, right=right, condition=condition):
+            return _is_keyed(left, given) and has_one_partner(right, condition)
+        case tree.Project(input=inner, outputs=outputs):
+            return _is_keyed(inner, {v.column for c, v in outputs if c in given and isinstance(v, tree.ColumnRef)})
+    return isinstance(relation, _PASSING) and _is_keyed(relation.input, given)
 
 
 def _primary_key(table: Table) -> set[int]:

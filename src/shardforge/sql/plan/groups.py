@@ -15,7 +15,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Want
-from shardforge.sql.plan.dependent_keys import dependent_keys
+from shardforge.sql.plan.dependent_keys import dependent_columns, dependent_keys, has_distinct_rows
 from shardforge.sql.plan.logical import Relation, column_types, columns_of, is_repeatable, substitute, with_conditions
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.rules.pushdown import push_down_conditions
@@ -116,9 +116,15 @@ def _beside(left: Node, right: Node) -> Node:
 
 def plan_distinct(context: PlanContext, distinct: tree.Distinct, want: Want) -> Node:
     """DISTINCT and DISTINCT ON. The second keeps the order of its input, so the first becomes that to give one."""
+    by_keys = not distinct.on and "group_by_keys" not in context.off
+    if by_keys and has_distinct_rows(distinct.input):
+        return context.build(distinct.input, want)
     whole = context.build(distinct.input, ALL)
     types = () if distinct.on else column_types(distinct.input, whole.columns)
-    on = distinct.on or tuple(tree.ColumnRef(c, oid) for c, oid in zip(whole.columns, types, strict=True))
+    dependent = dependent_columns(distinct.input) if by_keys else set()
+    on = distinct.on or tuple(
+        tree.ColumnRef(c, oid) for c, oid in zip(whole.columns, types, strict=True) if c not in dependent
+    )
     rows = context.estimates.groups(on, whole.rows)
     below = whole
     if want.few and not distinct.on:
@@ -126,6 +132,5 @@ def plan_distinct(context: PlanContext, distinct: tree.Distinct, want: Want) -> 
     elif want.few and not want.order:
         below = context.build(distinct.input, Want(rows=want.rows * whole.rows / rows))
     figures = steps.streaming(below, costs.KEEP, rows)
-    return nodes.Distinct(
-        columns=below.columns, input=below, on=on if below.order else distinct.on, types=types, **figures
-    )
+    compared = on if below.order or dependent else distinct.on
+    return nodes.Distinct(columns=below.columns, input=below, on=compared, types=types, **figures)

@@ -17,6 +17,7 @@ from typing import Any, TypeAlias, TypeVar
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
+from shardforge.sql.plan.dependent_keys import dependent_columns
 from shardforge.sql.plan.logical import (
     Apply,
     Parameter,
@@ -92,6 +93,8 @@ class _Pruner:
         match relation:
             case tree.Filter(condition=used) | tree.Sort(keys=used):
                 return self._over(relation, _with(needed, used))
+            case tree.Distinct(input=tree.Project() as inner, on=()) if needed is not None:
+                return self._over(relation, needed | (set(columns_of(inner)) - dependent_columns(inner)))
             case tree.Distinct(on=on):
                 return self._over(relation, _with(needed, on) if on else None)
             case tree.Window(partition_by=partition_by, order_by=order_by, frame=frame, calls=calls):
