@@ -24,6 +24,7 @@ def _equated(condition: Expression | None, own: set[ColumnId]) -> set[ColumnId]:
                 strategy != EQUAL
                 or not isinstance(column, tree.ColumnRef)
                 or not own.isdisjoint(walk.references(value))
+                or walk.is_volatile(value)
             ):
                 continue
             if same_key(column.type, side.type) and same_key(side.type, value.type):

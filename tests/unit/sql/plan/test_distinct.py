@@ -63,3 +63,9 @@ async def test_a_deferred_key_determines_nothing(session: Session) -> None:
     await run(session, "BEGIN")
     await run(session, "INSERT INTO late VALUES (1, 1), (1, 1), (1, 2)")
     assert await run(session, "SELECT count(*) FROM (SELECT DISTINCT * FROM late) s") == [(2,)]
+
+
+async def test_a_volatile_condition_may_find_several_partners_by_one_key(session: Session) -> None:
+    await run(session, "CREATE SEQUENCE s")
+    query = "SELECT DISTINCT i.id FROM item i LEFT JOIN brand b ON b.id = nextval('s') WHERE i.id = 1"
+    assert await run(session, query) == [(1,)]
