@@ -72,6 +72,7 @@ class InvertedReader:
         scan = self.entries(question, run)
         try:
             while (chunk := await scan.next(BATCH_ROWS)) is not None:
+                run.exec.keys_read += len(chunk)
                 found.update({entry[1]: None for entry in chunk})
         finally:
             scan.close()
@@ -112,6 +113,7 @@ class InvertedReader:
                 for number in list(left):
                     chunk = await sources[number].next(BATCH_ROWS)
                     if chunk is not None:
+                        run.exec.keys_read += len(chunk)
                         found[number].update({entry[1]: None for entry in chunk})
                         continue
                     left.remove(number)

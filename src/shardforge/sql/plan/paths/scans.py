@@ -171,7 +171,9 @@ class _Reader:
         paths = [path for path in self.paths if path.guard is TRUE or path.guard == guard]
         narrow = [path for path in paths if path.used]
         scans = [(path, self.scan_by(path)) for path in (*narrow, paths[0])]
-        taken = ALL.rows if want.order else want.rows
+        taken, races = ALL.rows if want.order else want.rows, "rival_indexes" not in self._context.off
+        if races and taken < ALL.rows:  # a search gathers all entries of a common term, so it may only be a rival
+            scans = [pair for pair in scans if not pair[0].access.searches]
         path, best = min(scans, key=lambda pair: (not pair[0].access.single, cost_of_first(pair[1], taken)))
         walks = list(self.walks([path] if path.access.point else paths, want)) if want.order else []
         if walks:
@@ -180,7 +182,7 @@ class _Reader:
         read = path.entries * cost_of_first(best, steps.rows_to_read(self._context.estimates, best, want)) / best.cost
         if advice := advice_for(self._context, self.places, self.conditions, want, read):
             best = replace(best, advice=advice)
-        rivals = [] if path.access.point or "rival_indexes" in self._context.off else _rivals(path, narrow)
+        rivals = _rivals(path, narrow) if races and not path.access.point else []
         return self._race(path, best, rivals, want) if rivals else best
 
     def _cost(self, node: Node, want: Want) -> float:
