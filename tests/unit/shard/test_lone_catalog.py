@@ -182,3 +182,14 @@ async def test_a_node_that_cannot_start_names_the_file_and_the_next_step(tmp_pat
             pass
     assert caught.value.sqlstate == "XX001"
     assert "shardforge restore" in caught.value.hint
+
+
+async def test_a_repaired_log_gets_a_copy_from_which_it_goes_on(tmp_path: Path) -> None:
+    await fill(tmp_path)
+    async with running_node(replace(on_disk(tmp_path), raft=MEMORY.raft)) as node:  # it cuts no log, and copies nothing
+        await run(session_of(node), "CREATE TABLE since_the_copy ()")
+    damage(max(tmp_path.glob("shards/shard_000/wal/*.log")), 0)
+    async with running_node(on_disk(tmp_path)) as node:
+        assert "the log was damaged" in node.host.repaired[0]
+        base = node.host.meta.machine.log.base_index
+        assert index_of(FILES, tmp_path / "shards" / "shard_000") >= base

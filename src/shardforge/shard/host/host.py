@@ -11,7 +11,6 @@ import logging
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 
 from shardforge.errors import ConsensusError, NetworkError
 from shardforge.ids import META_SHARD, NodeId, ShardId
@@ -237,7 +236,12 @@ class Host:
             raise
 
     def _salvager(self, descriptor: ShardDescriptor, files: ShardFiles) -> Callable[[], Opened]:
-        return lambda: files.open_salvaged(descriptor, self.node, self._clock.wall_us())
+        def salvage() -> Opened:
+            opened = files.open_salvaged(descriptor, self.node, self._clock.wall_us())
+            # A repaired log begins later than the catalog's copy ends.
+            return _checked_catalog(files, opened) if descriptor.id == META_SHARD and files.kept is None else opened
+
+        return salvage
 
     def _look_whether_kept(self, replica: Replica) -> None:
         if (why := replica.files.kept) is not None:
@@ -551,12 +555,12 @@ class Host:
 
 def _opening(descriptor: ShardDescriptor, files: ShardFiles, *, lone: bool) -> Callable[[], Opened]:
     """Return the function that opens a replica's files."""
-    return partial(_open_catalog, files) if lone and descriptor.id == META_SHARD else files.open
+    return (lambda: _checked_catalog(files, files.open())) if lone and descriptor.id == META_SHARD else files.open
 
 
-def _open_catalog(files: ShardFiles) -> Opened:
-    """Open the meta shard of a lone node, and read all of it. Nothing works without it, so damage must show now."""
-    engine, log = files.open()
+def _checked_catalog(files: ShardFiles, opened: Opened) -> Opened:
+    """Read all of a lone node's meta shard, and renew its copy. Nothing works without it, so damage must show now."""
+    engine, log = opened
     try:
         read_everything(engine)
         if log.base_index > FIRST:
