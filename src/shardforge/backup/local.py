@@ -66,7 +66,7 @@ from shardforge.txn.store import Store
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
 
-RESTORE_SECONDS: Final = 3600.0
+RESTORE_SECONDS: Final = limits.declare(__name__, "RESTORE_SECONDS", 3600.0, small=10.0)
 """How long what was restored stays without more coming."""
 NOTED_SECONDS: Final = 3.0
 """How often it is written down how far a restore is."""

@@ -12,7 +12,7 @@ from shardforge.sim.workloads.basic import ALL_WORKLOADS, clash
 SHAPES = ((1, 1, 0), *[(3, 1, 0)] * 4, (4, 1, 0), (4, 1, 1), (5, 1, 0), *[(6, 2, 0)] * 2)
 """Nodes, processes on each machine, and observers."""
 BULK = ("imports", "imports", "loads", "rewrites")
-BACKUPS = ("backup", "scheduled", "", "standby", "backup", "standby", "scheduled")
+BACKUPS = ("backup", "scheduled", "", "standby", "recovery", "standby", "scheduled")
 """Seeds take these in turn, so that a short search has them all."""
 SMALL_TOGETHER = ("backup,txn.feeds", "sql.bulk,sql.copy,sql.ddl", "storage")
 """Some code lies behind several limits of its package, which a seed alone seldom shrinks together."""

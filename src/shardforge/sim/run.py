@@ -182,7 +182,7 @@ def _cancel_all(loop: SimLoop) -> None:
 
 
 class _Simulation:
-    """The clients of all workloads, on one cluster. A standby is a second one, with faults of its own."""
+    """The clients of all workloads, on one cluster. A standby or a recovery has a second one, with its own faults."""
 
     def __init__(self, report: Report, options: Options) -> None:
         self._report = report
@@ -190,10 +190,10 @@ class _Simulation:
         self._workloads = {name: ALL_WORKLOADS[name]() for name in options.workload.split("+")}
         self._clusters = [first := _Cluster(World(report.seed), report, options)]
         self._clients = {name: first.clients(WIRED[name]) for name in self._workloads}
-        if "standby" in self._workloads:
+        for name in self._workloads.keys() & {"standby", "recovery"}:  # they are rivals
             self._clusters.append(second := _Cluster(World(first.world.random.getrandbits(32)), report, options))
             second.world.places = first.world.places
-            for client, remote in zip(self._clients["standby"], second.clients(0.0), strict=True):
+            for client, remote in zip(self._clients[name], second.clients(0.0), strict=True):
                 client.remote, remote.answers = remote, client.answers
         self._heal_seconds = HEAL_SECONDS * options.patience
         self._healed_at = inf

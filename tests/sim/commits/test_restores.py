@@ -11,17 +11,19 @@ import pytest
 from shardforge.backup import by_workers, recovery
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.plan import Selection
+from shardforge.backup.plan import Planner, Selection
 from shardforge.backup.whole import commit_keys, processes
 from shardforge.cluster.splitpoint import before_filling
 from shardforge.errors import ConsensusError
 from shardforge.node.controller import splits
 from shardforge.sim.cluster import end_all
+from shardforge.sim.run import simulate
 from shardforge.sim.truth import leftovers
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.bulk import restored_pages
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene
+from tests.sim.seeds import assert_noticed
 
 pytestmark = pytest.mark.interpreted
 
@@ -113,3 +115,16 @@ def test_a_whole_restore_goes_on_at_another_node() -> None:
 def test_a_whole_restore_that_leaves_a_step_out_is_noticed(function: object, piece: str, noticed: str) -> None:
     with mutated(function, piece, "pass"), pytest.raises(AssertionError, match=noticed):
         run_scene(a_whole_restore_whose_nodes_are_lost)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1, 2])
+def test_a_second_cluster_restores_everything_through_all_faults(seed: int) -> None:
+    assert simulate(seed, minutes=0.15, workload="recovery").violations == []
+
+
+@pytest.mark.slow
+@pytest.mark.mutant
+def test_a_restore_of_everything_that_forgets_the_roles_is_noticed() -> None:
+    with mutated(Planner.plan_with_same_oids, "for oid in contents.roles}", "for oid in contents.roles if oid == 10}"):
+        assert_noticed(3, minutes=0.05, workload="recovery", faults=(), nodes=1, by="has lost its privilege")

@@ -24,7 +24,7 @@ from shardforge.backup.cluster import PROTECTION_SECONDS, Cluster
 from shardforge.backup.creation import create
 from shardforge.backup.header import FORMAT, Header
 from shardforge.backup.keys import Key
-from shardforge.backup.local import LocalCluster
+from shardforge.backup.local import RESTORE_SECONDS, LocalCluster
 from shardforge.backup.merging import merge
 from shardforge.backup.plan import Selection
 from shardforge.backup.process import Process
@@ -45,8 +45,8 @@ TRAIL = 5
 HURRY_SECONDS = (0.05, 4.0)
 """Backups and restores are interrupted after so long."""
 KEEP_SECONDS = 30.0
-_EXCUSED = ("53100", "58000", *(("55000", "72000") if PROTECTION_SECONDS < KEEP_SECONDS else ()))
-"""A disk is full, a worker has ended, or a fault has outlasted a protected timestamp that a limit shortens."""
+_EXCUSED = ("53100", "58000", *(("55000", "72000") if min(PROTECTION_SECONDS, RESTORE_SECONDS) < KEEP_SECONDS else ()))
+"""A disk is full, a worker has ended, or a fault has outlasted a protection or a restore that a limit shortens."""
 
 T = TypeVar("T")
 
@@ -86,16 +86,17 @@ class MemoryPlace:
 
 
 class _Asked:
-    def __init__(self, client: Client) -> None:
-        self._ask = client.ask
+    def __init__(self, client: Client, note: Callable[[str], None]) -> None:
+        self._ask, self._note = client.ask, note
 
     def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
+        self._note(name)
         return lambda *given, **named: self._ask(lambda one: getattr(LocalCluster(one), name)(*given, **named))
 
 
-def _asked(client: Client) -> Cluster:
-    """The cluster, by way of whichever node serves each call."""
-    return cast("Cluster", _Asked(client))
+def asked(client: Client, note: Callable[[str], None] = lambda _method: None) -> Cluster:
+    """The cluster, by way of whichever node serves each call. `note` is told of the calls."""
+    return cast("Cluster", _Asked(client, note))
 
 
 def _is_excused(error: BaseException) -> bool:
@@ -207,29 +208,37 @@ class BackedUp:
             self._archive = _with_new_key(self._archive)
         random, archive = client.random, self._archive
         keep = KEEP_SECONDS if random.random() < 0.2 else 0.0
-        await create(_asked(client), archive, full=random.random() < 0.1, keep_seconds=keep)
+        await create(asked(client), archive, full=random.random() < 0.1, keep_seconds=keep)
         await merge(archive)
         if random.random() < 0.2 and self._restoring is None and not client.time.misled:
             oldest = random.choice(await archive.backups())
             self._pruned_until = max(self._pruned_until, oldest.until)
             await prune(archive, oldest.time_us)
 
+    async def _chosen_moment(self, client: Client, name: str) -> Timestamp | None:
+        """A moment for the restore of that name; None without backups."""
+        self._times.pop(name, None)
+        backups = [one for one in await self._archive.backups() if one.since >= self._pruned_until]
+        if not backups:
+            return None
+        chosen = client.random.choice(backups)
+        moment = Timestamp(client.random.randint(chosen.since, chosen.until))
+        if dumped := [at for at in self._dumps if chosen.has(at)]:
+            return dumped[0]
+        if client.time.misled:
+            return moment
+        time_us = client.random.randint(timeline_of(backups).time_of(chosen.since), chosen.time_us)
+        self._times[name] = client.time, time_us
+        return (await moment_of(self._archive, as_time(time_us)))[0] or moment
+
     async def _restore(self, client: Client) -> None:
         if self._restoring is None:
-            backups = [one for one in await self._archive.backups() if one.since >= self._pruned_until]
-            if not backups:
+            name = f"then{len(self._restored)}"
+            if (chosen := await self._chosen_moment(client, name)) is None:
                 return
-            chosen = client.random.choice(backups)
-            name, moment = f"then{len(self._restored)}", Timestamp(client.random.randint(chosen.since, chosen.until))
-            if dumped := [at for at in self._dumps if chosen.has(at)]:
-                moment = dumped[0]
-            elif not client.time.misled:
-                time_us = client.random.randint(timeline_of(backups).time_of(chosen.since), chosen.time_us)
-                self._times[name] = client.time, time_us
-                moment = (await moment_of(self._archive, as_time(time_us)))[0] or moment
-            self._restoring = name, moment
+            self._restoring = name, chosen
         name, moment = self._restoring
-        await restore(_asked(client), self._archive, moment, 0, Selection("shardforge", "", name))
+        await restore(asked(client), self._archive, moment, 0, Selection("shardforge", "", name))
         self._restored[name] = moment
         self._restoring = None
 
@@ -266,21 +275,30 @@ class BackedUp:
         for name, moment in sorted(self._restored.items(), key=lambda item: item[1]):
             then = Session(session.instance, user="shardforge", database=name)
             try:
-                [(text,)] = await rows_of(then, "SELECT numbers FROM steps WHERE id = 1")
-                [(total,)] = await rows_of(then, "SELECT sum(balance) FROM moved")
-                trail = await rows_of(then, "SELECT n, source FROM trail ORDER BY n")
-                found = await rows_of(then, "SELECT n FROM trail WHERE source > 0 ORDER BY source, n")
-                wrong += await truth.differences(self._dumps.get(moment, {}), then)
+                text, found = await self._state_of(then, name)
+                wrong += found + await truth.differences(self._dumps.get(moment, {}), then)
             finally:
                 await then.close()
-            if not kept.startswith(text) or len(text) < length:
+            wrong += self._wrong_past(name, text, kept)
+            if len(text) < length:
                 wrong.append(f"{name}, as of {moment}, has {text!r}, after {length} characters of {kept!r}")
             length = len(text)
-            if name in self._times:
-                time, time_us = self._times[name]
-                wrong += time.wrong_state(self._steps, time_us, text.count(","))
-            sources = [int(source) for source in text.split(",") if source]
-            expected = list(enumerate(sources, 1))[-TRAIL:]
-            if total != ACCOUNTS * OPENING_BALANCE or trail != expected or len(found) != len(expected):
-                wrong.append(f"{name}, as of {moment}: {total} in all, trail {trail}, not {expected}; index {found}")
+        return wrong
+
+    async def _state_of(self, then: Session, name: str) -> tuple[str, list[str]]:
+        """The list of a restored database's transfers, and what does not fit that list."""
+        [(text,)] = await rows_of(then, "SELECT numbers FROM steps WHERE id = 1")
+        [(total,)] = await rows_of(then, "SELECT sum(balance) FROM moved")
+        trail = await rows_of(then, "SELECT n, source FROM trail ORDER BY n")
+        found = await rows_of(then, "SELECT n FROM trail WHERE source > 0 ORDER BY source, n")
+        expected = list(enumerate([int(source) for source in text.split(",") if source], 1))[-TRAIL:]
+        is_whole = total == ACCOUNTS * OPENING_BALANCE and trail == expected and len(found) == len(expected)
+        return text, [] if is_whole else [f"{name}: {total} in all, trail {trail}, not {expected}; index {found}"]
+
+    def _wrong_past(self, name: str, text: str, kept: str) -> list[str]:
+        """What is wrong with a restored list of transfers, beside the living one."""
+        wrong = [] if kept.startswith(text) else [f"{name} has {text!r}, which does not begin {kept!r}"]
+        if name in self._times:
+            time, time_us = self._times[name]
+            wrong += time.wrong_state(self._steps, time_us, text.count(","))
         return wrong

@@ -27,6 +27,7 @@ from shardforge.sim.workloads.loads import Loads
 from shardforge.sim.workloads.moments import Moments
 from shardforge.sim.workloads.numbered import Outbox, Warehouse
 from shardforge.sim.workloads.operator import Operator
+from shardforge.sim.workloads.recovery import Recovery
 from shardforge.sim.workloads.replicated import SlotReader, Subscriber
 from shardforge.sim.workloads.scheduled import Scheduled
 from shardforge.sim.workloads.seats import Seats
@@ -493,15 +494,17 @@ ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {
     "operator": Operator,
     "standby": Standby,
     "scheduled": Scheduled,
+    "recovery": Recovery,
 }
 """The workloads by the names that --workload takes. The others need the newest version, and synchronous commits."""
-_DIRECT = ("operator", "fed-bank", "backup", "followed", "moments", "slot", "subscriber", "standby", "scheduled")
+_BACKUPS = ("backup", "scheduled", "standby", "recovery")
+_DIRECT = ("operator", "fed-bank", "followed", "moments", "slot", "subscriber", *_BACKUPS)
 WIRED = dict.fromkeys(ALL_WORKLOADS, 0.5) | dict.fromkeys(_DIRECT, 0.0) | {"loads": 1.0, "imports": 1.0}
 """How often clients use a connection. A COPY needs one, and some workloads need the session itself."""
 _RIVALS = (
     {"bank", "fed-bank"},
     {"ddl", "rewrites", "definitions"},
-    {"backup", "scheduled", "standby", "moments"},
+    {*_BACKUPS, "moments"},
     {"slot", "subscriber", "moments"},
     {"once", "moments"},
 )

@@ -55,8 +55,17 @@ KINDS: Final = (
     Kind("inet", ("192.0.2.1/24", "::1/128")),
     Kind("int4range", ("empty", "[1,5)", "(,3)"), method="gist"),
     Kind("tsvector", ("", "'a':1,3B 'cat':2"), method="gin"),
+    Kind("int4multirange", ("{}", "{[1,5),[7,9)}", "{(,3)}"), method="gist"),
+    Kind("point", ("(0,0)", "(1.5,-2)"), method="spgist"),
+    Kind("box", ("(2,2),(0,0)",), method="gist"),
+    Kind("circle", ("<(1,1),2>",), method="gist"),
+    Kind("polygon", ("((0,0),(1,0),(0,1))",), method="gist"),
+    Kind("labelled", ("(1,a)", '(,"b c")')),
+    Kind("text[]", ('{{a,NULL},{"b c",d}}', "{}"), method="gin"),
     Kind("int[]", ("{}", "{1,2}", "{2,NULL}"), method="gin"),
 )
+_WITHOUT_ORDER: Final = ("point", "box", "circle", "polygon")
+"""The column `b` gets a btree index, so it has none of these types."""
 DEFAULTS: Final = {
     "serial": "drawn",
     "bigint GENERATED ALWAYS AS IDENTITY (INCREMENT 3)": "(drawn + 2) / 3.0",
@@ -100,6 +109,7 @@ MIGRATIONS: Final = {
 """Statements that leave the rows' texts as they are, each with the SQLSTATE by which it must fail, if any."""
 _SCHEMA: Final = (
     "CREATE TYPE mood AS ENUM ('sad', 'glad')",
+    "CREATE TYPE labelled AS (n int, t text)",
     "CREATE SEQUENCE numbers",
     "CREATE FUNCTION halved(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN n / 2; END'",
     "CREATE TABLE shelf (id int PRIMARY KEY)",
@@ -157,7 +167,9 @@ class Imports:
 
     async def _import(self, table: str, random: Random, session: Session) -> None:
         form, default = random.choice(("text", "csv", "binary")), random.choice(list(DEFAULTS))
-        a, b, c = random.choices([kind for kind in KINDS if kind.pack or form != "binary"], k=3)
+        usable = [kind for kind in KINDS if kind.pack or form != "binary"]
+        a, c = random.choices(usable, k=2)
+        b = random.choice([kind for kind in usable if kind.name not in _WITHOUT_ORDER])
         kinds, rows = (INTEGER, a, b, c), list[Row]()
 
         async def check(after: str) -> None:

@@ -1,0 +1,147 @@
+"""A second cluster, with faults of its own, restores everything from the backups of the workload `backup`.
+
+The restore is interrupted again and again, and at times given up for another moment. Clients of the second cluster must
+see nothing of it, or a committed state. Afterwards that cluster takes writes, and gives out no number twice.
+A copy of the backups with one lost or damaged object must restore the right rows, or fail.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from random import Random
+from typing import Final
+
+from shardforge.backup.archive import Archive
+from shardforge.backup.local import RESTORE_SECONDS
+from shardforge.backup.plan import CATALOG_SPANS, PLANS_PREFIX
+from shardforge.backup.recovery import restore
+from shardforge.backup.state import State
+from shardforge.backup.upkeep import verify
+from shardforge.errors import DatabaseError
+from shardforge.ids import Timestamp
+from shardforge.shard.state.descriptor import KEY_SPACE_START, META_START
+from shardforge.sim import truth
+from shardforge.sim.clients import Client, execute_all, rows_of, succeeds
+from shardforge.sim.workloads.backups import BackedUp, MemoryPlace, asked
+from shardforge.sql.catalog.stored_rows import stored_rows
+from shardforge.sql.session.session import Session
+
+PATIENCE_SECONDS: Final = 60.0
+"""The judge waits for an abandoned restore to be removed only if a limit makes that take less."""
+DAMAGED_COPIES: Final = 4
+_NAME: Final = "everything"
+_DAMAGE: Final = ("XX001", "58030", "58P01", "22023")
+"""A backup is damaged, unreadable or gone, or none that is left has the moment."""
+
+
+class Recovery(BackedUp):
+    """The second client restores, and the fourth also looks at the second cluster."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._remote: Client | None = None
+        self._recovered: Timestamp | None = None
+        self._may_be_given_up = True
+        self._was_given_up = False
+        self._has_last = True  # one restore of the judge is enough
+
+    async def prepare(self, session: Session) -> None:
+        """Also objects of the whole cluster."""
+        await super().prepare(session)
+        await succeeds(session, "CREATE ROLE auditor", "42710")
+        await execute_all(("GRANT SELECT ON moved TO auditor", "ALTER SYSTEM SET backup.keep = '9d'"), session)
+
+    async def step(self, client: Client) -> None:
+        """Until the second cluster has everything, the restores go there."""
+        remote = self._remote = client.remote
+        if client.number == 1 and self._recovered is None:
+            if self._restoring is None:  # an empty cluster may have roles, whose oids the backup needs
+                await remote.attempt(lambda session: succeeds(session, "CREATE ROLE keeper", "42710"))
+            await self._hurried(client, self._recover(client))
+        elif client.number == 3 and client.random.random() < 0.3:
+            await remote.attempt(self._look)
+        else:
+            await super().step(client)
+
+    async def _recover(self, client: Client) -> None:
+        if self._restoring is not None and self._may_be_given_up and client.random.random() < 0.2:
+            self._restoring, self._was_given_up = None, True
+        if self._restoring is None and (moment := await self._chosen_moment(client, _NAME)) is not None:
+            self._restoring = _NAME, moment
+        if self._restoring is not None:
+            await self._bring(client.remote, self._restoring[1])
+
+    async def _bring(self, remote: Client, moment: Timestamp) -> None:
+        def note(method: str) -> None:
+            self._may_be_given_up &= method != "finish_restore"  # such a call may succeed without an answer
+
+        await restore(asked(remote, note), self._archive, moment)
+        self._restoring, self._recovered = None, moment
+
+    async def _look(self, session: Session) -> None:
+        if await rows_of(session, "SELECT WHERE to_regclass('steps') IS NOT NULL"):
+            self.wrong += (await self._state_of(session, _NAME))[1]
+        self.wrong += await truth.unreserved_numbers(session)
+
+    async def judge(self, session: Session) -> list[str]:
+        """Finish the restore, and check both clusters."""
+        assert self._remote is not None, "the clients have worked"
+        if self._recovered is None:
+            self._restoring = self._restoring or (_NAME, await self._back_up_a_dump(session))
+            await self._bring(self._remote, self._restoring[1])
+        assert self._recovered is not None, "it is restored"
+        [(kept,)] = await rows_of(session, "SELECT numbers FROM steps WHERE id = 1")
+        await self._remote.insist(partial(self._check_recovered, self._recovered, kept))
+        if any(backup.has(self._recovered) for backup in await self._archive.backups()):  # unless it is pruned
+            self.wrong += await _unnoticed_damage(self._archive, self._recovered, self._remote.random)
+        return await super().judge(session)
+
+    async def _check_recovered(self, moment: Timestamp, kept: str, session: Session) -> None:
+        dump = self._dumps.get(moment, {})
+        await session.execute("CREATE TABLE IF NOT EXISTS later AS SELECT 1 AS a")
+        self.wrong += await truth.differences(dump | {"later": ["(1)"]}, session)
+        text, wrong = await self._state_of(session, _NAME)
+        self.wrong += wrong + self._wrong_past(_NAME, text, kept)
+        rights = "SELECT has_table_privilege('auditor', 'moved', 'SELECT')"
+        if await rows_of(session, rights) != [(True,)]:
+            self.wrong.append("the restored role has lost its privilege")
+        self.wrong += await truth.broken_constraints(session) + await truth.unreserved_numbers(session)
+        if not self._was_given_up or RESTORE_SECONDS < PATIENCE_SECONDS:
+            while any(await stored_rows(session.coordinator, PLANS_PREFIX)):  # noqa: ASYNC110 - nobody tells of it
+                await asyncio.sleep(truth.POLL_SECONDS)
+            self.wrong += await truth.leftovers(session.instance)
+
+
+async def _pairs_at(archive: Archive, moment: Timestamp) -> list[tuple[bytes, bytes]]:
+    state = await State.find(archive, moment, 0)
+    return [pair async for rows in state.rows([(KEY_SPACE_START, META_START), *CATALOG_SPANS]) for pair in rows]
+
+
+async def _with_damage(whole: Archive, random: Random) -> tuple[Archive, str]:
+    """A copy in which one object is lost or has a flipped bit, and that object's name."""
+    place, names = MemoryPlace(), sorted(await whole.place.names())
+    victim = random.choice([name for name in names if name.endswith((".sfb", "/manifest"))])
+    for name in names:
+        data = bytearray(await whole.place.get(name) or b"")
+        if name == victim:
+            data[random.randrange(len(data))] ^= 1 << random.randrange(8)
+        if name != victim or random.random() < 0.7:
+            await place.put(name, bytes(data))
+    return Archive(place, whole.header, whole.codec, whole.run, whole.token, whole.process), victim
+
+
+async def _unnoticed_damage(whole: Archive, moment: Timestamp, random: Random) -> list[str]:
+    wrong, pairs = [], await _pairs_at(whole, moment)
+    for _ in range(DAMAGED_COPIES):
+        archive, victim = await _with_damage(whole, random)
+        try:
+            if await _pairs_at(archive, moment) != pairs:
+                wrong.append(f"with a damaged {victim}, a restore gets other rows")
+        except DatabaseError as error:
+            if error.sqlstate not in _DAMAGE:
+                raise
+            # Nothing tells a backup without a manifest from one that is being made.
+            if victim.endswith(".sfb") and not any(one.problem for one in await verify(archive)):
+                wrong.append(f"verify has missed the damage of {victim}, but a restore was told {error!r}")
+    return wrong
