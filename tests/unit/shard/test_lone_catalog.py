@@ -188,7 +188,7 @@ async def test_a_repaired_log_gets_a_copy_from_which_it_goes_on(tmp_path: Path) 
     await fill(tmp_path)
     async with running_node(replace(on_disk(tmp_path), raft=MEMORY.raft)) as node:  # it cuts no log, and copies nothing
         await run(session_of(node), "CREATE TABLE since_the_copy ()")
-    damage(max(tmp_path.glob("shards/shard_000/wal/*.log")), 0)
+    damage(max((tmp_path / "shards" / "shard_000" / "wal").glob("*.log")), 0)
     async with running_node(on_disk(tmp_path)) as node:
         assert "the log was damaged" in node.host.repaired[0]
         base = node.host.meta.machine.log.base_index
