@@ -173,6 +173,26 @@ async def test_a_state_is_kept_only_at_an_entry_to_come_and_taken_once(three: Th
         await ask(three, here, TAKE, second)
 
 
+async def test_a_second_comparison_leaves_the_state_to_the_first(three: Three, monkeypatch):
+    is_reading, may_read, on_threads = asyncio.Event(), asyncio.Event(), digests.on_threads
+
+    async def first_is_slow(*given):
+        if not is_reading.is_set():
+            is_reading.set()
+            await may_read.wait()
+        return await on_threads(*given)
+
+    monkeypatch.setattr(digests, "on_threads", first_is_slow)
+    first = asyncio.create_task(verified(three, 0))
+    await is_reading.wait()
+    await run(session_of(await three.controller()), "CREATE TABLE meanwhile ()")
+    assert (await verified(three, 0))["equal"]
+    may_read.set()
+    found = await first
+    assert found["equal"]
+    assert found["complete"]
+
+
 async def test_an_entry_that_does_not_come_is_told(three: Three, monkeypatch):
     monkeypatch.setattr("shardforge.node.controller.consistency_check.ARRIVE_SECONDS", 0.05)
 

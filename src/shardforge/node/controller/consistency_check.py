@@ -167,6 +167,7 @@ class Verification:
         kept = self._kept.get(wanted.shard)
         if kept is None or kept.index != wanted.index:
             raise StorageError("the state to be digested is not kept any more", "55000")
+        del self._kept[wanted.shard]  # or another comparison would close the state while it is being read
         try:
             async with asyncio.timeout(ARRIVE_SECONDS):
                 state = await asyncio.shield(kept.state)
@@ -175,7 +176,7 @@ class Verification:
             message = f"node {self._host.node} has not applied entry {wanted.index}"
             raise ConsensusError(message) from error
         finally:
-            self._let_go(wanted.shard, kept)
+            kept.close()
 
     # ---- the leader's part --------------------------------------------------------------------------
 
