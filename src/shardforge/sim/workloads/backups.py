@@ -34,7 +34,7 @@ from shardforge.backup.upkeep import prune, verify
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import Timestamp
 from shardforge.sim import truth
-from shardforge.sim.clients import Client, rows_of
+from shardforge.sim.clients import Client, ends_well, rows_of
 from shardforge.sim.true_time import Step, TrueTime
 from shardforge.sim.workloads.moments import as_time
 from shardforge.sql.session.session import Session
@@ -47,6 +47,8 @@ HURRY_SECONDS = (0.05, 4.0)
 KEEP_SECONDS = 30.0
 _EXCUSED = ("53100", "58000", *(("55000", "72000") if min(PROTECTION_SECONDS, RESTORE_SECONDS) < KEEP_SECONDS else ()))
 """A disk is full, a worker has ended, or a fault has outlasted a protection or a restore that a limit shortens."""
+FORGOTTEN = ("42P04",) if RESTORE_SECONDS < KEEP_SECONDS else ()
+"""A restore has ended without an answer, and a small limit has let the cluster forget it before its repetition."""
 
 T = TypeVar("T")
 
@@ -238,7 +240,7 @@ class BackedUp:
                 return
             self._restoring = name, chosen
         name, moment = self._restoring
-        await restore(asked(client), self._archive, moment, 0, Selection("shardforge", "", name))
+        await ends_well(restore(asked(client), self._archive, moment, 0, Selection("shardforge", "", name)), *FORGOTTEN)
         self._restored[name] = moment
         self._restoring = None
 

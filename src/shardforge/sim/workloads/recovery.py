@@ -13,8 +13,8 @@ from random import Random
 from typing import Final
 
 from shardforge.backup.archive import Archive
-from shardforge.backup.local import RESTORE_SECONDS
-from shardforge.backup.plan import CATALOG_SPANS, PLANS_PREFIX
+from shardforge.backup.local import RESTORE_SECONDS, LocalCluster
+from shardforge.backup.plan import CATALOG_SPANS, PLANS_PREFIX, Selection
 from shardforge.backup.recovery import restore
 from shardforge.backup.state import State
 from shardforge.backup.upkeep import verify
@@ -22,8 +22,8 @@ from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.shard.state.descriptor import KEY_SPACE_START, META_START
 from shardforge.sim import truth
-from shardforge.sim.clients import Client, execute_all, rows_of, succeeds
-from shardforge.sim.workloads.backups import BackedUp, MemoryPlace, asked
+from shardforge.sim.clients import Client, ends_well, execute_all, rows_of, succeeds
+from shardforge.sim.workloads.backups import ACCOUNTS, FORGOTTEN, BackedUp, MemoryPlace, asked
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.sql.session.session import Session
 
@@ -31,6 +31,25 @@ PATIENCE_SECONDS: Final = 60.0
 """The judge waits for an abandoned restore to be removed only if a limit makes that take less."""
 DAMAGED_COPIES: Final = 4
 _NAME: Final = "everything"
+_SCHEMA: Final = (
+    "CREATE ROLE auditor",
+    "GRANT SELECT ON moved TO auditor",
+    "CREATE TYPE grade AS ENUM ('low', 'high')",
+    "CREATE DOMAIN remark AS text CHECK (VALUE <> '')",
+    "CREATE TYPE finding AS (grade grade, remark remark)",
+    "CREATE FUNCTION audited() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'",
+    "CREATE FUNCTION is_grave(grade) RETURNS bool IMMUTABLE RETURN $1 = 'high'",
+    "CREATE TABLE audit (id serial PRIMARY KEY, account int REFERENCES moved, grade grade, findings finding[])"
+    " PARTITION BY RANGE (id)",
+    "CREATE TABLE audit_early PARTITION OF audit FOR VALUES FROM (1) TO (3)",
+    "CREATE TABLE audit_late PARTITION OF audit DEFAULT",
+    "CREATE INDEX ON audit (account) WHERE is_grave(grade)",
+    "CREATE TRIGGER audited BEFORE INSERT ON audit FOR EACH ROW EXECUTE FUNCTION audited()",
+    "CREATE POLICY grave ON audit TO auditor USING (is_grave(grade))",
+    "CREATE VIEW grave AS SELECT * FROM audit WHERE is_grave(grade)",
+    """INSERT INTO audit (account, grade, findings) SELECT id, 'high', '{"(low,late)"}' FROM moved""",
+)
+"""Objects of the whole cluster, and a table that needs many others."""
 _DAMAGE: Final = ("XX001", "58030", "58P01", "22023")
 """A backup is damaged, unreadable or gone, or none that is left has the moment."""
 
@@ -47,10 +66,11 @@ class Recovery(BackedUp):
         self._has_last = True  # one restore of the judge is enough
 
     async def prepare(self, session: Session) -> None:
-        """Also objects of the whole cluster."""
+        """Also the audit, and a setting."""
         await super().prepare(session)
-        await succeeds(session, "CREATE ROLE auditor", "42710")
-        await execute_all(("GRANT SELECT ON moved TO auditor", "ALTER SYSTEM SET backup.keep = '9d'"), session)
+        if await rows_of(session, "SELECT WHERE to_regclass('audit') IS NULL"):
+            await execute_all(("BEGIN", *_SCHEMA, "COMMIT"), session)
+        await session.execute("ALTER SYSTEM SET backup.keep = '9d'")
 
     async def step(self, client: Client) -> None:
         """Until the second cluster has everything, the restores go there."""
@@ -76,7 +96,7 @@ class Recovery(BackedUp):
         def note(method: str) -> None:
             self._may_be_given_up &= method != "finish_restore"  # such a call may succeed without an answer
 
-        await restore(asked(remote, note), self._archive, moment)
+        await ends_well(restore(asked(remote, note), self._archive, moment), *FORGOTTEN)
         self._restoring, self._recovered = None, moment
 
     async def _look(self, session: Session) -> None:
@@ -95,6 +115,7 @@ class Recovery(BackedUp):
         await self._remote.insist(partial(self._check_recovered, self._recovered, kept))
         if any(backup.has(self._recovered) for backup in await self._archive.backups()):  # unless it is pruned
             self.wrong += await _unnoticed_damage(self._archive, self._recovered, self._remote.random)
+            await self._remote.insist(partial(self._restore_audit, self._recovered))
         return await super().judge(session)
 
     async def _check_recovered(self, moment: Timestamp, kept: str, session: Session) -> None:
@@ -111,6 +132,17 @@ class Recovery(BackedUp):
             while any(await stored_rows(session.coordinator, PLANS_PREFIX)):  # noqa: ASYNC110 - nobody tells of it
                 await asyncio.sleep(truth.POLL_SECONDS)
             self.wrong += await truth.leftovers(session.instance)
+
+    async def _restore_audit(self, moment: Timestamp, session: Session) -> None:
+        """Restore one table once more, at times after the loss of its trigger's function."""
+        if await rows_of(session, "SELECT WHERE to_regclass('again') IS NULL"):
+            if moment % 2:
+                await session.execute("DROP FUNCTION IF EXISTS audited CASCADE")
+            again = Selection("shardforge", "audit", "again")
+            await restore(LocalCluster(session.instance), self._archive, moment, 0, again)
+        query = "SELECT count(*) FROM again WHERE grade = 'high' AND (findings[1]).remark = 'late'"
+        if await rows_of(session, query) != [(ACCOUNTS,)]:
+            self.wrong.append("the restored audit has other rows")
 
 
 async def _pairs_at(archive: Archive, moment: Timestamp) -> list[tuple[bytes, bytes]]:
