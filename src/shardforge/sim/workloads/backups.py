@@ -45,8 +45,8 @@ TRAIL = 5
 HURRY_SECONDS = (0.05, 4.0)
 """Backups and restores are interrupted after so long."""
 KEEP_SECONDS = 30.0
-_EXCUSED = ("53100", "58000", *(("55000", "72000") if min(PROTECTION_SECONDS, RESTORE_SECONDS) < KEEP_SECONDS else ()))
-"""A disk is full, a worker has ended, or a fault has outlasted a protection or a restore that a limit shortens."""
+_EXCUSED = ("53100", "58000", *(("55000", "72000") if PROTECTION_SECONDS < KEEP_SECONDS else ()))
+"""A disk is full, a worker has ended, or a fault has outlasted a protected timestamp that a limit shortens."""
 FORGOTTEN = ("42P04",) if RESTORE_SECONDS < KEEP_SECONDS else ()
 """A restore has ended without an answer, and a small limit has let the cluster forget it before its repetition."""
 
@@ -103,6 +103,8 @@ def asked(client: Client, note: Callable[[str], None] = lambda _method: None) ->
 
 def _is_excused(error: BaseException) -> bool:
     """A failing disk is known by its words, because a backup that was written wrongly has the same SQLSTATE."""
+    if FORGOTTEN and "no such restore any more" in str(error):  # a fault has outlasted it
+        return True
     return isinstance(error, DatabaseError) and (error.sqlstate in _EXCUSED or os.strerror(errno.EIO) in str(error))
 
 

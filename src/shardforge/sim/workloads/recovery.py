@@ -50,6 +50,10 @@ _SCHEMA: Final = (
     """INSERT INTO audit (account, grade, findings) SELECT id, 'high', '{"(low,late)"}' FROM moved""",
 )
 """Objects of the whole cluster, and a table that needs many others."""
+_AUDIT: Final = (
+    "SELECT (SELECT count(*) FROM grave), (SELECT count(*) FROM pg_trigger WHERE tgname = 'audited'"
+    " AND tgrelid = 'audit'::regclass), (SELECT count(*) FROM pg_policy WHERE polrelid = 'audit'::regclass)"
+)
 _DAMAGE: Final = ("XX001", "58030", "58P01", "22023")
 """A backup is damaged, unreadable or gone, or none that is left has the moment."""
 
@@ -127,6 +131,10 @@ class Recovery(BackedUp):
         rights = "SELECT has_table_privilege('auditor', 'moved', 'SELECT')"
         if await rows_of(session, rights) != [(True,)]:
             self.wrong.append("the restored role has lost its privilege")
+        if (found := await rows_of(session, _AUDIT)) != [(ACCOUNTS, 1, 1)]:
+            self.wrong.append(f"the restored audit has these rows, triggers and policies: {found}")
+        if "backup.keep" in session.instance.live.altered:
+            self.wrong.append("the second cluster has taken over the schedule of backups")
         self.wrong += await truth.broken_constraints(session) + await truth.unreserved_numbers(session)
         if not self._was_given_up or RESTORE_SECONDS < PATIENCE_SECONDS:
             while any(await stored_rows(session.coordinator, PLANS_PREFIX)):  # noqa: ASYNC110 - nobody tells of it
