@@ -147,17 +147,30 @@ async def test_a_join_by_a_column_that_is_mostly_null_looks_its_rows_up(session:
     assert await answer_and_rows_read(session, query) == ([(100, "9")], 110)
 
 
-@pytest.mark.parametrize(("condition", "common"), [("tags @> '{#}'", "0"), ("name BETWEEN '#' AND '#z'", "")])
-async def test_a_few_rows_of_a_common_term_do_not_need_all_its_entries(session: Session, condition, common) -> None:
+async def test_a_few_rows_between_wide_bounds_do_not_need_all_entries(session: Session) -> None:
     await run_script(
         session,
         """CREATE EXTENSION btree_gin; CREATE TABLE t (id int PRIMARY KEY, tags int[], name text);
         INSERT INTO t SELECT n, ARRAY[0, n], n FROM generate_series(1, 5000) n;
         CREATE INDEX ON t USING gin (tags, name); ANALYZE t""",
     )
-    for value, count, most in (("4999", 1, 2), (common, 3, 100)):
+    for condition, count, most in (
+        ("name BETWEEN '4999' AND '4999z'", 1, 2),
+        ("name BETWEEN '' AND 'z'", 3, 100),
+        ("tags @> '{0}' ORDER BY id", 3, 100),
+    ):
         session.take_keys_read()
-        assert len(await run(session, f"SELECT id FROM t WHERE {condition.replace('#', value)} LIMIT 3")) == count
+        assert len(await run(session, f"SELECT id FROM t WHERE {condition} LIMIT 3")) == count
         assert 0 < session.take_keys_read() <= most
-    await run(session, f"SELECT count(*) FROM t WHERE {condition.replace('#', '4999')}")
+    await run(session, "SELECT count(*) FROM t WHERE tags @> '{4999}'")
     assert session.take_keys_read() == 2, "an entry and its row"
+
+
+async def test_a_limit_does_not_take_a_rare_term_away_from_its_index(session: Session) -> None:
+    await run_script(
+        session,
+        """CREATE TABLE t (id int PRIMARY KEY, made int, tags int[]);
+        INSERT INTO t SELECT n, n, CASE WHEN n % 10 = 0 THEN ARRAY[n] END FROM generate_series(1, 20000) n;
+        CREATE INDEX ON t USING gin (tags); CREATE INDEX ON t (made) WHERE tags IS NOT NULL; ANALYZE t""",
+    )
+    assert await answer_and_rows_read(session, "SELECT id FROM t WHERE tags @> '{-1}' LIMIT 20") == ([], 0)

@@ -25,6 +25,7 @@ from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.advice import advice_for
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, as_optional
 from shardforge.sql.plan.paths.indexes import Path, is_covered
+from shardforge.sql.plan.paths.inverted import is_bound
 from shardforge.sql.plan.paths.order import ordered
 from shardforge.sql.plan.paths.partitions import narrowed
 from shardforge.sql.plan.paths.terms import Places, terms_of
@@ -171,9 +172,7 @@ class _Reader:
         paths = [path for path in self.paths if path.guard is TRUE or path.guard == guard]
         narrow = [path for path in paths if path.used]
         scans = [(path, self.scan_by(path)) for path in (*narrow, paths[0])]
-        taken, races = ALL.rows if want.order else want.rows, "rival_indexes" not in self._context.off
-        if races and taken < ALL.rows:  # a search gathers all entries of a common term, so it may only be a rival
-            scans = [pair for pair in scans if not pair[0].access.searches]
+        taken = ALL.rows if want.order else want.rows
         path, best = min(scans, key=lambda pair: (not pair[0].access.single, cost_of_first(pair[1], taken)))
         walks = list(self.walks([path] if path.access.point else paths, want)) if want.order else []
         if walks:
@@ -182,7 +181,12 @@ class _Reader:
         read = path.entries * cost_of_first(best, steps.rows_to_read(self._context.estimates, best, want)) / best.cost
         if advice := advice_for(self._context, self.places, self.conditions, want, read):
             best = replace(best, advice=advice)
-        rivals = _rivals(path, narrow) if races and not path.access.point else []
+        if path.access.point or "rival_indexes" in self._context.off:
+            return best
+        rivals = _rivals(path, narrow)
+        if taken < ALL.rows and any(map(is_bound, path.access.searches)):
+            # Wide bounds would gather most of an inverted index for a few rows, so its entries are counted first.
+            return self._race(paths[0], self.scan_by(paths[0]), [path, *rivals], want)
         return self._race(path, best, rivals, want) if rivals else best
 
     def _cost(self, node: Node, want: Want) -> float:
