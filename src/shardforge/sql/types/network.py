@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import re
 from ipaddress import AddressValueError, IPv6Address
-from socket import AF_INET, inet_ntoa, inet_pton
 from struct import unpack
 from typing import NamedTuple
 
@@ -63,8 +62,9 @@ def mask_length(value: bytes) -> int:
 # ---------------------------------------------------------------- input
 
 _V4 = re.compile(r"\d{1,3}(?:\.\d{1,3}){0,3}", re.ASCII)
-_PLAIN_V4 = re.compile(r"\.".join([r"(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"] * 4))
-"""A whole address without leading zeros, which all C libraries read alike."""
+_PLAIN_V4 = re.compile(r"\.".join([r"(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"] * 4))
+"""A whole address without leading zeros."""
+_OCTETS = {str(octet): bytes((octet,)) for octet in range(256)}
 _HEX = re.compile(r"0[xX]([0-9a-fA-F]{1,8})")
 _LENGTH = re.compile(r"\d{1,3}", re.ASCII)
 
@@ -124,8 +124,9 @@ def _parse_v6(address: str, length: int | None) -> Network | None:
 
 def parse_inet(text: str) -> bytes:
     """inet_in."""
-    if _PLAIN_V4.fullmatch(text) is not None:  # the commonest form, four times as fast
-        address = inet_pton(AF_INET, text)
+    if (whole := _PLAIN_V4.fullmatch(text)) is not None:  # the commonest form, three times as fast
+        a, b, c, d = whole.groups()
+        address = _OCTETS[a] + _OCTETS[b] + _OCTETS[c] + _OCTETS[d]
         return b"%c%b%c%b" % (V4, address, 32, address)
     found = _parse(text, is_cidr=False)
     if found is None:
@@ -157,15 +158,19 @@ _ZEROS = re.compile(r"(?::0){2,}:")
 def address_text(value: bytes) -> str:
     """The address alone."""
     if value[0] == V4:
-        return inet_ntoa(value[-4:])
+        return _dotted(value)
     text = ":%x:%x:%x:%x:%x:%x:%x:%x:" % unpack("!8H", value[-16:])  # noqa: UP031 - it takes the tuple as it is
     zeros = max(_ZEROS.findall(text), key=len, default="")
     if not zeros:
         return text[1:-1]
     before, _, behind = text.partition(zeros)
     if not before and (len(zeros) == len(":0" * 6 + ":") or text.startswith(":0" * 5 + ":ffff:")):
-        return f"::{'ffff:' * bool(value[-5])}{inet_ntoa(value[-4:])}"
+        return f"::{'ffff:' * bool(value[-5])}{_dotted(value)}"
     return f"{before[1:]}::{behind[:-1]}"
+
+
+def _dotted(value: bytes) -> str:
+    return f"{value[-4]}.{value[-3]}.{value[-2]}.{value[-1]}"
 
 
 def format_inet(value: bytes) -> str:
