@@ -65,7 +65,16 @@ def logged(node: ServerProcess, text: str) -> bool:
     return text in (node.data / "logs" / "system.log").read_text()
 
 
-@pytest.mark.parametrize("end", [ServerProcess.stop, ServerProcess.kill])
+def stop(node: ServerProcess) -> None:
+    """The process of release 0.1.0 may stay after its node has stopped. An operator would then kill it."""
+    try:
+        node.stop()
+    except subprocess.TimeoutExpired:
+        assert (node.data / "logs" / "system.log").read_text().splitlines()[-1].startswith('{"event": "stopped"')
+        node.kill()
+
+
+@pytest.mark.parametrize("end", [stop, ServerProcess.kill])
 def test_nothing_is_lost(
     end: Callable[[ServerProcess], object], tmp_path: Path, released: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
