@@ -36,13 +36,15 @@ class Three:
         self.fabric = Fabric()
         self.nodes: dict[int, Node] = {}
 
+    def config(self, number: int) -> Config:
+        replication = replace(FAST.replication, factor=self.factor)
+        return replace(FAST, cluster=replace(FAST.cluster, node_id=number), replication=replication)
+
     async def start(self) -> None:
         founding = Founding("three", dict.fromkeys(range(1, self.count + 1), ""))
         for number in founding.addresses:
-            replication = replace(FAST.replication, factor=self.factor)
-            config = replace(FAST, cluster=replace(FAST.cluster, node_id=number), replication=replication)
             environment = Environment(open_network=lambda *_, node=number: self.fabric.endpoint(node))
-            self.nodes[number] = Node(config, environment, founding=founding)
+            self.nodes[number] = Node(self.config(number), environment, founding=founding)
         await asyncio.gather(*(node.start() for node in self.nodes.values()))
         await until(lambda: all(node.instance for node in self.nodes.values()))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,8 +18,10 @@ from shardforge.shard.repair.catalog_copy import NAME, index_of, read_copy, writ
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import OsFiles
+from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
+from tests.three_nodes import FAST, Three, running
 
 TABLES = 60
 FILES = OsFiles()
@@ -193,3 +196,26 @@ async def test_a_repaired_log_gets_a_copy_from_which_it_goes_on(tmp_path: Path) 
         assert "the log was damaged" in node.host.repaired[0]
         base = node.host.meta.machine.log.base_index
         assert index_of(FILES, tmp_path / "shards" / "shard_000") >= base
+
+
+class ThreeOnDisk(Three):
+    def __init__(self, path: Path) -> None:
+        super().__init__()
+        self.path = path
+
+    def config(self, number: int) -> Config:
+        config = super().config(number)
+        cluster = replace(config.cluster, data_directory=str(self.path / str(number)))
+        return replace(config, cluster=cluster, storage=Config().storage)
+
+
+async def test_a_member_that_has_not_noted_its_peers_starts_with_a_damaged_catalog(tmp_path: Path) -> None:
+    async with running(ThreeOnDisk(tmp_path)) as three:
+        session = session_of(three.nodes[1])
+        for number in range(TABLES):
+            await run(session, f"CREATE TABLE t{number} (v text DEFAULT '{'x' * 2000}')")
+    with closing(DataDirectory.open(tmp_path / "1", node_id=1, cluster_name=FAST.cluster.name)) as directory:
+        directory.write_metadata(replace(directory.read_metadata(META_SHARD), replicas=(1,)))
+    damage(max(tmp_path.glob("1/shards/shard_000/data/*.sst"), key=lambda file: file.stat().st_size), 0.5)
+    async with running(ThreeOnDisk(tmp_path)) as three:
+        assert await run(session_of(three.nodes[2]), "TABLE t0") == []

@@ -238,8 +238,9 @@ class Host:
     def _salvager(self, descriptor: ShardDescriptor, files: ShardFiles) -> Callable[[], Opened]:
         def salvage() -> Opened:
             opened = files.open_salvaged(descriptor, self.node, self._clock.wall_us())
-            # A repaired log begins later than the catalog's copy ends.
-            return _checked_catalog(files, opened) if descriptor.id == META_SHARD and files.kept is None else opened
+            if descriptor.id == META_SHARD and files.alone and files.kept is None:
+                return _checked_catalog(files, opened)  # a repaired log begins later than the catalog's copy ends
+            return opened
 
         return salvage
 
