@@ -193,6 +193,11 @@ async def test_a_second_comparison_leaves_the_state_to_the_first(three: Three, m
     assert found["complete"]
 
 
+async def test_comparisons_that_begin_together_are_all_complete(three: Three):
+    found = await asyncio.gather(*(verified(three, 0) for _ in range(4)))
+    assert [(one["equal"], one["complete"]) for one in found] == [(True, True)] * 4
+
+
 async def test_an_entry_that_does_not_come_is_told(three: Three, monkeypatch):
     monkeypatch.setattr("shardforge.node.controller.consistency_check.ARRIVE_SECONDS", 0.05)
 

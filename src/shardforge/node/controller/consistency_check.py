@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
@@ -104,6 +105,7 @@ class Verification:
         self._leader = leader
         self._workers = workers
         self._kept: dict[ShardId, _Kept] = {}
+        self._turns: defaultdict[ShardId, asyncio.Lock] = defaultdict(asyncio.Lock)
         calls.serve(VERIFY, self._on_verify)
         calls.answer(COMPARE, self._led)
         calls.answer(PREPARE, self._prepare)
@@ -182,6 +184,17 @@ class Verification:
 
     async def _compare(self, replica: Replica) -> dict[str, Any]:
         nodes = sorted(nodes_of(replica.group.members))
+        async with self._turns[replica.id]:  # a member keeps one state of a shard until that is taken
+            wanted, failed = await self._keep_states(replica, nodes)
+        living = sorted(nodes_of(replica.group.members).intersection(nodes) - failed.keys())
+        take = TAKE._replace(seconds=_take_seconds(replica))
+        digests = [self._calls.to(node, take, wanted) for node in living]
+        taken = dict(zip(living, await asyncio.gather(*map(_outcome, digests)), strict=True))
+        members = nodes_of(replica.group.members)  # a replica that has moved away meanwhile may never get the entry
+        return _compared(wanted, {node: one for node, one in {**failed, **taken}.items() if node in members})
+
+    async def _keep_states(self, replica: Replica, nodes: list[NodeId]) -> tuple[Watch, dict[NodeId, DatabaseError]]:
+        """Have the nodes keep their states at one entry. Return that entry, and the nodes that cannot."""
         wanted = Watch(replica.id, 0)
         failed: dict[NodeId, DatabaseError] = {}
         prepared = [self._calls.to(node, PREPARE, replica.id) for node in nodes]
@@ -194,12 +207,7 @@ class Verification:
             if not any(error.sqlstate == "55000" for error in failed.values()):
                 break
         await fill_log(replica, wanted.index)
-        living = sorted(nodes_of(replica.group.members).intersection(nodes) - failed.keys())
-        take = TAKE._replace(seconds=_take_seconds(replica))
-        digests = [self._calls.to(node, take, wanted) for node in living]
-        taken = dict(zip(living, await asyncio.gather(*map(_outcome, digests)), strict=True))
-        members = nodes_of(replica.group.members)  # a replica that has moved away meanwhile may never get the entry
-        return _compared(wanted, {node: one for node, one in {**failed, **taken}.items() if node in members})
+        return wanted, failed
 
 
 def _take_seconds(replica: Replica) -> float:
