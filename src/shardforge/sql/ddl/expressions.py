@@ -161,7 +161,7 @@ def generated(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
         check_virtual_type(column)
     if generated_from(ddl, table, column):
         raise _nested_generation(column)
-    constant = node.get("A_Const", {})
+    constant = _constant(node)
     if "sval" in constant or constant.get("isnull"):  # it has no type of its own, and takes the column's
         return expression_text(
             bind_default(node, replace(column, typmod=-1), environment(ddl, keep_conversions=True)), {}
@@ -186,19 +186,24 @@ def generated(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
 
 def default(ddl: Ddl, table: Table, column: Column, node: Node) -> str | None:
     """The text of a DEFAULT, or None for DEFAULT NULL. Raises: 0A000 for column references, 42804."""
-    constant = node.get("A_Const")
-    if constant is not None and constant.get("isnull"):
+    constant = _constant(node)
+    if constant.get("isnull"):
         return "NULL" if column.domain else None  # it may stand against the domain's
     bare = replace(column, not_null=False, typmod=-1)  # the length is applied when a row is stored
     coerced = bind_default(node, bare, environment(ddl, keep_conversions=True))
     if columns_of(coerced):
         raise QueryError("cannot use column reference in DEFAULT expression", "0A000")
-    if constant is not None and "sval" in constant:
+    if "sval" in constant:
         return expression_text(coerced, {})
     if "SQLValueFunction" in node:
         return _value_function(node["SQLValueFunction"])
     expression = _with_typed_fields(ddl, _bind_node(ddl, table, node, "default"), column)
     return expression_text(_without_implicit(expression, node), {})
+
+
+def _constant(node: Node) -> Node:
+    """The A_Const that an expression is, also below COLLATE; else an empty node."""
+    return _constant(node["CollateClause"]["arg"]) if "CollateClause" in node else node.get("A_Const", {})
 
 
 def changed_default(ddl: Ddl, column: Column, change: Change) -> str:

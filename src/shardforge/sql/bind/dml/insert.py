@@ -28,7 +28,7 @@ from shardforge.sql.bind.dml.set_clause import (
 )
 from shardforge.sql.bind.dml.view_targets import ChangeTarget
 from shardforge.sql.bind.expressions.arrays import bind_row_items
-from shardforge.sql.bind.expressions.casts import coerce_boolean
+from shardforge.sql.bind.expressions.casts import UNTYPED, coerce_boolean
 from shardforge.sql.bind.expressions.long_values import inserted_values, ordinary
 from shardforge.sql.bind.query.from_items import PRESENT, TABLE_OID
 from shardforge.sql.bind.query.select import ONE_ROW, bind_query, bind_simple, finish
@@ -366,7 +366,7 @@ def _from_query(
         _check_width(scope, len(visible), targets, sites, extra, explicit)
         for target, column in zip(visible, targets, strict=False):
             expression = target.expression
-            if expression.type == oids.UNKNOWN and isinstance(expression, (Const, Param)):
+            if expression.type == oids.UNKNOWN and isinstance(expression, UNTYPED):
                 target.expression = assign(scope, column, expression, target.location)
         places = [target.location for target in visible]
         query = finish(bound)

@@ -33,6 +33,7 @@ from shardforge.sql.bind.tree import (
     ArrayCast,
     Call,
     Case,
+    Collated,
     ColumnRef,
     Const,
     Expression,
@@ -59,7 +60,8 @@ from shardforge.sql.types.registry import (
 )
 
 IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercion.EXPLICIT
-
+UNTYPED = (Const, Param, Collated)
+"""The expressions that may take the type of their place."""
 
 _SAME_AS_GIVEN = frozenset(
     {oids.ANY, oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY}
@@ -168,6 +170,9 @@ def _coerce_unknown(scope: Scope, expression: Expression, target: int, typmod: i
         return _type_parameter(shared, expression, target, location)
     if isinstance(expression, Relabel):
         return _coerce_unknown(scope, expression.arg, target, typmod, location)
+    if isinstance(expression, Collated):
+        made = coerce_type(scope, expression.arg, target, typmod, IMPLICIT, location)
+        return replace(expression, arg=made, type=made.type, typmod=made.typmod) if collatable(target) else made
     return IoCast(expression, target)
 
 

@@ -199,12 +199,12 @@ class _Ordering:
         if call.name in ("min", "max") and call.proc < FIRST_USER_OID:
             order = self._texts.order(call.args)
             return (lambda made: replace(made, order=order)) if order else None
-        is_hypothetical = bool(call.direct_args) and pgdata.aggregates()[call.proc].aggkind == "h"
-        if not is_hypothetical and not (call.distinct and call.name != "count"):
+        if call.direct_args and pgdata.aggregates()[call.proc].aggkind == "h":
+            shared = [self._texts.order(pair) for pair in zip(call.direct_args, call.args, strict=True)]
+            return lambda made: _ranked(made, shared)
+        if not call.distinct or call.name == "count":
             return None
         orders = tuple(self._texts.order((arg,)) for arg in call.args)
-        if is_hypothetical:
-            return lambda made: replace(made, direct_args=tuple(map(keyed, made.direct_args, orders)))
         return (lambda made: replace(made, orders=orders)) if any(orders) else None
 
 
@@ -227,6 +227,13 @@ def _in_lower_case(call: tree.Call, locale: str) -> tree.Call:
     row = pgdata.procs_named(_ILIKE[source_of(call.proc)])[0]
     args = tuple(tree.CollatedCall("lower", (arg,), locale, oids.TEXT) for arg in call.args)
     return replace(call, proc=row.oid, name=row.proname, args=args)
+
+
+def _ranked(call: tree.AggregateCall, orders: Sequence[Order]) -> tree.AggregateCall:
+    """A hypothetical-set aggregate whose given values and sorted columns have the same orders, pair by pair."""
+    columns = map(keyed, call.args, orders)
+    keys = tuple(replace(key, expression=column) for key, column in zip(call.order_by, columns, strict=True))
+    return replace(call, direct_args=tuple(map(keyed, call.direct_args, orders)), order_by=keys)
 
 
 def _rows_compared(compared: tree.RowCompare, orders: Sequence[Order]) -> tree.RowCompare:

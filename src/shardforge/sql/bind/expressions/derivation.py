@@ -206,9 +206,9 @@ class Derivation:
 
     def name_of(self, text: Expression) -> str | None:
         """A text's collation as SQL; None if it has none. Raises: 42804 where its type has none."""
-        if text.type == oids.UNKNOWN:
+        if text.type == oids.UNKNOWN and not _is_clause(text):
             return None
-        if not collatable(text.type):
+        if not _may_be_text(text):
             raise QueryError(f"collations are not supported by type {format_type(text.type, None)}", "42804")
         name, *others = self._of(text).names or ("default",)
         if others:
@@ -224,7 +224,7 @@ class Derivation:
     def check_conflicts(self, node: Any) -> None:
         """Raises: 42P21 where two COLLATE clauses meet, or rows are sorted or united by texts of two collations."""
         if isinstance(node, _MERGING):
-            found = _merged(self._of(argument) for argument in _arguments(node) if collatable(argument.type))
+            found = _merged(self._of(argument) for argument in _arguments(node) if _may_be_text(argument))
             if found.strength is _Strength.CLAUSE and len(found.names) > 1:
                 raise self._mismatch(found)
         elif isinstance(node, tree.SortKey):
@@ -266,7 +266,7 @@ class Derivation:
             return self._given(value)
         if value.type in _ROWS:
             return _Collation(fields=self._given(value).fields)
-        if not collatable(value.type):
+        if not _may_be_text(value):
             return _DEFAULT
         found = self._given(value)
         if found.names:
@@ -349,6 +349,11 @@ class Derivation:
         column = value.column if isinstance(value, tree.ColumnRef) else value
         sources = self._sources.get(column, ()) if isinstance(column, int) else ()
         return sources[0] if len(sources) == 1 else value
+
+
+def _may_be_text(value: Expression) -> bool:
+    """A literal stays without a type where a function takes any, and may have a COLLATE all the same."""
+    return value.type == oids.UNKNOWN or collatable(value.type)
 
 
 def _is_clause(value: Expression) -> bool:

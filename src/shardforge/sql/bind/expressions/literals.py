@@ -13,7 +13,6 @@ from shardforge.sql.bind.expressions.casts import (
     call_function,
     cast_explicitly,
     coerce_typmod,
-    resolve_unknown,
     type_name,
 )
 from shardforge.sql.bind.expressions.coercion import category, element_of
@@ -183,8 +182,7 @@ def _bind_collate(scope: Scope, node: Node) -> Expression:
         )
     collation = collation_of(scope.shared, node, location)
     scope.shared.by_language = True  # byte order too: it overrules the collation of what may follow
-    text = resolve_unknown(scope, expression, location)
-    return Collated(text, collation, text.type, text.typmod)
+    return Collated(expression, collation, expression.type, expression.typmod)
 
 
 def collation_of(shared: Shared, node: Node, location: int | None) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from shardforge.sql.bind.dispatch import location_of
 from shardforge.sql.bind.expressions.casts import (
     IMPLICIT,
+    UNTYPED,
     choose_common_type,
     coerce_to_common,
     coerce_type,
@@ -21,11 +22,9 @@ from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
 from shardforge.sql.bind.tree import (
     ColumnId,
     ColumnRef,
-    Const,
     Expression,
     Limit,
     OutputColumn,
-    Param,
     Project,
     Query,
     Relation,
@@ -72,7 +71,7 @@ class Branch:
         if expression.type == target:
             return
         location = self.locations()[offset]
-        if self.select is not None and expression.type == oids.UNKNOWN and isinstance(expression, (Const, Param)):
+        if self.select is not None and expression.type == oids.UNKNOWN and isinstance(expression, UNTYPED):
             entry = self.select.visible()[offset]
             entry.expression = coerce_to_common(scope, expression, target, word, location)
             return

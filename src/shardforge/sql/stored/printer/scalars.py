@@ -60,8 +60,9 @@ def _cast_to(p: Printer, arg: Node, target: int, typmod: int, domain: int) -> Te
         term = _typed_array(p, arg["A_ArrayExpr"], target, typmod)
         return p.cast(term, target, target, domain=domain) if domain else term
     source = p.value(arg)
-    if "CollateClause" in arg and collatable(target):
-        return p.collated(_cast_to(p, arg["CollateClause"]["arg"], target, typmod, domain), arg)
+    if "CollateClause" in arg and (collatable(target) or source.type == oids.UNKNOWN):
+        below = _cast_to(p, arg["CollateClause"]["arg"], target, typmod, domain)
+        return p.collated(below, arg) if collatable(target) else below
     if source.type == oids.UNKNOWN and "A_Const" in arg:
         term = p.literal(arg["A_Const"], coerce_type(p.writer_scope, source, target, typmod, IMPLICIT))
         if domain % 2:  # the array over a domain reads its literal itself

@@ -20,7 +20,7 @@ from shardforge.sql.bind.expressions.coercion import REG_TYPES, Coercion, can_co
 from shardforge.sql.bind.expressions.constants import value_of
 from shardforge.sql.bind.expressions.rows import fields_of, known_fields
 from shardforge.sql.bind.scope import Node, Scope, Shared
-from shardforge.sql.catalog.collations import own_oid
+from shardforge.sql.catalog.collations import collatable, own_oid
 from shardforge.sql.catalog.object_names import collation_name
 from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.stored.printer.range_names import RangeNames
@@ -147,7 +147,8 @@ class Printer:
             inner = node["CollateClause"]["arg"]
             literal = self.value(inner).type == oids.UNKNOWN
             below = self.shown(inner) if literal else self.converted(inner, made, keeps_domain=keeps_domain)
-            return self.collated(below, node)
+            read_as = self.placed(inner).type
+            return self.collated(below, node) if read_as == oids.UNKNOWN or collatable(read_as) else below
         if source == oids.UNKNOWN and "A_Const" in node:
             return self.literal(node["A_Const"], made)
         term = self.term(node)
