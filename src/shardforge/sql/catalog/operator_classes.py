@@ -87,6 +87,17 @@ def class_named(method: str, name: str, type_oid: int, sources: frozenset[str] =
     return found
 
 
+def type_taken(method: str, name: str, type_oid: int, sources: frozenset[str]) -> int:
+    """The type as which the class of that name, or else a default one, takes a type's values: citext as text."""
+    rows = [row for row in _classes(method) if (row.opcname == name if name else row.opcdefault)]
+    inputs = {row.opcintype for row in rows if row.extension in sources}
+    if not inputs.isdisjoint(_accepted(type_oid)):
+        return type_oid
+    casts = (pgdata.casts().get((type_oid, wanted)) for wanted in inputs)
+    free = [cast.casttarget for cast in casts if cast and (cast.castcontext, cast.castmethod) == ("i", "b")]
+    return min(free, default=type_oid)  # text is the preferred type, and has the least oid
+
+
 def class_of(method: str, part: IndexColumn) -> OpclassRow | None:
     """The class of an index column."""
     if part.operator_class:

@@ -304,6 +304,28 @@ async def test_an_index_of_one_type_of_floats_answers_for_the_other(session: Ses
     await check_counts(session, "t", counts, spare=0)
 
 
+@pytest.mark.parametrize(
+    ("index", "counts"),
+    [
+        ("gin (name gin_trgm_ops)", {"name::text ILIKE 'U%777%'": 1, "name::text LIKE '%777%'": 1}),
+        ("btree (name text_pattern_ops)", {"name::text LIKE 'User-777%'": 1}),
+        ("gin (name)", {"name::text = 'User-777'": 1, "name::text = 'user-777'": 0}),
+        ("spgist (name)", {"name::text = 'User-777'": 1}),
+        ("btree (code bpchar_ops)", {"code::bpchar = '777  '": 1}),
+        ("btree ((code::text))", {"code = '777'": 1, "code > '998'": 1, "code LIKE '777%'": 1, "code IS NULL": 0}),
+    ],
+)
+async def test_a_class_of_another_type_of_texts_serves_the_cast(session: Session, index: str, counts: dict) -> None:
+    await run_script(
+        session,
+        f"""CREATE EXTENSION citext; CREATE EXTENSION pg_trgm; CREATE EXTENSION btree_gin;
+        CREATE TABLE t (name citext, code varchar(9)); CREATE INDEX ON t USING {index};
+        INSERT INTO t SELECT 'User-' || n, n FROM generate_series(1, {ROWS}) n; ANALYZE t""",
+    )
+    await check_counts(session, "t", counts, spare=1)
+    assert await run(session, "SELECT code FROM t WHERE name = 'uSER-777'") == [("777",)]
+
+
 async def test_create_index_says_what_the_index_will_not_do(session: Session) -> None:
     await run_script(session, "CREATE EXTENSION ltree; CREATE EXTENSION btree_gin")
     await run(session, "CREATE TABLE t (a int, b int, paths ltree[], q tsquery, name text, tags text[])")

@@ -15,8 +15,10 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table, View
 from shardforge.sql.catalog.indexes import NEAREST
+from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.object_names import refuse_own_class, require_method
-from shardforge.sql.catalog.operator_classes import class_named, class_of, default_class
+from shardforge.sql.catalog.operator_classes import class_named, class_of, default_class, type_taken
+from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
@@ -83,7 +85,7 @@ async def define_index(ddl: Ddl, node: Node, mode: TableLockMode) -> tuple[Table
     else:
         name = ""
     method = node.get("accessMethod", "btree")
-    parts = tuple(index_part(ddl, table, item["IndexElem"], method) for item in node["indexParams"])
+    parts = tuple(index_part(ddl, table, item["IndexElem"], method, may_cast=True) for item in node["indexParams"])
     include = tuple(included(table, item["IndexElem"]) for item in node.get("indexIncludingParams", []))
     if not name:
         name = ddl.free_name(schema, index_names(ddl.catalog, table, parts, include=include))
@@ -144,8 +146,8 @@ def check_method(ddl: Ddl, node: Node) -> None:
         raise QueryError(f'access method "{method}" does not support multicolumn indexes', "0A000")
 
 
-def index_part(ddl: Ddl, table: Table, node: Node, method: str) -> IndexColumn:
-    """A column of an index, from an IndexElem."""
+def index_part(ddl: Ddl, table: Table, node: Node, method: str, *, may_cast: bool = False) -> IndexColumn:
+    """A column of an index, from an IndexElem. `may_cast`: under another type's class it becomes an expression."""
     descending = node.get("ordering") == "SORTBY_DESC"
     nulls = node.get("nulls_ordering", "SORTBY_NULLS_DEFAULT")
     nulls_first = descending if nulls == "SORTBY_NULLS_DEFAULT" else nulls == "SORTBY_NULLS_FIRST"
@@ -163,8 +165,12 @@ def index_part(ddl: Ddl, table: Table, node: Node, method: str) -> IndexColumn:
         column_id, type_oid = column.id, column.type_oid
     else:
         column_id, expression, type_oid = expressions.index_key(ddl, table, node["expr"])
-    refuse_own_class(ddl.catalog, method, strings(node.get("opclass", [])), ddl.search_path)
+    names = strings(node.get("opclass", []))
+    refuse_own_class(ddl.catalog, method, names, ddl.search_path)
     sources = CORE | {extension.name for extension in ddl.catalog.extensions}
+    if may_cast and (taken := type_taken(method, names[-1] if names else "", type_oid, sources)) != type_oid:
+        value = expression or quote_identifier(column_of(table, column_id).name)
+        column_id, expression, type_oid = expressions.index_key(ddl, table, f"({value})::{format_type(taken, -1)}")
     if method not in ("btree", "hash"):
         _check_unordered(method, node, type_oid, sources)
     else:
@@ -173,9 +179,9 @@ def index_part(ddl: Ddl, table: Table, node: Node, method: str) -> IndexColumn:
     if "collation" in node:
         wanted = check_collation(ddl, {"collname": node["collation"]}, type_oid)
         part = replace(part, collation="" if wanted == collation_below(table, part) else wanted or "default")
-    if node.get("opclass"):
+    if names:
         check_class_options(node.get("opclassopts", []))
-        named = class_named(method, strings(node["opclass"])[-1], type_oid, sources)
+        named = class_named(method, names[-1], type_oid, sources)
         part = replace(part, operator_class="" if named == default_class(method, type_oid) else named.opcname)
     return with_order(ddl, table, part, method)
 

@@ -126,7 +126,8 @@ class Places:
             order = part.recorded_sort_keys  # a query names only an older library (`sharing.libraries.older_orders`)
             named = unrecorded(order) if is_current(order) else order
             expression = tree.CollationKey(tree.ColumnRef(column, 0), named) if column else None
-        new = Place(-1 - len(self._computed), oids.BYTEA if part.sort_keys else part.type_oid)
+        new = self._same_column(expression) if isinstance(expression, tree.Relabel) else None
+        new = new or Place(-1 - len(self._computed), oids.BYTEA if part.sort_keys else part.type_oid)
         place = self._computed.setdefault(part, next((p for e, p in self._expressions if e == expression), new))
         if expression is not None:
             self._expressions.append((expression, place))
@@ -158,12 +159,20 @@ class Places:
 
     def of(self, expression: Expression) -> Place | None:
         """The place that an expression stands for."""
+        if (own := self._same_column(expression)) is not None:
+            return own
         plain = without_relabel(expression)
-        if isinstance(plain, tree.ColumnRef) and plain.column in self._columns:
-            return self._columns[plain.column]
-        if isinstance(plain, tree.CollationKey) and isinstance(column := without_relabel(plain.arg), tree.ColumnRef):
+        if isinstance(plain, tree.ColumnRef):
+            own = self._columns.get(plain.column)
+        elif isinstance(plain, tree.CollationKey) and isinstance(column := without_relabel(plain.arg), tree.ColumnRef):
             plain = tree.CollationKey(tree.ColumnRef(column.column, 0), plain.order)
-        return next((place for indexed, place in self._expressions if indexed in (expression, plain)), None)
+        return next((place for indexed, place in self._expressions if indexed in (expression, plain)), own)
+
+    def _same_column(self, expression: Expression) -> Place | None:
+        """The column that an expression is, unless a cast gives it other keys, as that of citext to text does."""
+        plain = without_relabel(expression)
+        own = self._columns.get(plain.column) if isinstance(plain, tree.ColumnRef) else None
+        return own if own is not None and (plain is expression or same_key(own.type, expression.type)) else None
 
     def keyed(self, expression: Expression) -> Place | None:
         """The same, where the expression's type orders and compares as the place's keys do."""
