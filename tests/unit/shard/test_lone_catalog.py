@@ -198,6 +198,10 @@ async def test_a_repaired_log_gets_a_copy_from_which_it_goes_on(tmp_path: Path) 
         assert index_of(FILES, tmp_path / "shards" / "shard_000") >= base
 
 
+def largest_data_file(path: Path) -> Path:
+    return max(path.glob("shards/shard_000/data/*.sst"), key=lambda file: file.stat().st_size)
+
+
 class ThreeOnDisk(Three):
     def __init__(self, path: Path) -> None:
         super().__init__()
@@ -216,6 +220,6 @@ async def test_a_member_that_has_not_noted_its_peers_starts_with_a_damaged_catal
             await run(session, f"CREATE TABLE t{number} (v text DEFAULT '{'x' * 2000}')")
     with closing(DataDirectory.open(tmp_path / "1", node_id=1, cluster_name=FAST.cluster.name)) as directory:
         directory.write_metadata(replace(directory.read_metadata(META_SHARD), replicas=(1,)))
-    damage(max(tmp_path.glob("1/shards/shard_000/data/*.sst"), key=lambda file: file.stat().st_size), 0.5)
+    damage(largest_data_file(tmp_path / "1"), 0.5)
     async with running(ThreeOnDisk(tmp_path)) as three:
         assert await run(session_of(three.nodes[2]), "TABLE t0") == []
