@@ -5,7 +5,7 @@ older. So a restored database tells how far it is, whether its sums hold, and wh
 makes, merges and prunes backups, and another restores them; both are interrupted now and then.
 A restore to the moment of a dump must equal it, in the tables of all workloads.
 A restore to a time must have the transfers that were answered by that true time.
-The key changes now and then, and the last backups must restore with the newest key alone.
+The header expires and the key changes now and then, and the last backups must restore with the newest key alone.
 """
 
 from __future__ import annotations
@@ -22,8 +22,9 @@ from shardforge.backup.archive import Archive, timeline_of
 from shardforge.backup.blocks import Codec
 from shardforge.backup.cluster import PROTECTION_SECONDS, Cluster
 from shardforge.backup.creation import create
-from shardforge.backup.header import FORMAT, Header
-from shardforge.backup.keys import Key
+from shardforge.backup.header import FORMAT, Header, unlock
+from shardforge.backup.keys import ORIGINAL, Key, KeyFile
+from shardforge.backup.layout import HEADER
 from shardforge.backup.local import RESTORE_SECONDS, LocalCluster
 from shardforge.backup.merging import merge
 from shardforge.backup.plan import Selection
@@ -49,6 +50,7 @@ _EXCUSED = ("53100", "58000", *(("55000", "72000") if PROTECTION_SECONDS < KEEP_
 """A disk is full, a worker has ended, or a fault has outlasted a protected timestamp that a limit shortens."""
 FORGOTTEN = ("42P04",) if RESTORE_SECONDS < KEEP_SECONDS else ()
 """A restore has ended without an answer, and a small limit has let the cluster forget it before its repetition."""
+_SALT = b"salt"
 
 T = TypeVar("T")
 
@@ -118,22 +120,29 @@ def operator() -> Process:
     return Process("operator", 1, TrueTime().now_us)
 
 
-def memory_archive() -> Archive:
-    """An archive without backups."""
-    tokens = count()
-    return Archive(
-        MemoryPlace(), Header(FORMAT, "place"), Codec(), on_this_thread, lambda: str(next(tokens)), operator()
-    )
+def memory_archive(key: bytes = b"") -> Archive:
+    """An archive without backups, which is encrypted if it is given a line of a key file."""
+    tokens, header, codec = count(), Header(FORMAT, "place"), Codec()
+    if key:
+        codec = _steady_codec([Key(ORIGINAL, 1, key)])
+        header = Header(FORMAT, "place", True, _SALT.hex(), codec.seal(b"shardforge", "place").hex())
+    return Archive(MemoryPlace(), header, codec, on_this_thread, lambda: str(next(tokens)), operator())
 
 
-def _with_keys(archive: Archive, keys: Sequence[Key]) -> Archive:
+def _steady_codec(keys: Sequence[Key]) -> Codec:
     """Its nonces are zeros, because random ones would change the sizes of files, and so the run."""
-    return Archive(archive.place, archive.header, Codec(keys, nonce=bytes), archive.run, archive.token, archive.process)
+    return Codec(keys, _SALT, nonce=bytes)
 
 
-def _with_new_key(archive: Archive) -> Archive:
-    name = f"{len(archive.codec.keys):08x}"
-    return _with_keys(archive, [Key(name, 1, name.encode()), *archive.codec.keys])
+def _key_line(number: int) -> bytes:
+    return b"%064x\n" % number
+
+
+async def _opened_again(archive: Archive, keys: Sequence[bytes]) -> Archive:
+    """The archive as a new command opens it, with a key file of these lines."""
+    file = KeyFile(b"".join(keys)) if archive.header.encrypted else None
+    header, codec = await unlock(archive.place, file, create=False)
+    return Archive(archive.place, header, _steady_codec(codec.keys), archive.run, archive.token, archive.process)
 
 
 class BackedUp:
@@ -141,7 +150,8 @@ class BackedUp:
 
     def __init__(self) -> None:
         self.wrong: list[str] = []
-        self._archive = _with_new_key(memory_archive())
+        self._keys = [_key_line(0)]
+        self._archive = memory_archive(self._keys[0])
         self._restoring: tuple[str, Timestamp] | None = None
         self._restored: dict[str, Timestamp] = {}
         self._times: dict[str, tuple[TrueTime, int]] = {}
@@ -208,8 +218,10 @@ class BackedUp:
         self._steps.append(Step(number, began_us, time.now_us()))
 
     async def _back_up(self, client: Client) -> None:
-        if client.random.random() < 0.15:
-            self._archive = _with_new_key(self._archive)
+        if client.random.random() < 0.15 and await self._archive.backups():
+            await self._archive.place.delete([HEADER])  # as a rule of expiry does
+            self._keys.insert(0, _key_line(len(self._keys)))
+            self._archive = await _opened_again(self._archive, self._keys)
         random, archive = client.random, self._archive
         keep = KEEP_SECONDS if random.random() < 0.2 else 0.0
         await create(asked(client), archive, full=random.random() < 0.1, keep_seconds=keep)
@@ -257,7 +269,7 @@ class BackedUp:
     async def _restore_last(self, session: Session) -> None:
         """Restore the present as a database, and one of its tables beside the living one."""
         moment = await self._back_up_a_dump(session)
-        archive = _with_keys(self._archive, self._archive.codec.keys[:1])
+        archive = await _opened_again(self._archive, self._keys[:1])
         if not any(backup.has(moment) for backup in (await archive.survey()).usable):
             self.wrong.append(f"the moment {moment} cannot be restored with the newest key")
             return
