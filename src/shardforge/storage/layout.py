@@ -155,7 +155,7 @@ class DataDirectory:
         """
         try:
             if not files.exists(path / CLUSTER_FILE):
-                _check_free(files, path)
+                check_free(files, path)
             for folder in (path, path / "cluster", path / "shards", path / "logs"):
                 make_durable_folder(files, folder)
             directory = cls(path, _take_lock(files, path), files)
@@ -580,7 +580,7 @@ def _refusal(path: Path, what: str) -> StorageError:
     return StorageError(f'data directory "{path}" {what}', "F0000")
 
 
-def _check_free(files: Files, path: Path) -> None:
+def check_free(files: Files, path: Path) -> None:
     """A directory without identity may hold only what a first start left behind."""
     if files.exists(path) and not files.status(path).is_folder:
         raise _refusal(path, "is not a directory")

@@ -13,6 +13,8 @@ from shardforge.node.admin import LEAVE, SPLIT, STATUS
 from shardforge.node.agent import DROP
 from shardforge.node.controller.consistency_check import VERIFY
 from shardforge.sim.cluster import SimNode
+from shardforge.storage.files import no_space
+from shardforge.storage.layout import ClusterIdentity, DataDirectory
 from tests.sim.scenes import Cluster, run_scene, until
 
 
@@ -47,3 +49,23 @@ def test_an_operator_replaces_a_node_and_the_run_repeats_to_the_byte() -> None:
     for _ in range(2):
         run_scene(scene, shards=1)
     assert len(traces) == 1
+
+
+def test_a_node_with_a_configured_id_joins_after_its_disk_has_failed_at_the_admission(monkeypatch) -> None:
+    write, failed = DataDirectory.write_identity, []
+
+    def full_once(directory: DataDirectory, identity: ClusterIdentity) -> None:
+        if identity.members == (4,) and not failed:
+            failed.append(identity)
+            raise no_space()
+        write(directory, identity)
+
+    async def scene(cluster: Cluster) -> None:
+        cluster.nodes.append(new := SimNode(cluster.world, 4, 3, seeds=[cluster[2].address]))
+        new.start()
+        await until(lambda: new.serves or len(new.failures) > 1)
+        assert len(new.failures) == 1, new.failures
+        new.failures.clear()
+
+    monkeypatch.setattr(DataDirectory, "write_identity", full_once)
+    run_scene(scene)

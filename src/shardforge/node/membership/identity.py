@@ -34,6 +34,7 @@ from shardforge.shard.disk.files import metadata_of
 from shardforge.shard.state.descriptor import ShardDescriptor, initial_shards
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import Files
+from shardforge.storage.join_token import forget_token, kept_token
 from shardforge.storage.layout import ClusterIdentity, DataDirectory, NodeIdentity
 from shardforge.storage.lost_identity import make_identity_anew
 from shardforge.storage.process_folders import further_folders, number_of, require_whole
@@ -247,6 +248,7 @@ class LocalIdentity:
             self._environment.disk.node, self._environment.disk.key = identity, self.key
         else:
             self._open(path, admission.cluster_name, admission.cluster_id)
+            forget_token(self._files, path)
         self._show(admission.cluster_id)
         if name != admission.cluster_name:
             log.warning('this node has joined cluster "%s", though cluster.name is "%s"', admission.cluster_name, name)
@@ -256,8 +258,11 @@ class LocalIdentity:
         cluster, machine, network = self._config.cluster, self.machine, self.network
         folder = Path(cluster.data_directory)
         place = cluster.observer, cluster.locality, machine, 1 if machine is None else number_of(folder, self._files)
+        token = self._uuid()
+        if cluster.node_id and self._path is not None:  # any other node can take the next id
+            token = kept_token(self._files, folder, token, address)
         request = JoinRequest(
-            self._uuid(), address, __version__, NodeId(cluster.node_id), *place, takes_key=True, run=network.claims.run
+            token, address, __version__, NodeId(cluster.node_id), *place, takes_key=True, run=network.claims.run
         )
         deadline = asyncio.get_running_loop().time() + JOIN_SECONDS
         while True:
