@@ -21,6 +21,9 @@ _PREFIX_MAX: Final = 256
 _LITERAL: Final = re.compile(r"(?:[^%_\\]|\\.)*", re.DOTALL)
 _REGEX_LITERAL: Final = re.compile(r"(?:(?:[^\\.\[\](){}^$*+?]|\\[ -/:-@\[-`{-~])(?![*?{]|\(\?#))*")
 """Characters that stand for themselves and cannot be left out. A comment may hide a quantifier behind it."""
+_REGEX_START: Final = re.compile(r"\^\((?:\?:)?(?=[^()]*\)\$\Z)|\^|\\A")
+"""An anchor, perhaps with a group around all the rest, as SIMILAR TO and psql write it."""
+_CONTROLS: Final = "".join(map(chr, range(ord(" ") + 1)))
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _SURROGATES: Final = range(0xD800, 0xE000)
 
@@ -34,8 +37,8 @@ def _prefix_of(pattern: str, syntax: Syntax) -> str:
         return pattern[:_PREFIX_MAX]
     if syntax == "like":
         literal = _LITERAL.match(pattern, 0, _PREFIX_MAX)
-    elif pattern.startswith("^") and "|" not in pattern and _is_valid(pattern):
-        literal = _REGEX_LITERAL.match(pattern, 1, _PREFIX_MAX)
+    elif "|" not in pattern and (start := _REGEX_START.match(pattern)) and _is_valid(pattern):
+        literal = _REGEX_LITERAL.match(pattern, start.end(), _PREFIX_MAX)
     else:
         return ""
     assert literal is not None, "the empty text matches"
@@ -62,12 +65,16 @@ class PrefixBound:
     upper: bool
     weighed: bool
     """Whether keys have the order of the table of weights. Both ends are then the letters of the prefix."""
+    padded: bool
+    """Whether the texts are of type char(n), whose keys lack the blanks at their end."""
     type: int = oids.TEXT
     typmod: int = -1
 
     def of(self, pattern: str) -> str | Beginning | None:
         """The bound for one pattern."""
         prefix = _prefix_of(pattern, self.syntax)
+        if self.padded:
+            prefix = prefix.rstrip(_CONTROLS)  # so that neither bound ends with a blank
         if self.weighed:
             letters = weights().beginning(prefix)
             return Beginning(letters) if letters else None
@@ -83,7 +90,8 @@ def prefix_bounds(condition: tree.Call, *, weighed: bool) -> tuple[Expression, E
     row, pattern = pgdata.proc_by_oid(condition.proc), condition.args[1]
     if row is None or row.prosrc not in _SYNTAXES or pgdata.extension_of(row.oid):  # citext has its own
         return None
-    low, high = (PrefixBound(pattern, _SYNTAXES[row.prosrc], upper, weighed) for upper in (False, True))
+    padded = condition.args[0].type == oids.BPCHAR
+    low, high = (PrefixBound(pattern, _SYNTAXES[row.prosrc], upper, weighed, padded) for upper in (False, True))
     if isinstance(pattern, tree.Const) and (pattern.value is None or low.of(pattern.value) is None):
         return None
     if weighed or not isinstance(pattern, tree.Const):

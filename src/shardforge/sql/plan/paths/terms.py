@@ -360,7 +360,7 @@ def _from_rows(places: Places, condition: tree.RowCompare) -> Iterator[Term]:
 
 def _from_pattern(places: Places, condition: tree.Call) -> Iterator[Term]:
     place = places.keyed(condition.args[0]) if len(condition.args) == 2 else None
-    if place is None or kind_of(place.type) != "text" or not places.is_known(condition.args[1]):
+    if place is None or kind_of(place.type) not in ("text", "bpchar") or not places.is_known(condition.args[1]):
         return
     has_weights = any(part.order == WEIGHTS for index in places.scan.table.indexes for part in index.columns)
     for order in ("", WEIGHTS) if has_weights else ("",):
