@@ -142,7 +142,8 @@ class AccessReader:
             return []
         if self._finds_nothing(values):
             return []
-        return self.space.spans(values, low, high, self._shard_values(row, ctx), finds_null=True)
+        shard = self._shard_values(row, ctx)
+        return self.space.spans(values, low, high, shard, not_null=self.access.not_null, finds_null=True)
 
     def _finds_nothing(self, values: tuple[Any, ...]) -> bool:
         """Whether a value is NULL that IS NULL has not asked for."""

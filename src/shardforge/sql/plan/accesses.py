@@ -65,6 +65,8 @@ class Access:
     equal: tuple[Match, ...] = ()
     low: Bound | None = None
     high: Bound | None = None
+    not_null: bool = False
+    """Instead of bounds: the next column has a value."""
     shard: tuple[Expression, ...] | None = None
     point: bool = False
     merged: bool = False
@@ -88,7 +90,7 @@ class Access:
     @property
     def whole(self) -> bool:
         """Whether everything is read."""
-        return not self.equal and self.low is None and self.high is None and self.region is None and not self.gathers
+        return not (self.equal or self.low or self.high or self.not_null or self.gathers) and self.region is None
 
     @property
     def gathers(self) -> bool:

@@ -326,6 +326,40 @@ async def test_a_class_of_another_type_of_texts_serves_the_cast(session: Session
     assert await run(session, "SELECT code FROM t WHERE name = 'uSER-777'") == [("777",)]
 
 
+@pytest.mark.parametrize("sharding", ["range", "hash"])
+@pytest.mark.parametrize("order", ["", "DESC", "NULLS FIRST", "DESC NULLS LAST"])
+async def test_the_values_of_a_column_are_found_among_many_nulls(session: Session, sharding: str, order: str) -> None:
+    await run_script(
+        session,
+        f"""CREATE TABLE t (id int PRIMARY KEY, kind int, gone int) WITH (sharding = '{sharding}');
+        INSERT INTO t SELECT n, n % 2, CASE WHEN n < 7 THEN n END FROM generate_series(1, {ROWS}) n;
+        CREATE INDEX ON t (gone {order}); CREATE INDEX ON t (kind, (-gone) {order}); ANALYZE t""",
+    )
+    for query, answer in {
+        "SELECT max(gone) FROM t": 6,
+        "SELECT min(gone) FROM t": 1,
+        "SELECT max(-gone) FROM t WHERE kind = 0": -2,
+        "SELECT min(-gone) FROM t WHERE kind = 1": -5,
+        "SELECT count(*) FROM t WHERE gone IS NOT NULL": 6,
+        "SELECT id FROM t WHERE gone IS NOT NULL ORDER BY gone DESC LIMIT 1": 6,
+    }.items():
+        found, read = await answer_and_read(session, query)
+        assert (found, read <= 6) == (answer, True), query
+
+
+async def test_an_index_serves_all_patterns_that_begin_with_a_text(session: Session) -> None:
+    await run_script(
+        session,
+        f"""CREATE TABLE t (name text, code char(8)); CREATE INDEX ON t (name); CREATE INDEX ON t (code);
+        INSERT INTO t SELECT 'n' || n, 'c' || n FROM generate_series(1, {ROWS}) n; ANALYZE t""",
+    )
+    narrow = ["name ~ '^(n777)$'", "name ~ '^(?:n777.*)$'", "name ~ '\\An777'", "name SIMILAR TO 'n777%'"]
+    narrow += ["code LIKE 'c777%'", "code LIKE 'c777 %'", "code LIKE 'c777    '", "code ~ '^c777 '"]
+    await check_counts(session, "t", dict.fromkeys(narrow, 1), spare=2)
+    wide = {"name ~ '^(x)?n777$'": 1, "name ~ '^(x)*(n777)$'": 1, "name ~ '^(x|n777)$'": 1, "name ~ '^(n7777?)$'": 1}
+    await check_counts(session, "t", wide, spare=ROWS)
+
+
 async def test_create_index_says_what_the_index_will_not_do(session: Session) -> None:
     await run_script(session, "CREATE EXTENSION ltree; CREATE EXTENSION btree_gin")
     await run(session, "CREATE TABLE t (a int, b int, paths ltree[], q tsquery, name text, tags text[])")

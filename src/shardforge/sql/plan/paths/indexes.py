@@ -213,11 +213,31 @@ class _IndexPaths:
                 yield self._within(self._between(equal, None, None, shard), region, keys)
             if not keys.is_in_order:
                 low = high = None
-        if equal or low or high or shard or (not index.primary and (self._narrowing or self._implied)):
+        if not (low or high) and keys is None and (test := self._not_null(len(equal))) is not None:
+            yield self._without_nulls(self._between(equal, None, None, shard), test)
+        elif equal or low or high or shard or (not index.primary and (self._narrowing or self._implied)):
             yield self._between(equal, low, high, shard)
         elif not index.primary:  # it can only give an order
             spans = BUCKETS if space.kind == "hash" else 1
             yield Path(Access(index, spans=spans), max(self._rows, 1.0), spans, guard=self._guard)
+
+    def _not_null(self, at: int) -> Expression | None:
+        """The condition IS NOT NULL of the index's column in this place, if the index may have NULLs there."""
+        index = self._index
+        if at >= len(index.columns) or index.method != "btree" or self._numbers[at] in self._places.never_null:
+            return None
+        for condition in self._conditions:
+            if isinstance(condition, tree.NullTest) and condition.negated and not condition.row:
+                place = self._places.of(condition.arg)
+                if place is not None and place.number == self._numbers[at]:
+                    return condition
+        return None
+
+    def _without_nulls(self, path: Path, test: Expression) -> Path:
+        """A path of equalities, narrowed to the values of the next column."""
+        access = replace(path.access, not_null=True, asked=(*path.access.asked, test))
+        share = 1.0 if id(test) in path.used else self._estimates.share((test,))
+        return replace(path, access=access, entries=max(path.entries * share, 1.0), used=path.used | {id(test)})
 
     def _within(self, path: Path, region: Region, keys: RegionKeys) -> Path:
         """A path of equalities, narrowed to a region of the next column."""

@@ -33,8 +33,9 @@ def ordered(places: Places, access: Access, terms: Sequence[Term], keys: Sequenc
         for number, part in zip(places.of_index(source), source.columns, strict=True):
             if number not in fixed:
                 parts.setdefault(number, part)
-    never_null = {column.id for column in table.columns if column.never_stores_null}
-    never_null |= {term.place for term in terms if not term.null}
+    never_null = places.never_null | {term.place for term in terms if not term.null}
+    if access.not_null:
+        never_null.add(places.of_index(index)[len(access.equal)])
     left, backwards, given = list(parts.items()), None, 0
     for key in keys:
         place, order = places.ordered(key.expression)

@@ -106,6 +106,7 @@ class Places:
     def __init__(self, scan: tree.Scan) -> None:
         self.scan = scan
         self.own = frozenset(column for column, _ in scan.columns)
+        self.never_null = {column.id for column in scan.table.columns if column.never_stores_null}
         types = {column.id: column.type_oid for column in scan.table.columns}
         self._columns = {column: Place(attnum, types[attnum]) for column, attnum in scan.columns if attnum > 0}
         self._computed: dict[IndexColumn, Place] = {}
