@@ -121,6 +121,8 @@ class Builder:
                 return self.build(inner, want)
             case tree.Project():
                 return self._project(relation, want)
+            case tree.ProjectSet():
+                return self._project_set(relation, want)
             case tree.Join():
                 return plan_join(context, relation, want)
             case tree.Sort():
@@ -182,11 +184,6 @@ class Builder:
                 )
             case tree.CteScan():
                 return self._cte_scan(relation)
-            case tree.ProjectSet():
-                inner, outputs = one_set_deep(relation, self.ids)
-                below = self.build(inner)
-                figures = steps.streaming(below, _RECURSIONS * costs.PASS, below.rows * _RECURSIONS)
-                return nodes.ProjectSet(columns=columns, input=below, outputs=tuple(e for _, e in outputs), **figures)
         raise AssertionError(f"a relation of the bound tree: {type(relation).__name__}")
 
     # ---- one row at a time -----------------------------------------------------------------------
@@ -199,6 +196,15 @@ class Builder:
         if steady and (traces := traces_of(project)):
             steady = {c: v for c, v in steady.items() if not sees(v, traces)}
         return steps.projected(self._asked(project.input, want, through(want, steady)), project.outputs)
+
+    def _project_set(self, project: tree.ProjectSet, want: Want) -> Node:
+        inner, outputs = one_set_deep(project, self.ids)
+        passed = {column: value for column, value in outputs if isinstance(value, tree.ColumnRef)}
+        keys = through(want, passed) if want.few and is_pure(outputs) else ()
+        below = self._asked(inner, want, keys) if keys else self.build(inner)
+        figures = steps.streaming(below, _RECURSIONS * costs.PASS, below.rows * _RECURSIONS)
+        values = tuple(value for _, value in outputs)
+        return nodes.ProjectSet(columns=columns_of(project), input=below, outputs=values, **figures)
 
     def _apply(self, below: Node, apply: logical.Apply) -> Node:
         subquery = apply.subquery

@@ -5,10 +5,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from functools import reduce
+from typing import Final
 
+from shardforge.encoding.keys import can_be_key
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
@@ -20,6 +22,9 @@ from shardforge.sql.plan.logical import Relation, column_types, columns_of, is_r
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.rules.pushdown import push_down_conditions
 from shardforge.sql.types import oids
+
+_GAIN_MIN: Final = 10
+"""Without a wanted order, groups are read in order only for such a gain, because a filter may pass fewer rows."""
 
 
 def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) -> Node:
@@ -38,6 +43,8 @@ def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) 
         return hashing if ends is None or ends.cost >= hashing.cost else ends
     values = dict(aggregate.keys)
     order = through(want, {column: value for column, value in values.items() if not walk.is_volatile(value)})
+    if not want.order and isinstance(keys[0], tree.ColumnRef) and can_be_key(keys[0].type):
+        order = (tree.SortKey(keys[0], descending=False, nulls_first=False),)  # any order gives its first groups early
     if not want.few or not order:
         return hashing
     ordered = context.build(aggregate.input, Want(order, want.rows * below.rows / rows))
@@ -45,10 +52,13 @@ def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) 
         return hashing
     node = _node(aggregate, ordered, rows, carried)
     presorted = tuple(key.expression for key in order[: ordered.order])
-    return replace(node, presorted=presorted, order=ordered.order, startup=ordered.startup, cost=node.cost + rows * 10)
+    node = replace(node, presorted=presorted, order=ordered.order, startup=ordered.startup, cost=node.cost + rows * 10)
+    if want.order:
+        return node
+    return replace(node, order=0) if costs.cost_of_first(node, want.rows) * _GAIN_MIN < hashing.cost else hashing
 
 
-def through(want: Want, values: dict[ColumnId, tree.Expression]) -> tuple[tree.SortKey, ...]:
+def through(want: Want, values: Mapping[ColumnId, tree.Expression]) -> tuple[tree.SortKey, ...]:
     """The first keys of an order as expressions over a node's input, as far as `values` tell their columns."""
     keys: list[tree.SortKey] = []
     for key in want.order:

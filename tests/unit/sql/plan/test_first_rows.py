@@ -34,6 +34,8 @@ QUERIES = (
     " LIMIT 1) last ON true ORDER BY post.id DESC LIMIT 3",
     "SELECT id FROM post WHERE place = 1 AND NOT EXISTS (SELECT FROM author a WHERE post.at IS NULL"
     " AND a.name = post.place::text) ORDER BY at LIMIT 3 FOR UPDATE SKIP LOCKED",
+    "SELECT id, unnest(ARRAY[at, place]) FROM post ORDER BY id DESC LIMIT 3",
+    "SELECT post, count(*) FROM note GROUP BY post LIMIT 3",
 )
 
 
