@@ -55,10 +55,12 @@ KINDS = {name.strip(): re.escape(name) for name in _NODES} | {
     "Branch": "Unless ",
     "Race": "Rival index|If that finds many rows",
     "Choice": "Rival plan after",
+    "Lead": "has up to",
     "Hashed": "Hash join after",
     "Branch to the other plan": f"Unless {_RAN}",
     "Race won by a rival": f"Rival index{_RAN}",
     "Choice of the second plan": f"Rival plan after{_RAN}",
+    "Lead by a rival": f"has up to{_RAN}",
     "Hashed after look-ups": f"Hash join after{_RAN}",
 }
 

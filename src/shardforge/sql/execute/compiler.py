@@ -8,6 +8,7 @@ from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.adaptive.branches import Branch, Parameter
 from shardforge.sql.execute.adaptive.choice import Choice
 from shardforge.sql.execute.adaptive.join import AdaptiveJoin
+from shardforge.sql.execute.adaptive.lead import Lead
 from shardforge.sql.execute.adaptive.race import Race, Rival
 from shardforge.sql.execute.adaptive.reserve import Reserve, may_compile_late
 from shardforge.sql.execute.dml.change import compile_change
@@ -201,6 +202,8 @@ class Compiler:
             case nodes.Choice(plans=(first, second), top=top, budget=budget):
                 plans = [self.compile(first), self._in_reserve(second)]
                 return Choice(plans, node.sorting, sorting.compiled_top(top), budget)
+            case nodes.Lead(plans=(best, *rivals)):
+                return Lead([self.compile(best), *map(self._in_reserve, rivals)], node)
             case nodes.Branch(guard=guard, then=then, otherwise=otherwise):
                 return Branch(guard, self.compile(then), self._in_reserve(otherwise))
             case nodes.Parameter(input=inner, value=value):

@@ -25,6 +25,7 @@ PATHS: Final = {
     "merge_append": "the parts of a UNION ALL, and partitions, are read in order and merged",
     "rival_indexes": "a scan changes to another index that turns out to have few entries",
     "rival_plans": "a join under LIMIT changes between reading in order and sorting",
+    "rival_joins": "a join begins with another table that turns out to have few rows",
     "join_order": "joins are ordered by their costs, and not as they are written",
     "join_lookups": "a join looks its outer rows up",
     "optional_joins": "an outer join is an inner one while an optional filter over it is on",

@@ -42,7 +42,7 @@ class _Explainer:
         if isinstance(node, nodes.Project):  # PostgreSQL computes outputs in the node below
             yield from self.lines(node.input, depth, label)
             return
-        if isinstance(node, nodes.With | nodes.Parameter | nodes.Race | nodes.Branch | nodes.Choice):
+        if isinstance(node, nodes.With | nodes.Parameter | nodes.Race | nodes.Branch | nodes.Choice | nodes.Lead):
             main, *others = self._parts(node)
             yield from self.lines(main[1], depth, label)
             for name, other in others:
@@ -84,6 +84,11 @@ class _Explainer:
                 yield from (("", then), (f"Unless {self._text.of(guard)}", otherwise))
             case nodes.Choice(plans=(first, second), budget=budget):
                 yield from (("", first), (f"Rival plan after {budget} rows", second))
+            case nodes.Lead(plans=plans, counts=counts):
+                most = {count.plan: count.most for count in counts}
+                yield "", plans[0]
+                for number, plan in enumerate(plans[1:], 1):
+                    yield f"Rival join if its first scan has up to {most[number]} rows", plan
             case nodes.Race(scan=scan, rivals=rivals, counts_first=counts_first):
                 first_rival, *later = (rival.plan for rival in rivals)
                 yield "", first_rival if counts_first else scan

@@ -38,6 +38,8 @@ def keep_independent_parts(node: Node, outer: frozenset[ColumnId]) -> Node:
             updates[name] = keep_independent_parts(inner, outer.union(given))
     if isinstance(node, nodes.Append):
         updates["inputs"] = tuple(keep_independent_parts(inner, outer) for inner in node.inputs)
+    if isinstance(node, nodes.Lead):
+        updates["plans"] = tuple(keep_independent_parts(plan, outer) for plan in node.plans)
     known = {field.name for field in fields(node)}
     return replace(node, **{k: v for k, v in updates.items() if k in known})
 

@@ -245,6 +245,22 @@ class Choice(Node):
     budget: int
 
 
+class Count(NamedTuple):
+    """With `most` entries in these accesses, the plan with this number costs half of what the join was estimated to."""
+
+    accesses: tuple[tuple[Table, Access], ...]
+    most: int
+    plan: int
+
+
+@plan_node
+class Lead(Node):
+    """A join, by the plan whose count is the least share of its `most`. The first plan serves if all are more."""
+
+    plans: tuple[Node, ...]
+    counts: tuple[Count, ...]
+
+
 @plan_node
 class Materialize(Node):
     """Keeps the input's rows the first time, and gives them again each further time."""
@@ -571,7 +587,7 @@ def children(node: Any) -> tuple[Node, ...]:
             return (then, otherwise)
         case Race(scan=scan, rivals=rivals):
             return (scan, *(rival.plan for rival in rivals))
-        case Append(inputs=inputs) | Choice(plans=inputs):
+        case Append(inputs=inputs) | Choice(plans=inputs) | Lead(plans=inputs):
             return inputs
         case NearestScan(scan=scan):
             return (scan,)

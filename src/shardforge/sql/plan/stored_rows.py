@@ -189,7 +189,7 @@ class _Rewriter:
             return self._scan(node, needed, kept=kept)
         if type(node) is nodes.Project:
             return self._project(node, needed, kept=kept)
-        if isinstance(node, nodes.Race | nodes.Choice | nodes.Branch):
+        if isinstance(node, nodes.Race | nodes.Choice | nodes.Lead | nodes.Branch):
             return self._rivals(node, needed, kept=kept)
         if isinstance(node, nodes.Aggregate) and node.carried:
             return self._groups(node, needed)
@@ -246,7 +246,7 @@ class _Rewriter:
         return _decoded(found, fields, model.columns) if set(model.columns) <= {*found.columns, *fields} else None
 
     def _rivals(
-        self, node: nodes.Race | nodes.Choice | nodes.Branch, needed: set[ColumnId], *, kept: bool
+        self, node: nodes.Race | nodes.Choice | nodes.Lead | nodes.Branch, needed: set[ColumnId], *, kept: bool
     ) -> _Carrying:
         """A node with several plans for the same rows: all carry them, or none."""
         first, *others = nodes.children(node)
@@ -260,7 +260,7 @@ class _Rewriter:
                 "scan": model,
                 "rivals": tuple(r._replace(plan=p) for r, p in zip(node.rivals, plans, strict=True)),
             }
-        elif isinstance(node, nodes.Choice):
+        elif isinstance(node, nodes.Choice | nodes.Lead):
             changes["plans"] = (model, *plans)
         else:
             changes |= {"then": model, "otherwise": plans[0]}

@@ -22,7 +22,7 @@ async def shown(session: Session, query: str, off: str) -> tuple[str, list[str]]
     explained = await run(session, f"EXPLAIN (COSTS OFF) {query}")
     lines = [line for (line,) in explained if not line.startswith(("Columnar", "Fast Path"))]
     rows = [repr(row) for row in await run(session, query)]
-    text = re.sub(r"after \d+ rows", "after N rows", "\n".join(lines))
+    text = re.sub(r"(after|up to) \d+ rows", r"\1 N rows", "\n".join(lines))
     return text, rows if re.search(r"ORDER BY [^()]*$", query) else sorted(rows)
 
 

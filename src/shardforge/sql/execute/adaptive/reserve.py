@@ -19,6 +19,7 @@ _SELF_CONTAINED: Final = (
     nodes.Distinct,
     nodes.Race,
     nodes.Branch,
+    nodes.Lead,
     nodes.IndexJoin,
     nodes.HashJoin,
 )

@@ -6,6 +6,7 @@ search is complete for four inputs and takes polynomial time for many.
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -16,6 +17,7 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.plan import costs, steps
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Want, cost_of_first
+from shardforge.sql.plan.joins import leads
 from shardforge.sql.plan.joins.effects import order_by_effects
 from shardforge.sql.plan.joins.graph import Graph, Input, graph_of, turned
 from shardforge.sql.plan.joins.methods import Step, fixed_columns
@@ -48,14 +50,19 @@ def plan_join(context: PlanContext, join: tree.Join, want: Want) -> Node:
     if whole is not None and not want.order and want.rows >= whole.rows:
         return whole
     graph = graph_of(join, reorders="join_order" not in context.off)
-    if context.acting or walk.is_volatile(join):
+    has_effects = context.acting or walk.is_volatile(join)
+    if has_effects:
         order_by_effects(context, graph)
     share = 1.0 if whole is None else min(want.rows / whole.rows, 1.0)
-    plans = [plan for one in (graph, *turned(context, graph)) for plan in _Search(context, one, want, share).plans()]
+    searches = [_Search(context, one, want, share) for one in (graph, *turned(context, graph))]
+    plans = [plan for search in searches for plan in search.plans()]
     if not plans:
         assert whole is not None, "there is a plan without an order"
         return whole
-    return min(plans, key=lambda node: cost_of_first(node, steps.rows_to_read(context.estimates, node, want)))
+    best = min(plans, key=lambda node: cost_of_first(node, steps.rows_to_read(context.estimates, node, want)))
+    if want.order or has_effects or context.hurried or "rival_joins" in context.off:
+        return best
+    return leads.with_rivals(context, best, want.rows, (one for search in searches for one in search.beginnings()))
 
 
 class _Search:
@@ -72,9 +79,19 @@ class _Search:
 
     def plans(self) -> list[Node]:
         """The plans for all inputs, in the wanted order if one is wanted."""
+        return self._completed(list(self._beginnings()))
+
+    def beginnings(self) -> Iterator[leads.Beginning]:
+        """The inputs that may come first."""
+        for first in self._beginnings():
+            yield leads.Beginning(first.node, functools.partial(self._best_from, first.inputs))
+
+    def _best_from(self, inputs: frozenset[int], first: Node) -> Node | None:
+        return min(self._completed([_Partial(first, inputs)]), key=lambda node: node.cost, default=None)
+
+    def _completed(self, partials: list[_Partial]) -> list[Node]:
         count = len(self._graph.inputs)
         width = max(_STEPS_MAX // (count * count), 1)
-        partials = list(self._beginnings())
         for size in range(1, count):
             best: dict[tuple[frozenset[int], int], _Partial] = {}
             for partial in sorted(partials, key=lambda partial: self._rank(partial, count - size))[:width]:

@@ -157,6 +157,8 @@ class _IndexSearch:
                 return self.below(_hash_join(node, hashed), vector)
             case nodes.Materialize(input=inner):  # it would give the first proposal's rows again
                 return self.below(inner, vector)
+            case nodes.Lead(plans=(inner, *_)):  # the index proposes the rows, however few another input has
+                return self.below(inner, vector)
             case nodes.Sort(input=inner, top=None):  # the sort above needs no order from it
                 return self.below(inner, vector)
             case nodes.Filter(condition=condition):

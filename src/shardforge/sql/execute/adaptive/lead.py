@@ -1,0 +1,47 @@
+"""A join that begins with the input that turns out to have the fewest entries."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from shardforge import limits
+from shardforge.sql.execute.access import AccessReader
+from shardforge.sql.execute.adaptive.branches import Prelude
+from shardforge.sql.execute.context import Run
+from shardforge.sql.execute.cursors import Cursor
+from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.pairs import entries_up_to
+from shardforge.sql.plan import nodes
+
+FIRST_ENTRIES: Final = limits.declare(__name__, "FIRST_ENTRIES", 100, small=2)
+"""The first round counts at most this many entries of each access."""
+GROWTH: Final = 4
+
+
+class Lead(Prelude):
+    """See `nodes.Lead`. Each round counts a larger share of each limit, so the counts cost by the winner's entries."""
+
+    def __init__(self, plans: list[Operator], node: nodes.Lead) -> None:
+        super().__init__(node.columns)
+        self._plans = plans
+        self._counts = [([AccessReader(*pair, {}) for pair in count.accesses], count) for count in node.counts]
+        self._first_divisor = 1
+        while len(node.counts) > 1 and max(count.most for count in node.counts) > FIRST_ENTRIES * self._first_divisor:
+            self._first_divisor *= GROWTH
+
+    async def begin(self, run: Run) -> Cursor:
+        divisor = self._first_divisor
+        while divisor:
+            for accesses, count in self._counts:
+                if await _have_at_most(accesses, count.most // divisor, run):
+                    return self._plans[count.plan].open(run)
+            divisor //= GROWTH
+        return self._plans[0].open(run)
+
+
+async def _have_at_most(accesses: list[AccessReader], most: int, run: Run) -> bool:
+    for access in accesses:
+        most -= await entries_up_to(access, run, most)
+        if most < 0:
+            return False
+    return True

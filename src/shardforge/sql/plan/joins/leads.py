@@ -1,0 +1,113 @@
+"""The plans that a join changes to when one of its inputs turns out to have few rows. See `nodes.Lead`.
+
+A shared plan cannot know whether `created > $1` leaves five rows or all. Its estimate is a tenth, for which it pays to
+read the other tables whole.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from itertools import chain
+from typing import Final, NamedTuple, TypeAlias
+
+from shardforge import limits
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.plan import nodes, steps
+from shardforge.sql.plan.accesses import Access
+from shardforge.sql.plan.context import PlanContext
+from shardforge.sql.plan.costs import cost_of_first
+from shardforge.sql.plan.nodes import Node
+
+COST_MIN: Final = limits.declare(__name__, "COST_MIN", 1000, small=1)
+"""A cheaper join has too little to gain for the time that further plans take."""
+FEW: Final = limits.declare(__name__, "FEW", 10, small=1)
+"""The rows of its first input for which a rival is planned."""
+RIVALS_MAX: Final = 2
+_OVER_THEIR_INPUT: Final = (
+    nodes.Race,
+    nodes.Project,
+    nodes.Filter,
+    nodes.Distinct,
+    nodes.Aggregate,
+    nodes.Sort,
+    nodes.TieSort,
+    nodes.Window,
+)
+
+_Measure: TypeAlias = tuple[nodes.TableScan, ...]
+"""Scans whose entries together are a bound on the work of a plan: one, or one for each partition."""
+
+
+class Beginning(NamedTuple):
+    """The plan of an input that may come first, and the search for the join that begins with such a plan."""
+
+    node: Node
+    join: Callable[[Node], Node | None]
+
+
+def with_rivals(context: PlanContext, best: Node, rows: float, beginnings: Iterable[Beginning]) -> Node:
+    """The best plan for so many rows, with a rival for each input that may have far fewer rows than its estimate."""
+    cost = math.sqrt(cost_of_first(best, rows) * best.cost)  # a LIMIT saves nothing if few rows pass
+    if cost < COST_MIN:
+        return best
+    plans, counts = [best], list[nodes.Count]()
+    own = _measures_of_join(best)
+    for first, join in sorted(beginnings, key=lambda one: one.node.cost):
+        measures = _measures(first)
+        if len(plans) > RIVALS_MAX or first.rows < 2 * FEW or _accesses(measures) == _accesses(own):
+            continue
+        if not any(_is_guess(scan.access) and context.estimates.is_measured(scan.table) for scan in chain(*measures)):
+            continue
+        rival = join(replace(first, rows=float(FEW), startup=0.0, cost=first.cost * FEW / first.rows))
+        if rival is not None and (most := int(FEW * cost / rival.cost / 2)) >= FEW:
+            counts += [_count(measure, most, len(plans)) for measure in measures]
+            plans.append(rival)
+    if not counts:
+        return best
+    # The first input of the best plan may have still fewer rows.
+    limited = ((measure, int(sum(scan.rows for scan in measure) * cost / best.cost / 2)) for measure in own)
+    counts[:0] = [_count(measure, most, 0) for measure, most in limited if most >= FEW]
+    columns = tuple(column for column in best.columns if all(column in plan.columns for plan in plans))
+    alike = tuple(steps.with_columns(plan, columns) for plan in plans)
+    return nodes.Lead(columns=columns, plans=alike, counts=tuple(counts), **steps.streaming(best))
+
+
+def _count(measure: _Measure, most: int, plan: int) -> nodes.Count:
+    return nodes.Count(tuple((scan.table, scan.access) for scan in measure), most, plan)
+
+
+def _accesses(measures: Iterable[_Measure]) -> set[int]:
+    return {id(scan.access) for scan in chain(*measures)}
+
+
+def _measures_of_join(plan: Node) -> list[_Measure]:
+    """Those of its first input, if it only looks rows up for that one's."""
+    match plan:
+        case nodes.IndexJoin(left=left) | nodes.NestedLoop(left=left, lateral=(_, *_)) | nodes.Filter(input=left):
+            return _measures_of_join(left)
+    return _measures(plan)
+
+
+def _measures(node: Node) -> list[_Measure]:
+    if isinstance(node, nodes.TableScan | nodes.Filter) and _has_gate(node):
+        return []
+    if isinstance(node, nodes.TableScan):
+        return [] if node.access.whole else [(node,)]
+    if isinstance(node, nodes.Append):
+        parts = [_measures(part) for part in node.inputs]
+        return [tuple(chain(*(part[0] for part in parts)))] if parts and all(parts) else []
+    below = nodes.children(node) if isinstance(node, _OVER_THEIR_INPUT) else ()
+    return [measure for one in below for measure in _measures(one)]
+
+
+def _has_gate(node: nodes.TableScan | nodes.Filter) -> bool:
+    """A condition without a column may keep the values of an access from being computed, and from failing."""
+    return any(walk.references(part).isdisjoint(node.columns) for part in walk.conjuncts(node.condition))
+
+
+def _is_guess(access: Access) -> bool:
+    """Whether statistics could not tell how many entries it has, because a value is no constant."""
+    values = [one.expression for one in (*access.equal, access.low, access.high) if one is not None]
+    return access.gathers or access.region is not None or not all(isinstance(one, tree.Const) for one in values)
