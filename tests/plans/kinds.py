@@ -60,7 +60,6 @@ KINDS = {name.strip(): re.escape(name) for name in _NODES} | {
     "Branch to the other plan": f"Unless {_RAN}",
     "Race won by a rival": f"Rival index{_RAN}",
     "Choice of the second plan": f"Rival plan after{_RAN}",
-    "Lead by a rival": f"has up to{_RAN}",
     "Hashed after look-ups": f"Hash join after{_RAN}",
 }
 

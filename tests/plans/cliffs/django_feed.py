@@ -102,6 +102,8 @@ FILTERS: dict[str, Callable[[int], Any]] = {
     "startswith": lambda n: Q(slug__startswith=slug(n)[:-1]),
     "a range of times": lambda n: Q(created__range=(hour(n), hour(n + 9))),
     "a partial index": lambda _: Q(state="draft"),
+    "before a time": lambda n: Q(created__lt=hour(n % 20)),
+    "a child before a time": lambda n: Q(reviews__created__lt=hour(n % 20), reviews__pk__lt=n),
     "a keyset": lambda n: Q(created__lt=hour(n % 20)) | Q(created=hour(n % 20), pk__lt=n),
     "an array contains": lambda n: Q(tags__contains=[f"tag-{n}"]),
     "an array overlaps": lambda n: Q(tags__overlap=[f"tag-{n}", "none"]),
