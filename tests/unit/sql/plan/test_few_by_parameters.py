@@ -41,6 +41,7 @@ QUERIES = (
     "SELECT id, name FROM (SELECT author, count(*) FROM post WHERE at < $1 GROUP BY 1) c JOIN author ON id = author",
     "SELECT id, day FROM author LEFT JOIN visit ON author = id WHERE born < $1",
     "SELECT id, name FROM visit JOIN author ON author = id WHERE number < $1",
+    f"SELECT id, name FROM author WHERE id IN (SELECT born FROM {JOINED} WHERE at < $1)",
     "UPDATE author a SET name = 'a' FROM post p WHERE a.id = p.author AND at < $1 RETURNING a.id",
 )
 

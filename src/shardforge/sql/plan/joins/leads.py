@@ -27,6 +27,8 @@ FEW: Final = limits.declare(__name__, "FEW", 10, small=1)
 RIVALS_MAX: Final = 2
 _OVER_THEIR_INPUT: Final = (
     nodes.Race,
+    nodes.Lead,
+    nodes.Limit,
     nodes.Project,
     nodes.Filter,
     nodes.Distinct,
@@ -53,7 +55,7 @@ def with_rivals(context: PlanContext, best: Node, rows: float, beginnings: Itera
     if cost < COST_MIN:
         return best
     plans, counts = [best], list[nodes.Count]()
-    own = _measures_of_join(best)
+    own = _measures(best)
     for first, join in sorted(beginnings, key=lambda one: one.node.cost):
         measures = _measures(first)
         if len(plans) > RIVALS_MAX or first.rows < 2 * FEW or _accesses(measures) == _accesses(own):
@@ -82,15 +84,10 @@ def _accesses(measures: Iterable[_Measure]) -> set[int]:
     return {id(scan.access) for scan in chain(*measures)}
 
 
-def _measures_of_join(plan: Node) -> list[_Measure]:
-    """Those of its first input, if it only looks rows up for that one's."""
-    match plan:
-        case nodes.IndexJoin(left=left) | nodes.NestedLoop(left=left, lateral=(_, *_)) | nodes.Filter(input=left):
-            return _measures_of_join(left)
-    return _measures(plan)
-
-
 def _measures(node: Node) -> list[_Measure]:
+    """A join has those of its first input, if it only looks rows up for that one's."""
+    if isinstance(node, nodes.IndexJoin) or (isinstance(node, nodes.NestedLoop) and node.lateral):
+        return _measures(node.left)
     if isinstance(node, nodes.TableScan | nodes.Filter) and _has_gate(node):
         return []
     if isinstance(node, nodes.TableScan):
