@@ -26,6 +26,7 @@ _NODE: Final = re.compile(
     r"(?P<indent> *)(?:->  )?(?P<title>.*?)"
     r"(?:  \(cost=(?P<startup>[\d.]+)\.\.(?P<cost>[\d.]+) rows=(?P<rows>\d+) width=(?P<width>\d+)\))?"
     r"(?: +\(actual (?:time=(?P<time>[\d.]+) )?rows=(?P<actual>\d+)(?: loops=(?P<loops>\d+))?\))?"
+    r"(?P<never> +\(never executed\))?"
 )
 _TITLE: Final = re.compile(
     r"(?P<type>.*?)(?P<backward> Backward)?(?: using (?P<index>\S+))?(?: on (?P<relation>\S+)(?: (?P<alias>\S+))?)?"
@@ -75,7 +76,7 @@ def _tree_of(lines: Sequence[str]) -> Properties:
         assert node is not None, "every part of a line may be missing"
         depth = len(node["indent"])
         name, colon, text = line.strip().partition(": ")
-        if node["rows"] is None and node["actual"] is None:
+        if node["rows"] is None and node["actual"] is None and node["never"] is None:
             if not colon:
                 label = name
             elif depth == 0:
@@ -94,6 +95,8 @@ def _tree_of(lines: Sequence[str]) -> Properties:
         for key, group, kind in _MEASURES:
             if node[group] is not None:
                 told[key] = kind(node[group])
+        if node["never"]:
+            told |= {"Actual Rows": 0, "Actual Loops": 0}
         path.append((depth, told))
         label = ""
     return {**whole, "Plan": _without_filters(whole["Plan"])}
