@@ -112,6 +112,8 @@ class Builder:
             case tree.Filter(input=inner, condition=condition):
                 conditions = walk.conjuncts(condition)
                 more = Want(want.order, want.rows / max(self.estimates.share(conditions), 1e-9))
+                if isinstance(inner, tree.Aggregate) and not want.order:
+                    more = ALL  # a search for duplicates mostly finds none, and hashing reads all groups faster
                 if isinstance(inner, tree.Window):
                     return steps.filtered(self.estimates, plan_window(context, inner, more, conditions), conditions)
                 return steps.filtered(self.estimates, self.build(inner, more), conditions)

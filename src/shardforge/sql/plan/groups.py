@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from functools import reduce
-from typing import Final
 
 from shardforge.encoding.keys import can_be_key
 from shardforge.sql.bind import tree, walk
@@ -22,9 +21,6 @@ from shardforge.sql.plan.logical import Relation, column_types, columns_of, is_r
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.rules.pushdown import push_down_conditions
 from shardforge.sql.types import oids
-
-_GAIN_MIN: Final = 10
-"""Without a wanted order, groups are read in order only for such a gain, because a filter may pass fewer rows."""
 
 
 def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) -> Node:
@@ -55,7 +51,8 @@ def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) 
     node = replace(node, presorted=presorted, order=ordered.order, startup=ordered.startup, cost=node.cost + rows * 10)
     if want.order:
         return node
-    return replace(node, order=0) if costs.cost_of_first(node, want.rows) * _GAIN_MIN < hashing.cost else hashing
+    is_sure = isinstance(ordered, nodes.TableScan) and ordered.condition is None  # a filter may drop all rows
+    return replace(node, order=0) if is_sure and costs.cost_of_first(node, want.rows) < hashing.cost else hashing
 
 
 def through(want: Want, values: Mapping[ColumnId, tree.Expression]) -> tuple[tree.SortKey, ...]:

@@ -71,3 +71,8 @@ async def test_a_key_of_the_order_is_computed_only_for_the_rows_of_the_page(sess
     rows = await run(session, "SELECT id, abs(at) FROM post WHERE at + 0 > 2000 ORDER BY 2 LIMIT 3")
     assert rows == [(n, n) for n in (2001, 2002, 2003)]
     assert len(computed) == 3
+
+
+@pytest.mark.parametrize("clauses", ["GROUP BY post HAVING count(*) > 1", "WHERE at + 1 < 0 GROUP BY post"])
+async def test_groups_of_which_none_may_pass_are_hashed(session: Session, clauses: str) -> None:
+    assert "HashAggregate" in str(await run(session, f"EXPLAIN SELECT post FROM note {clauses} LIMIT 1"))
