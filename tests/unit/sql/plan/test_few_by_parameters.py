@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from shardforge.sql.session.session import Session
@@ -74,3 +76,16 @@ async def test_a_condition_on_parameters_keeps_a_bound_from_failing(session: Ses
     query = f"SELECT p.id, name FROM {JOINED} WHERE $1 <> 0 AND at < 6 / $1"
     assert (await answer_and_keys(session, query, 0))[0] == []
     assert len((await answer_and_keys(session, query, 1))[0]) == 5
+
+
+async def test_a_bound_is_not_computed_for_an_outer_row_that_the_other_table_rules_out(session: Session) -> None:
+    guarded = "(SELECT * FROM author WHERE x <> 0 AND name LIKE 'b%') a JOIN post p ON a.id = p.author"
+    query = f"SELECT (SELECT count(*) FROM {guarded} WHERE at < 60 / x) FROM generate_series(0, 1) x"
+    assert await run(session, query) == [(0,), (0,)]
+
+
+async def test_the_formats_of_explain_have_the_plan_that_has_not_run(session: Session) -> None:
+    query = f"SELECT p.id, name FROM {JOINED} WHERE at < length(current_user)"
+    [[shown]] = await run(session, f"EXPLAIN (ANALYZE, FORMAT JSON) {query}")
+    assert json.loads(shown)[0]["Plan"]["Actual Loops"] == 0
+    assert '"Actual Rows": 9' in shown

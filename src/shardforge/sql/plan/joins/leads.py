@@ -6,21 +6,23 @@ read the other tables whole.
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import chain
 from typing import Final, NamedTuple, TypeAlias
 
 from shardforge import limits
 from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import Expression
 from shardforge.sql.plan import nodes, steps
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import cost_of_first
+from shardforge.sql.plan.lazy import LazyColumn, leaves
 from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.paths.terms import may_fail
 
-COST_MIN: Final = limits.declare(__name__, "COST_MIN", 1000, small=1)
+COST_MIN: Final = limits.declare(__name__, "COST_MIN", 2000, small=1)
 """A cheaper join has too little to gain for the time that further plans take."""
 FEW: Final = limits.declare(__name__, "FEW", 10, small=1)
 """The rows of its first input for which a rival is planned."""
@@ -51,20 +53,26 @@ class Beginning(NamedTuple):
 
 def with_rivals(context: PlanContext, best: Node, rows: float, beginnings: Iterable[Beginning]) -> Node:
     """The best plan for so many rows, with a rival for each input that may have far fewer rows than its estimate."""
-    cost = math.sqrt(cost_of_first(best, rows) * best.cost)  # a LIMIT saves nothing if few rows pass
-    if cost < COST_MIN:
+    if best.cost < COST_MIN:
         return best
+    own, cost = _measures(best), cost_of_first(best, rows)
+    others = [one for one in beginnings if _may_be_few(context, one.node) and not _same(_measures(one.node), own)]
+    others.sort(key=lambda one: one.node.cost)
+    if cost >= COST_MIN:
+        return _with_counts(best, own, cost, others)
+    if others and not own:  # counting would cost more than a LIMIT takes, but that saves nothing if few rows pass
+        plan = others[0].join(others[0].node)
+        if plan is not None and _measures(plan) and cost_of_first(plan, rows) < COST_MIN:
+            return plan
+    return best
+
+
+def _with_counts(best: Node, own: list[_Measure], cost: float, beginnings: list[Beginning]) -> Node:
     plans, counts = [best], list[nodes.Count]()
-    own = _measures(best)
-    for first, join in sorted(beginnings, key=lambda one: one.node.cost):
-        measures = _measures(first)
-        if len(plans) > RIVALS_MAX or first.rows < 2 * FEW or _accesses(measures) == _accesses(own):
-            continue
-        if not any(_is_guess(scan.access) and context.estimates.is_measured(scan.table) for scan in chain(*measures)):
-            continue
+    for first, join in beginnings[:RIVALS_MAX]:
         rival = join(replace(first, rows=float(FEW), startup=0.0, cost=first.cost * FEW / first.rows))
         if rival is not None and (most := int(FEW * cost / rival.cost / 2)) >= FEW:
-            counts += [_count(measure, most, len(plans)) for measure in measures]
+            counts += [_count(measure, most, len(plans)) for measure in _measures(first)]
             plans.append(rival)
     if not counts:
         return best
@@ -76,12 +84,17 @@ def with_rivals(context: PlanContext, best: Node, rows: float, beginnings: Itera
     return nodes.Lead(columns=columns, plans=alike, counts=tuple(counts), **steps.streaming(best))
 
 
+def _may_be_few(context: PlanContext, node: Node) -> bool:
+    scans = chain(*_measures(node)) if node.rows >= 2 * FEW else ()
+    return any(_is_guess(scan.access) and context.estimates.is_measured(scan.table) for scan in scans)
+
+
 def _count(measure: _Measure, most: int, plan: int) -> nodes.Count:
     return nodes.Count(tuple((scan.table, scan.access) for scan in measure), most, plan)
 
 
-def _accesses(measures: Iterable[_Measure]) -> set[int]:
-    return {id(scan.access) for scan in chain(*measures)}
+def _same(one: list[_Measure], other: list[_Measure]) -> bool:
+    return {id(scan.access) for scan in chain(*one)} == {id(scan.access) for scan in chain(*other)}
 
 
 def _measures(node: Node) -> list[_Measure]:
@@ -91,7 +104,7 @@ def _measures(node: Node) -> list[_Measure]:
     if isinstance(node, nodes.TableScan | nodes.Filter) and _has_gate(node):
         return []
     if isinstance(node, nodes.TableScan):
-        return [] if node.access.whole else [(node,)]
+        return [] if node.access.whole or any(map(_may_fail_for_a_row, _values(node.access))) else [(node,)]
     if isinstance(node, nodes.Append):
         parts = [_measures(part) for part in node.inputs]
         return [tuple(chain(*(part[0] for part in parts)))] if parts and all(parts) else []
@@ -104,7 +117,19 @@ def _has_gate(node: nodes.TableScan | nodes.Filter) -> bool:
     return any(walk.references(part).isdisjoint(node.columns) for part in walk.conjuncts(node.condition))
 
 
+def _may_fail_for_a_row(value: Expression) -> bool:
+    """Another input may have no rows for that outer row, and the join would then never compute the value."""
+    return not isinstance(value, LazyColumn) and any(leaves(value)) and may_fail(value)
+
+
+def _values(access: Access) -> Iterator[Expression]:
+    yield from (one.expression for one in (*access.equal, access.low, access.high) if one is not None)
+    yield from (one.value for one in (*access.searches, access.region) if one is not None)
+    yield from chain(*(bound.more for bound in (access.low, access.high) if bound is not None), access.shard or ())
+    for arm in access.arms:
+        yield from _values(arm)
+
+
 def _is_guess(access: Access) -> bool:
     """Whether statistics could not tell how many entries it has, because a value is no constant."""
-    values = [one.expression for one in (*access.equal, access.low, access.high) if one is not None]
-    return access.gathers or access.region is not None or not all(isinstance(one, tree.Const) for one in values)
+    return not all(isinstance(value, tree.Const) for value in _values(access))
