@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import chain
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge import limits
 from shardforge.sql.bind import tree, walk
@@ -117,7 +117,7 @@ def _has_gate(node: nodes.TableScan | nodes.Filter) -> bool:
     return any(walk.references(part).isdisjoint(node.columns) for part in walk.conjuncts(node.condition))
 
 
-def _may_fail_for_a_row(value: Expression) -> bool:
+def _may_fail_for_a_row(value: Any) -> bool:
     """Another input may have no rows for that outer row, and the join would then never compute the value."""
     return not isinstance(value, LazyColumn) and any(leaves(value)) and may_fail(value)
 
