@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.bind.tree.node import tree_node
-from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.regions.stretches import Relation
 
 
@@ -101,3 +101,11 @@ class Access:
     def single(self) -> bool:
         """Whether one key is read."""
         return self.point and not any(match.many for match in self.equal)
+
+
+class Count(NamedTuple):
+    """With `most` entries in these accesses, the plan with this number in a `Lead` costs half its estimate."""
+
+    accesses: tuple[tuple[Table, Access], ...]
+    most: int
+    plan: int

@@ -13,7 +13,7 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.tree.node import plan_node, tree_node
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.relations import VirtualTable
-from shardforge.sql.plan.accesses import Access
+from shardforge.sql.plan.accesses import Access, Count
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.collation.values import Order
 
@@ -243,14 +243,6 @@ class Choice(Node):
     sorting: int
     top: Top
     budget: int
-
-
-class Count(NamedTuple):
-    """With `most` entries in these accesses, the plan with this number costs half of what the join was estimated to."""
-
-    accesses: tuple[tuple[Table, Access], ...]
-    most: int
-    plan: int
 
 
 @plan_node

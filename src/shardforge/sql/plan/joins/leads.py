@@ -15,7 +15,7 @@ from shardforge import limits
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.plan import nodes, steps
-from shardforge.sql.plan.accesses import Access
+from shardforge.sql.plan.accesses import Access, Count
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import cost_of_first
 from shardforge.sql.plan.lazy import LazyColumn, leaves
@@ -68,7 +68,7 @@ def with_rivals(context: PlanContext, best: Node, rows: float, beginnings: Itera
 
 
 def _with_counts(best: Node, own: list[_Measure], cost: float, beginnings: list[Beginning]) -> Node:
-    plans, counts = [best], list[nodes.Count]()
+    plans, counts = [best], list[Count]()
     for first, join in beginnings[:RIVALS_MAX]:
         rival = join(replace(first, rows=float(FEW), startup=0.0, cost=first.cost * FEW / first.rows))
         if rival is not None and (most := int(FEW * cost / rival.cost / 2)) >= FEW:
@@ -89,8 +89,8 @@ def _may_be_few(context: PlanContext, node: Node) -> bool:
     return any(_is_guess(scan.access) and context.estimates.is_measured(scan.table) for scan in scans)
 
 
-def _count(measure: _Measure, most: int, plan: int) -> nodes.Count:
-    return nodes.Count(tuple((scan.table, scan.access) for scan in measure), most, plan)
+def _count(measure: _Measure, most: int, plan: int) -> Count:
+    return Count(tuple((scan.table, scan.access) for scan in measure), most, plan)
 
 
 def _same(one: list[_Measure], other: list[_Measure]) -> bool:
