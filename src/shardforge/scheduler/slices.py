@@ -190,9 +190,10 @@ class Scheduler:
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         loop = asyncio.get_running_loop()
         if loop is not self._loop:  # a thread may run one loop after another, and the earlier one serves no queue
-            self._loop = loop
-            self._queue.clear()
-            self._to_free, self._trees = [], []
+            # Compiled code frees an attribute's value before it stores the next, and finalizers come back here.
+            earlier = [self._loop, self._queue, self._to_free, self._trees]
+            self._loop, self._queue, self._to_free, self._trees = loop, deque(), [], []
+            earlier.clear()
         return loop
 
     def next_slice(self) -> asyncio.Future[None]:
