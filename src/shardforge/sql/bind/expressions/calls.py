@@ -20,6 +20,7 @@ from shardforge.sql.bind.expressions.casts import (
     coerce_to_target,
     coerce_type,
     named_field,
+    or_with_texts,
     require_implementation,
     type_name,
     variant_of,
@@ -245,15 +246,25 @@ def _fit_whole_rows(scope: Scope, name: Sequence[str], arguments: Arguments) -> 
 
 @binds("FuncCall")
 def _bind_call(scope: Scope, node: Node) -> Expression:
-    from shardforge.sql.bind.expressions.aggregates import bind_aggregate, bind_ordered_set
-    from shardforge.sql.bind.expressions.windows import bind_window_call
+    from shardforge.sql.bind.expressions.aggregates import bind_ordered_set
 
     name = strings(node["funcname"])
     location = node.get("location", 0)
     if node.get("agg_within_group"):
         return bind_ordered_set(scope, node, name, location)
-    over = node.get("over")
-    arguments = bind_arguments(scope, node)
+    given = bind_arguments(scope, node)
+
+    def called(values: list[Expression]) -> Expression:
+        return _call_with(scope, node, name, Arguments(values, given.locations, given.names, given.variadic))
+
+    return or_with_texts(scope, given.values, called)
+
+
+def _call_with(scope: Scope, node: Node, name: Sequence[str], arguments: Arguments) -> Expression:
+    from shardforge.sql.bind.expressions.aggregates import bind_aggregate
+    from shardforge.sql.bind.expressions.windows import bind_window_call
+
+    over, location = node.get("over"), node.get("location", 0)
     if len(name) > 1:
         _fit_whole_rows(scope, name, arguments)
     plain = not ("over" in node or "agg_star" in node or "agg_distinct" in node)

@@ -6,9 +6,10 @@ Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (coerce_type, coerce_ty
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any
+from operator import is_
+from typing import Any, TypeVar
 
 from shardforge.encoding.storedtypes import RANGE_OIDS, ROW_OIDS
 from shardforge.errors import DatabaseError
@@ -58,6 +59,8 @@ from shardforge.sql.types.registry import (
     format_type,
     is_row_type,
 )
+
+T = TypeVar("T")
 
 IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercion.EXPLICIT
 UNTYPED = (Const, Param, Collated)
@@ -464,6 +467,20 @@ def resolve_unknown(scope: Scope, expression: Expression, location: int | None) 
     if expression.type != oids.UNKNOWN:
         return expression
     return coerce_type(scope, expression, oids.TEXT, -1, IMPLICIT, location)
+
+
+def or_with_texts(scope: Scope, values: Sequence[Expression], call: Callable[[list[Expression]], T]) -> T:
+    """A call with these values. If it fails, a literal with COLLATE is tried as text, as in releases up to 0.5.0."""
+    try:
+        return call(list(values))
+    except DatabaseError as error:
+        texts = [resolve_unknown(scope, one, None) if isinstance(one, Collated) else one for one in values]
+        if all(map(is_, texts, values)):
+            raise
+        try:
+            return call(texts)
+        except DatabaseError:
+            raise error from None
 
 
 def field_of(shared: Shared, expression: Expression, offset: int, type_oid: int, typmod: int) -> Expression:

@@ -21,6 +21,7 @@ from shardforge.sql.bind.expressions.casts import (
     coerce_boolean,
     coerce_to_common,
     coerce_type,
+    or_with_texts,
     require_implementation,
     type_name,
 )
@@ -119,8 +120,15 @@ def make_operator(
     """left op right, or op right."""
     if left is not None and (left.type == oids.XID or right.type == oids.XID):
         left, right = _transaction(left), _transaction(right)
-    row = find_operator(scope, names, None if left is None else left.type, right.type, location, is_implied=is_implied)
-    return _apply(scope, row, left, right, location)
+
+    def applied(operands: list[Expression]) -> Call:
+        first, last = None if left is None else operands[0], operands[-1]
+        row = find_operator(
+            scope, names, None if first is None else first.type, last.type, location, is_implied=is_implied
+        )
+        return _apply(scope, row, first, last, location)
+
+    return or_with_texts(scope, (right,) if left is None else (left, right), applied)
 
 
 def _transaction(operand: Expression) -> Expression:
