@@ -21,12 +21,12 @@ class ClusterVersion(IntEnum):
     Its number is also that of the protocol between nodes, and of the data directory's format.
     """
 
-    V0_5 = 5
     V0_6 = 6
+    V0_7 = 7
 
     @property
     def label(self) -> str:
-        """The version as people see it, such as "0.5"."""
+        """The version as people see it, such as "0.6"."""
         return self.name.removeprefix("V").replace("_", ".")
 
 

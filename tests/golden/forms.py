@@ -37,7 +37,7 @@ RECORDED = ROOT / "src" / "shardforge" / "sim" / "previous_forms.json"
 _OF_SNAPSHOTS = (transfer.METHOD, transfer.PRESENT, transfer.LIST_FILES, transfer.FILE_PIECE, transfer.TAKEN)
 AS_BYTES = (CANCEL, client.LOCATE, wire.METHOD, *_OF_SNAPSHOTS)
 """Methods that have no `Method`."""
-RETIRED = ("call 9", "method change-members", "method digest.watch")
+RETIRED = ("method halve", "method reshape.page")
 """The previous release sends these only in a cluster whose version is older than its own."""
 STORED = (
     command.Intent,

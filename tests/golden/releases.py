@@ -30,8 +30,8 @@ from tests.paths import ROOT
 
 Answer = list[list[str | None]]
 
-PREVIOUS_RELEASE = "9ab66570"
-"""The commit of release 0.5.0, whose clusters are upgraded one node at a time."""
+PREVIOUS_RELEASE = "ea5b2580"
+"""The commit of release 0.6.0, whose clusters are upgraded one node at a time."""
 FORMAT_1 = Path(__file__).parent / "format_1"
 FORMAT_2 = Path(__file__).parent / "format_2"
 FORMAT_3 = Path(__file__).parent / "format_3"

@@ -116,7 +116,9 @@ async def ask_novel(cluster: Cluster) -> list[int]:
     return await cluster[1].begin(NOVEL.ask_all(cluster[1].instance, None))
 
 
-def test_a_new_message_waits_for_the_raise() -> None:
+def test_a_new_message_waits_for_the_raise(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(LockClaims, "since", NEWEST)  # stands for any call to a leader that the newest version brings
+
     async def scene(cluster: Cluster) -> None:
         await upgrade_nodes(cluster, 1, 2)
         assert await ask_novel(cluster) == [1]

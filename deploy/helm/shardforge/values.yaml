@@ -1,7 +1,7 @@
 # docs/guides/kubernetes.md explains these values.
 
 # No image is published. Build one from deploy/Dockerfile, and push it to your registry.
-image: shardforge:0.6.0
+image: shardforge:0.7.0
 imagePullPolicy: ""
 # Such as [{name: registry}].
 imagePullSecrets: []

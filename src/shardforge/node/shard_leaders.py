@@ -38,7 +38,6 @@ BEHIND_MAX = 1_000
 """A follower may lag by this many entries when a shard is split: it makes the child by itself only from the log."""
 DEAD_SHARE = 0.4
 """A shard is compacted when a survey finds that so much of its files holds nothing that counts."""
-PAGE_BYTES = 256 * 1024
 LOADS_SECONDS = 3.0
 """How long a split or merge waits for a large transaction that its client keeps open."""
 PAGE_SECONDS = 10.0
@@ -59,15 +58,11 @@ HAND_OVER = Method("hand-over", tuple[ShardId, NodeId, bool], NOTHING, 2.0)
 CATCH_UP = Method("catch-up", tuple[ShardId, int], NOTHING, 1.0)
 SPARE = Method("spare-replica", tuple[ShardId, NodeId], int, 2.0)
 SURVEY = Method("survey", ShardId, Balance, 60.0)
-HALVE = Method("halve", ShardId, bytes, 2.0)
-"""A controller of release 0.5.0 asks by this where to split a busy shard."""
 FORECAST = Method("forecast", ShardId, Forecast, SAMPLE_SECONDS + 3, since=ClusterVersion.V0_6)
 ORDER = Method("reshape.order", tuple[ShardId, BeginMerge | Seal | Absorb | Merge], ShardDescriptor, 2.0)
 ABSORB = ORDER._replace(seconds=PAGE_SECONDS)
 CUT = Method("reshape.cut", tuple[ShardId, int, bytes, ShardId], ShardDescriptor, 60.0)
 SEAL = Method("reshape.seal", tuple[ShardId, int, int], Merge, LOADS_SECONDS + 1)
-PAGE = Method("reshape.page", tuple[ShardId, int, bytes], list[Pair], 2.0)
-"""A controller of release 0.5.0 copies a sealed shard by this."""
 COPY = Method("reshape.copy", tuple[ShardId, int, int, bool], Page, PAGE_SECONDS, since=ClusterVersion.V0_6)
 """Asks for a page in an attempt, by its number. The last field demands that the shard is sealed."""
 
@@ -85,11 +80,9 @@ class ShardLeaders:
         calls.answer(CATCH_UP, self._catch_up)
         calls.answer(SPARE, self._spare)
         calls.answer(SURVEY, self._survey)
-        calls.answer(HALVE, self._halve)
         calls.answer(FORECAST, self._forecast)
         calls.answer(ORDER, self._order)
         calls.answer(SEAL, self._seal)
-        calls.answer(PAGE, self._page)
         calls.answer(COPY, self._copy)
         calls.answer(CUT, self._cut)
 
@@ -159,10 +152,6 @@ class ShardLeaders:
         if node in nodes_of(replica.group.members):
             raise ConsensusError(f"node {node} is a member of shard {shard}", "55000")
         return replica.machine.applied
-
-    async def _halve(self, shard: ShardId) -> bytes:
-        found = await self._forecast(shard)
-        return found.at if found.pays(is_ordered=False) else b""
 
     async def _forecast(self, shard: ShardId) -> Forecast:
         leader = self._leader(shard)
@@ -281,33 +270,9 @@ class ShardLeaders:
             machine.merge_copy = MergeCopy(machine.descriptor, attempt, machine.applied)
         return await machine.merge_copy.page(number, machine.engine, self._blocking)
 
-    async def _page(self, asked: tuple[ShardId, int, bytes]) -> list[Pair]:
-        """The next pairs of a shard's engine. With an attempt's number, the shard must be sealed for that attempt."""
-        shard, attempt, at = asked
-        replica = self._led(shard)
-        if attempt and not (replica.machine.sealed and replica.machine.state.merge_attempt == attempt):
-            raise ConsensusError(f"shard {shard} is not sealed any more", hint="Try again.")
-        span, state = replica.descriptor.span, replica.machine.engine.snapshot()
-        spans = [(max(start, at), end) for start, end in sorted(mvcc.everything_of(span.start, span.end)) if at < end]
-        try:
-            return await off_loop(self._blocking, partial(_page_of, state, spans), "read a shard")
-        finally:
-            state.close()
-
 
 def _keeps_up(replica: Replica, node: NodeId) -> bool:
     return replica.group.followers().get(node, 0) >= max(1, replica.group.last_index - BEHIND_MAX)
-
-
-def _page_of(state: Snapshot, spans: list[tuple[bytes, bytes]]) -> list[Pair]:
-    page, size = [], 0
-    for start, end in spans:
-        for key, value in state.scan(start, end):
-            page.append((key, value))
-            size += len(key) + len(value)
-            if size >= PAGE_BYTES:
-                return page
-    return page
 
 
 def _pairs(state: Snapshot, start: bytes, end: bytes) -> list[Pair]:

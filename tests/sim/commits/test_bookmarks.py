@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 
 import pytest
 
@@ -15,7 +14,6 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.txn.bulk.ingest import moment
 from shardforge.txn.feeds.bookmarks import Bookmark, check_bookmark, is_refusal, take_bookmark
 from shardforge.txn.feeds.change_watcher import hints_between
-from shardforge.versions import OLDEST
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene
 from tests.sim.test_feeds import ROWS, UPDATE, spread
@@ -110,13 +108,3 @@ def test_no_change_is_missed(scene) -> None:
 def test_a_broken_build_is_noticed(scene) -> None:
     with mutated(*BROKEN[scene]), pytest.raises(AssertionError):
         run_scene(scene)
-
-
-def test_there_are_no_bookmarks_while_the_previous_release_may_lead() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await spread(cluster)
-        assert await bookmark_of(cluster) is None
-
-    run_scene(
-        scene, version=OLDEST, configure=lambda one: replace(one, cluster=replace(one.cluster, hold_version=True))
-    )

@@ -5,11 +5,10 @@ from __future__ import annotations
 import pytest
 
 from shardforge.shard.calls.locks import LockClaims
-from shardforge.shard.leader import locking, reclaim
+from shardforge.shard.leader import reclaim
 from shardforge.shard.locks.claims import is_claim
 from shardforge.sim.run import simulate
 from shardforge.txn import claims
-from shardforge.versions import NEWEST, OLDEST
 from tests.sim.commits.test_span_locks import leader_of
 from tests.sim.mutation import mutated
 from tests.sim.scenes import run_scene, until
@@ -64,20 +63,10 @@ async def a_guard_that_is_cut_from_its_claims_is_taken_exclusively(cluster, firs
     await the_second_waits_and_fails(cluster, first, second)
 
 
-async def a_transaction_spans_the_raise_of_the_version(cluster, first, second) -> None:
-    gate, calls = cluster[FIRST].services.leaders.host.gate, cluster.hold(LockClaims, sender=FIRST)
-    gate.version = OLDEST
-    await first.run(BOOK)
-    gate.version = NEWEST
-    await the_second_waits_and_fails(cluster, first, second)
-    assert not calls.parcels
-
-
 MUTANTS = {
     claims_outlive_their_leader: mutated(reclaim._accept, "is_claim(key)", "False"),
     a_lost_claim_fails_the_commit: mutated(claims.Claims._lock_in, ", answer.lock_epoch", ""),
     a_cancelled_call_leaves_no_claim: mutated(claims.Claims._lock_in, "(*keys, guard)", "()"),
-    a_transaction_spans_the_raise_of_the_version: mutated(locking._claim_under, "if not leader", "if False and leader"),
 }
 
 

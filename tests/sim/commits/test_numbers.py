@@ -10,23 +10,18 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.backup import recovery
-from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
-from shardforge.backup.plan import Selection
 from shardforge.errors import disk_full
 from shardforge.shard.calls.commits import Decide
 from shardforge.sim.run import simulate
-from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sim.workloads.numbered import MARK
 from shardforge.sql.session.transaction import numbers
 from shardforge.txn.numbers import counter
 from shardforge.txn.numbers.calls import ASSIGN
-from shardforge.versions import NEWEST
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
 from tests.sim.seeds import assert_noticed
 from tests.sim.standby.pair import Pair, on_a_pair
-from tests.sim.test_upgrade import all_at, play_upgrade, upgrade_nodes
 
 TABLE = "CREATE TABLE t (id int PRIMARY KEY, n bigint)", "INSERT INTO t VALUES (1, 0), (2, 0)"
 XMIN = "SELECT xmin::text::bigint FROM t WHERE id = 1"
@@ -178,34 +173,6 @@ async def test_a_thinned_history_only_raises_xmins(cluster: Cluster) -> None:
     await cluster.restart(1)
     client = await cluster.session(1)
     assert max(xmins) < await client.value(XMIN) < marks[-1]
-
-
-def test_numbers_of_the_previous_release_are_outlasted_and_stay_lower() -> None:
-    async def scene(cluster: Cluster) -> None:
-        await upgrade_nodes(cluster, 1, 2)
-        writer, reader, archive = await cluster.session(1), await cluster.session(2), memory_archive()
-        await writer.run(*TABLE)
-        digest = await edit(writer, await reader.value(XMIN))
-        await cluster[1].begin(create(LocalCluster(cluster[1].instance), archive))
-        await writer.run("BEGIN")
-        timed = await writer.value("INSERT INTO t VALUES (3, txid_current()) RETURNING n")
-        assert await reader.outcome(MARK) == "55000"
-        await upgrade_nodes(cluster, 3)
-        await until(lambda: all_at(cluster, NEWEST))
-        await asyncio.sleep(SETTLED_SECONDS)
-        early = await reader.value(MARK)
-        await writer.run("COMMIT")
-        await asyncio.sleep(SETTLED_SECONDS)
-        mark = await reader.value(MARK)
-        assert early <= timed < mark
-        assert [await copied(reader, one) for one in (early, mark)] == [3, 0]
-        assert not await edit(writer, digest)
-        wanted = Selection("shardforge", "t", "back")
-        await cluster[1].begin(recovery.restore(LocalCluster(cluster[1].instance), archive, wanted=wanted))
-        assert await edit(writer, await reader.value(XMIN))
-        assert [await copied(reader, mark, table) for table in ("t", "back")] == [1, 2]
-
-    assert not play_upgrade(scene)
 
 
 @pytest.mark.parametrize("is_standby", [True, False])

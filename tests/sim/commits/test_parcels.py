@@ -16,7 +16,6 @@ from shardforge.shard.leader import recovery
 from shardforge.shard.state.application import Application
 from shardforge.shard.state.parcels import parcels_in
 from shardforge.sim.run import leftovers
-from shardforge.versions import OLDEST
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene, until
 
@@ -108,13 +107,3 @@ def test_a_build_that_overlooks_the_parcel_is_noticed(name: str) -> None:
     event, shard, broken = SCENES[name]
     with broken(), pytest.raises(AssertionError, match="a part of the commit is lost"):
         play(event, shard)
-
-
-def test_intents_stay_single_until_the_version_of_the_cluster_is_raised() -> None:
-    async def scene(cluster: Cluster) -> None:
-        with patch.object(cluster[2].host, "gate", type(cluster[2].host.gate)()) as gate:
-            await commit_unfinished(cluster, 2)
-            assert (gate.version, parcels(cluster, 2)) == (OLDEST, 0)
-            assert any("intents" in line for line in leftovers(cluster.nodes))
-
-    run_scene(scene)

@@ -9,7 +9,6 @@ import pytest
 from shardforge.shard.calls.locks import LockEach, LockFirst, LockRow
 from shardforge.shard.leader import locking
 from shardforge.txn import first_free
-from shardforge.versions import OLDEST
 from tests.sim.remote.mutants import noticing
 from tests.sim.scenes import Cluster, SceneClient, run_scene
 
@@ -125,14 +124,6 @@ async def a_row_behind_the_claimed_one_raises_no_error(cluster: Cluster) -> None
     assert await (await cluster.session(2)).outcome(dividing) == "22012"
 
 
-async def a_cluster_of_the_last_version_gets_no_such_call(cluster: Cluster) -> None:
-    _, far = await workers(cluster)
-    calls = lock_calls(cluster)
-    cluster[2].host.gate.version = OLDEST
-    assert await far.value(NEXT) == 5
-    assert LockFirst not in calls
-
-
 MUTANTS = {
     a_row_that_has_changed_since_the_snapshot_is_skipped: (locking._first_free, "newest[0] > call.snapshot", "False"),
     a_repeated_call_locks_no_other_row: (locking.lock_first, "holder.chosen is None", "True"),
@@ -148,7 +139,6 @@ MUTANTS = {
         a_row_of_the_own_transaction_is_not_skipped,
         a_condition_with_effects_runs_only_up_to_the_claimed_row,
         a_row_behind_the_claimed_one_raises_no_error,
-        a_cluster_of_the_last_version_gets_no_such_call,
         *MUTANTS,
     ],
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from unittest.mock import PropertyMock, patch
+from unittest.mock import patch
 
 import pytest
 
@@ -13,7 +13,6 @@ from shardforge.backup.recovery import restore
 from shardforge.cli.trial import trial_restore
 from shardforge.errors import DatabaseError
 from shardforge.sql.session.session import Session
-from shardforge.versions import OLDEST, VersionGate
 from tests.inprocess import failure, run, run_script, session_of
 from tests.unit.backup.test_parts import Site, backed_up, elsewhere
 
@@ -100,16 +99,15 @@ async def test_settings_come_back_or_are_named() -> None:
         assert other.node.instance.live.altered == expected
 
 
-async def test_a_cluster_in_use_or_amid_an_upgrade_gets_copies_and_is_told_so() -> None:
-    async with backed_up("CREATE TABLE t AS SELECT 1; ALTER SYSTEM SET app.shop = 7") as site:
-        async with elsewhere(site, "CREATE DATABASE used") as other:
-            await run(session_of(other.node, database="used"), "CREATE TABLE own ()")
-            expected = [new_oids_notice("this cluster is not empty"), 'setting "app.shop" is left out']
-            assert await other.restore(database="") == expected
-            assert await other.value("TABLE t") == 1
-        async with elsewhere(site) as other:
-            with patch.object(VersionGate, "version", PropertyMock(return_value=OLDEST), create=True):
-                assert "upgrade" in (await other.restore(database=""))[0]
+async def test_a_cluster_in_use_gets_copies_and_is_told_so() -> None:
+    async with (
+        backed_up("CREATE TABLE t AS SELECT 1; ALTER SYSTEM SET app.shop = 7") as site,
+        elsewhere(site, "CREATE DATABASE used") as other,
+    ):
+        await run(session_of(other.node, database="used"), "CREATE TABLE own ()")
+        expected = [new_oids_notice("this cluster is not empty"), 'setting "app.shop" is left out']
+        assert await other.restore(database="") == expected
+        assert await other.value("TABLE t") == 1
 
 
 async def test_an_interrupted_restore_leaves_nothing_to_one_of_an_earlier_moment() -> None:

@@ -15,7 +15,7 @@ from shardforge.ports import Clock
 from shardforge.shard.state.descriptor import ShardDescriptor, Span
 from shardforge.storage.space import Pressure, Space
 from shardforge.txn.shards.shardmap import ShardRow
-from shardforge.versions import NEWEST, OLDEST, VersionGate
+from shardforge.versions import NEWEST, VersionGate
 from tests.unit.cluster.test_placement import shard, view
 
 SPAN = Span(b"a", b"b")
@@ -113,10 +113,7 @@ def test_a_large_neighbour_is_merged_if_the_disk_has_room_for_its_copy() -> None
     assert watch.tick(200, 1, 100) == [1]
 
 
-def test_nothing_is_merged_during_an_upgrade_or_with_the_setting_0() -> None:
-    upgrading = Watch()
-    upgrading.host.gate.version = OLDEST
-    assert upgrading.tick(0, 1, 1) == upgrading.tick(1000, 1, 1) == []
+def test_nothing_is_merged_with_the_setting_0() -> None:
     never = Watch(after=0)
     never.tick(0, 1, 1)
     assert never.tick(1000, 1, 1) == []

@@ -28,7 +28,8 @@ NODE_FILES = {
     "of release 0.3.0": (1, {}),
     "held by release 0.4.0": (3, {"cluster_version": 3, "pinned_at": (0, 0)}),
     "held by release 0.5.0": (4, {"cluster_version": 4, "pinned_at": (0, 0)}),
-    "pinned amid the raise to 0.5": (5, {"cluster_version": 4, "pinned_at": (2, 50)}),
+    "of release 0.5.0": (5, {"cluster_version": 5, "pinned_at": (0, 0)}),
+    "pinned amid the raise to 0.6": (6, {"cluster_version": 5, "pinned_at": (2, 50)}),
 }
 """The format of an outdated directory's node.toml, and what the file says of the cluster's version."""
 

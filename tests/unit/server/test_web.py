@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from unittest.mock import PropertyMock, patch
 from urllib.parse import urlencode
 
 import aiohttp
@@ -17,7 +16,6 @@ from shardforge.server.web import site
 from shardforge.server.web.rates import quantile, series
 from shardforge.sql.session.cluster.statements import begin_minute
 from shardforge.telemetry.counters import LATENCY_BOUNDS, Sample
-from shardforge.versions import OLDEST, VersionGate
 from tests.inprocess import MEMORY
 from tests.pairs import pair
 from tests.three_nodes import until
@@ -117,16 +115,6 @@ async def test_statements_of_all_nodes_are_filtered_windowed_and_ordered_by_thei
         assert (scan, 3, 75) in await tab.statements(words="item", minutes=5)
         for wrong in ("minutes=61", "minutes=x", "order=x", "other=1", "words=" + "x" * 201):
             assert (await tab.ask(f"/api/statements?{wrong}"))[1]["sqlstate"] == "22023"
-
-
-async def test_keys_and_windows_wait_for_the_clusters_version():
-    async with console() as (both, tab):
-        await (await both.connect_to_leader()).execute("SELECT 1 AS early")
-        await tab.log_in("shardforge")
-        with patch.object(VersionGate, "version", PropertyMock(return_value=OLDEST), create=True):
-            assert await tab.statements(words="early") == [("SELECT $1 AS early", 1, None)]
-            for choice in ("minutes=5", "order=keys"):
-                assert (await tab.ask(f"/api/statements?{choice}"))[1]["sqlstate"] == "55000"
 
 
 async def test_a_token_ends_with_its_password_its_role_or_a_logout():

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import sys
-from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from unittest.mock import Mock
@@ -71,10 +70,9 @@ def is_converted(node: Node) -> bool:
 
 
 async def check_every_object(node: Node) -> None:
-    is_raised = node.peering.gate.version == NEWEST
-    await until(lambda: not is_raised or is_converted(node))
+    await until(lambda: is_converted(node))
     for questions in (FORMAT_5, FORMAT_5 / "printed", FORMAT_5 / "writes"):
-        await check_answers(session_of(node), questions, *(CORRECTIONS if is_raised else ()))
+        await check_answers(session_of(node), questions, *CORRECTIONS)
     assert await diary(node) == MOMENTS[-1][1]
     assert await run(session_of(node, database="orphaned"), "SELECT * FROM orders, users") == [("old", 1, "new")]
     drifted = session_of(node, database="drifted")
@@ -85,18 +83,12 @@ async def check_every_object(node: Node) -> None:
     await run(drifted, "ROLLBACK")
 
 
-async def test_every_object_of_the_data_directory_works_before_and_after_the_raise(tmp_path: Path) -> None:
-    config, file = unpacked(FORMAT_5, tmp_path), tmp_path / "data" / "cluster" / "node.toml"
-    as_left = file.read_bytes()
-    async with running_node(replace(config, cluster=replace(config.cluster, hold_version=True))) as node:
+async def test_every_object_of_the_data_directory_works(tmp_path: Path) -> None:
+    async with running_node(unpacked(FORMAT_5, tmp_path)) as node:
         await check_every_object(node)
         status = await node.operations.status()
-        assert (status["cluster_version"], len(status["shards"])) == ("0.5", 4)
-    assert file.read_bytes() == as_left
-    async with running_node(config) as node:
-        await until(lambda: node.peering.gate.version == NEWEST)
-        assert f"format_version = {int(NEWEST)}\n" in file.read_text(encoding="utf-8")
-        await check_every_object(node)
+        assert (status["cluster_version"], len(status["shards"])) == (NEWEST.label, 4)
+    assert f"format_version = {int(NEWEST)}\n" in (tmp_path / "data" / "cluster" / "node.toml").read_text("utf-8")
 
 
 async def test_a_directory_that_was_held_at_version_0_4_gets_the_newest(tmp_path: Path) -> None:

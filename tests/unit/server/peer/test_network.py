@@ -359,9 +359,9 @@ async def test_who_does_not_belong_is_told_why(loop: str, node: int, cluster: st
 
 async def test_a_node_of_another_version_is_told_why(loop: str) -> None:
     async with members(1, 2) as [one, two]:
-        hello = codec.Hello("c", 1, 7, 9)
+        hello = codec.Hello("c", 1, 97, 99)
         error = await failure_of(dial(two.address, TWO, hello, None, ""))
-        assert "node 1 speaks versions 7 to 9" in error.message
+        assert "node 1 speaks versions 97 to 99" in error.message
         assert one.network.failure(TWO) is None
 
 

@@ -1,4 +1,4 @@
-"""Every descriptor is stored with the mark that keeps releases before 0.5.0 from misreading it."""
+"""Every descriptor is stored with the mark that keeps releases before the previous one from misreading it."""
 
 from functools import cache
 from typing import Annotated
@@ -15,18 +15,12 @@ from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Column
 from shardforge.sql.catalog.sharing import declarations
 from shardforge.sql.catalog.stored_rows import stored_rows
-from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.tables import text_orders
-from shardforge.sql.session.background.conversions import Conversions
 from shardforge.versions import NEWEST, OLDEST, Declared, VersionGate
 from tests.golden.definitions import DEFINITIONS, VARIANTS
 from tests.inprocess import failure, run, run_script, running_node, session_of
 
 
-async def test_every_row_has_the_mark_and_is_read_with_and_without_it(monkeypatch) -> None:
-    monkeypatch.setattr(Ddl, "stores_bindings", False)  # as before the raise
-    monkeypatch.setattr(text_orders, "_place_to_group", lambda *_: None)
-    monkeypatch.setattr(Conversions, "_waiting", lambda _self: [])
+async def test_every_row_has_the_mark_and_is_read_with_and_without_it() -> None:
     async with running_node() as node:
         session = session_of(node)
         for sql in DEFINITIONS:
@@ -40,7 +34,7 @@ async def test_every_row_has_the_mark_and_is_read_with_and_without_it(monkeypatc
             await run(session, "ROLLBACK")
     assert len(rows) > len(stored) > 0
     for row in rows:
-        assert row.startswith(b"5")
+        assert row.startswith(b"%d" % OLDEST)
         assert codec.encode_row(*codec.decode_row(row), OLDEST) == row
         assert codec.decode_row(row[1:]) == codec.decode_row(b"4" + row[1:]) == codec.decode_row(row)
 

@@ -16,8 +16,6 @@ from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.config import Config
 from shardforge.sim.workloads.backups import memory_archive
-from shardforge.txn.coordinator import Coordinator
-from shardforge.versions import OLDEST
 from tests.inprocess import MEMORY, failure, run, run_each, run_text, running_node, session_of
 from tests.locks import begin_waiting, until_blocked
 from tests.paths import ROOT
@@ -183,12 +181,3 @@ async def test_a_statement_sees_what_it_has_waited_for(first: str, second: str, 
         await until_blocked(other, waiting)
         await run(one, "COMMIT")
         assert (await waiting).sqlstate == sqlstate
-
-
-@pytest.mark.interpreted
-async def test_amid_an_upgrade_only_built_in_extensions_are_installed(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with running_node(with_folder()) as node:
-        monkeypatch.setattr(Coordinator, "cluster_version", OLDEST)
-        session = session_of(node)
-        await run_each(session, "CREATE EXTENSION earthdistance CASCADE", "CREATE EXTENSION pg_stat_statements")
-        assert (await failure(session, "CREATE EXTENSION stamp")).sqlstate == "55000"

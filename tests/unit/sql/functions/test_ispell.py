@@ -6,13 +6,7 @@ import json
 import shutil
 from pathlib import Path
 
-import pytest
-
-from shardforge.errors import DatabaseError
-from shardforge.sql.catalog.named_objects import SearchDictionary
-from shardforge.sql.catalog.sharing.declarations import checked_version
 from shardforge.sql.functions.textsearch.ispell import Spelling
-from shardforge.versions import ClusterVersion
 from tests.inprocess import failure, on_disk, run_text, running_node, session_of
 from tests.paths import ROOT
 
@@ -32,8 +26,3 @@ async def test_words_have_the_stems_that_postgresql_finds(tmp_path: Path) -> Non
 
 def test_a_word_with_countless_cuts_gets_only_some() -> None:
     assert 0 < len(Spelling("a/C\naa/C\naaa/C", "COMPOUNDFLAG C").readings("a" * 100)) <= 256
-
-
-def test_the_template_waits_until_all_nodes_know_it() -> None:
-    with pytest.raises(DatabaseError, match="ispell"):
-        checked_version(SearchDictionary(1, "d", 1, "ispell"), ClusterVersion.V0_5)

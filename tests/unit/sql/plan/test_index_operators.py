@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from dataclasses import replace
 
 import pytest
 
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
-from shardforge.versions import NEWEST
 from tests.asynchronous import async_fixture
-from tests.golden.releases import FORMAT_5, go_back_to, unpacked
-from tests.inprocess import failure, run, run_each, run_script, running_node, session_of
+from tests.inprocess import failure, run, run_script, running_node
 from tests.planting import findings_of
-from tests.three_nodes import until
 
 READ = "SELECT sum(seq_tup_read + coalesce(idx_tup_fetch, 0)) FROM pg_stat_user_tables"
 ROWS = 1500
@@ -111,35 +107,6 @@ async def test_the_index_of_an_exclusion_constraint_finds_a_booking(session: Ses
     for during in ("[-9,-8)", "[701,702)", "[89999,)", "[1502,5001)"):
         assert (await failure(session, f"INSERT INTO t VALUES (0, '{during}')")).sqlstate == "23P01", during
     await run(session, "INSERT INTO t VALUES (0, '[1502,5000)'), (0, '[90000,)')")
-
-
-async def test_an_index_from_before_the_raise_stays_right_and_reindex_makes_it_faster(tmp_path, monkeypatch) -> None:
-    go_back_to(FORMAT_5, monkeypatch)
-    monkeypatch.chdir(tmp_path)
-    config, query = unpacked(FORMAT_5, tmp_path), "SELECT count(*) FROM t WHERE during @> 590"
-    async with running_node(replace(config, cluster=replace(config.cluster, hold_version=True))) as node:
-        await run(session_of(node), "CREATE DATABASE held")
-        await run_each(
-            session_of(node, database="held"),
-            "CREATE TABLE t (during int4range, EXCLUDE USING gist (during WITH &&))",
-            "INSERT INTO t SELECT int4range(n, n + 1) FROM generate_series(1, 600) n",
-            "CREATE EXTENSION btree_gin",
-            "CREATE TABLE named AS SELECT rpad(n::text, 200) AS name FROM generate_series(1, 600) n",
-            "CREATE INDEX ON named USING gin (name)",
-        )
-    async with running_node(config) as node:
-        held = session_of(node, database="held")
-        await until(lambda: held.coordinator.cluster_version == NEWEST)
-        assert (await failure(held, "INSERT INTO t VALUES ('[7,9)')")).sqlstate == "23P01"
-        await run(held, "DELETE FROM t WHERE during <@ '[1,101)'::int4range")
-        assert await answer_and_read(held, query) == (1, 490)
-        await run(held, "REINDEX TABLE t")
-        assert await answer_and_read(held, query) == (1, 2)
-        below = "SELECT count(*) FROM named WHERE name < '101'"
-        await check_counts(held, "named", {"name = rpad('7', 200)": 1}, spare=0)
-        assert await answer_and_read(held, below) == (3, 600)
-        await run(held, "REINDEX TABLE named")
-        assert await answer_and_read(held, below) == (3, 3)
 
 
 @pytest.mark.parametrize("layout", ["sharding = 'hash'", "shard_key = 'tenant'"])

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge.errors import DatabaseError
-from shardforge.sql.catalog.sharing.declarations import checked_version
 from shardforge.sql.session.audit.auditor import Auditor
-from shardforge.versions import ClusterVersion
 from tests.fixtures import session_after
 from tests.inprocess import answer, run, run_each
 
@@ -176,9 +173,3 @@ async def test_nothing_of_it_runs_while_it_is_off(session):
     await run_each(session, "SET pgaudit.log = 'read, -all'", "RESET pgaudit.role")
     session.auditor = Auditor.__new__(Auditor)  # each of its calls would fail
     await run_each(session, "CREATE PROCEDURE p() LANGUAGE sql AS 'DELETE FROM account'", "CALL p()", "TABLE account")
-
-
-async def test_the_extension_waits_for_the_end_of_an_upgrade(session):
-    await run(session, "CREATE EXTENSION pgaudit")
-    with pytest.raises(DatabaseError, match="pgaudit"):
-        checked_version(session.catalog.extensions.named("pgaudit"), ClusterVersion.V0_5)

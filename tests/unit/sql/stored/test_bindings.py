@@ -1,7 +1,6 @@
 """A definition keeps its meaning in copies, beside other texts, and on its way from the form of release 0.5.0."""
 
 import re
-from dataclasses import replace
 
 import pytest
 
@@ -158,17 +157,10 @@ def upgraded(tmp_path, monkeypatch):
     return unpacked(FORMAT_5, tmp_path)
 
 
-async def test_definitions_keep_their_meanings_before_the_raise_and_are_converted_after_it(upgraded, capsys):
-    async with running_node(replace(upgraded, cluster=replace(upgraded.cluster, hold_version=True))) as node:
-        await run(session_of(node), "CREATE DATABASE held")
-        held = session_of(node, database="held")
-        await run_each(held, *MADE, *MIGRATIONS)
-        assert names_without_bindings(held) == ["double", "forget", "later", "seen", "thing"]
-        await check_meanings(held)
+async def test_definitions_of_release_0_5_are_converted(upgraded, capsys):
     async with running_node(upgraded) as node:
-        held, drifted = session_of(node, database="held"), session_of(node, database="drifted")
-        await until(lambda: not names_without_bindings(held) and names_without_bindings(drifted) == ["lamp", "unbound"])
-        await check_meanings(held)
+        drifted = session_of(node, database="drifted")
+        await until(lambda: names_without_bindings(drifted) == ["lamp", "unbound"])
         assert sorted(re.findall(r"WARNING (.*) \(.* no longer binds", capsys.readouterr().err)) == [
             'in database "drifted", policy "unbound" on "lamp"',
             'in database "drifted", view "unbound"',
@@ -208,16 +200,6 @@ async def test_the_user_of_a_body_or_a_rule_needs_no_usage_of_the_schemas_in_it(
         "INSERT INTO item VALUES (twice(1))",
     )
     assert await run(session, "TABLE log") == [(4,)]
-
-
-async def test_the_former_text_keeps_a_newer_aggregate_and_the_brackets_of_is_document(upgraded) -> None:
-    async with running_node(replace(upgraded, cluster=replace(upgraded.cluster, hold_version=True))) as node:
-        session = session_of(node)
-        await run(session, "CREATE TABLE paper AS SELECT 1 AS n, '<a/>'::xml AS d")
-        await run(session, "CREATE VIEW one AS SELECT any_value(n) FROM paper")
-        await run(session, "CREATE VIEW whole AS SELECT true = (d IS DOCUMENT) AS yes FROM paper")
-        assert (await failure(session, "DELETE FROM one")).sqlstate == "55000"
-        assert await run(session, "TABLE whole") == [(True,)]
 
 
 async def test_an_aggregate_depends_on_its_function(session) -> None:
