@@ -32,7 +32,13 @@ T = TypeVar("T")
 
 SUPERUSER: Final = "shardforge"
 REMEMBERED_MAX: Final = 1000
-WAIT_SECONDS_MAX: Final = 10.0
+WAIT_SECONDS_MAX: Final = 5.0
+"""The longest wait for a verdict. It is well below the connect timeouts of drivers."""
+WAITING_MAX: Final = 1000
+"""Further attempts are judged at once. To refuse them would let a flood lock everybody out."""
+DERIVATIONS_MAX: Final = 2
+"""The threads that may hash passwords at a time. The shards need the others."""
+_SLEEP_SECONDS_MIN: Final = 0.001
 
 log = logging.getLogger("shardforge.login")
 
@@ -114,6 +120,10 @@ class Logins:
         self._key = secrets.token_bytes(32)
         self._right: dict[Verifier, bytes] = {}
         """A digest of the password that was right, by verifier."""
+        self._proven: dict[tuple[str, int, str], bool] = {}
+        """The host, port and role of the connections whose last password was right."""
+        self._waiting = 0
+        self._derivations = asyncio.Semaphore(DERIVATIONS_MAX)
 
     async def needs_password(self, instance: Instance, attempt: Attempt) -> bool:
         """See the function."""
@@ -124,21 +134,28 @@ class Logins:
     async def judged(self, attempt: Attempt, judge: Callable[[], T]) -> T:
         """The outcome of a proof, which raises 28P01 if it is wrong. After failures it has to wait for its turn.
 
-        A right proof waits too, or the wait would tell a guess from it.
+        A right proof waits too, or a guesser could give up on every attempt that is not answered at once. No attempt is
+        refused for the failures of others: one that has had no turn after `WAIT_SECONDS_MAX` is judged anyway.
         """
-        who, began = (attempt.origin.host, attempt.user), self._now()
-        while (pause := self._failures.pause(*who, self._now())) > 0:
-            if self._now() + pause > began + WAIT_SECONDS_MAX:
-                hint = "Another client at this address keeps giving wrong passwords."
-                raise NetworkError(f'too many failed logins from "{attempt.origin.host}"', "28000", hint=hint)
-            await self._clock.sleep(pause)
+        who = attempt.origin.host, attempt.user
+        if self._waiting < WAITING_MAX:
+            await self._wait_for_turn(*who)
         try:
             outcome = judge()
         except NetworkError:
             self._failures.fail(*who, self._now())
             raise
-        self._failures.succeed(*who, self._now())
+        self._failures.succeed(*who)
         return outcome
+
+    async def _wait_for_turn(self, host: str, user: str) -> None:
+        deadline = self._now() + WAIT_SECONDS_MAX
+        self._waiting += 1
+        try:
+            while (pause := min(self._failures.pause(host, user, self._now()), deadline - self._now())) > 0:
+                await self._clock.sleep(max(pause, _SLEEP_SECONDS_MIN))
+        finally:
+            self._waiting -= 1
 
     async def by_password(self, instance: Instance, attempt: Attempt, password: str | None, blocking: Blocking) -> Role:
         """The role of a client that gives its password as it is. Raises NetworkError."""
@@ -146,8 +163,7 @@ class Logins:
         try:
             if await self.needs_password(instance, attempt):
                 verifier = usable_verifier(role, instance.clock.wall_us())
-                right = await self._is_right(verifier, password or "", blocking) and password is not None
-                await self.judged(attempt, partial(_require, right, attempt.user))
+                await self._check_password(attempt, verifier, password, blocking)
             if role is None or not role.login:
                 raise NetworkError(f'role "{attempt.user}" does not exist or may not log in', "28000")
         except NetworkError as error:
@@ -155,11 +171,26 @@ class Logins:
             raise
         return role
 
+    async def _check_password(
+        self, attempt: Attempt, verifier: Verifier | None, password: str | None, blocking: Blocking
+    ) -> None:
+        """Every gRPC call carries the password, so a connection whose last one was right need not wait again."""
+        connection = attempt.origin.host, attempt.origin.port, attempt.user
+        was_proven = self._proven.pop(connection, False)
+        right = await self._is_right(verifier, password or "", blocking) and password is not None
+        if not (right and was_proven):
+            await self.judged(attempt, partial(_require, right, attempt.user))
+        self._proven[connection] = True
+        if len(self._proven) > REMEMBERED_MAX:
+            del self._proven[next(iter(self._proven))]
+
     async def _is_right(self, verifier: Verifier | None, password: str, blocking: Blocking) -> bool:
         digest = hashlib.blake2b(password.encode(), key=self._key).digest()
         if verifier is not None and hmac.compare_digest(self._right.get(verifier, b""), digest):
             return True
-        if not await blocking.run(partial(_matches, verifier, password)) or verifier is None:
+        async with self._derivations:
+            matches = await blocking.run(partial(_matches, verifier, password))
+        if not matches or verifier is None:
             return False
         if len(self._right) >= REMEMBERED_MAX:
             self._right.clear()

@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from dataclasses import replace
 
+import aiohttp
 import asyncpg
 import pytest
 
 from shardforge.client import connect_async
 from shardforge.errors import NetworkError
+from shardforge.server import authentication
+from shardforge.server.authentication import WAIT_SECONDS_MAX, WAITING_MAX, Attempt, Logins, failed
 from shardforge.server.failed_logins import FORGIVEN_SECONDS, FREE_FOR_AN_ADDRESS, PAUSE_SECONDS_MAX, FailedLogins
+from shardforge.sim.loop import SimLoop
+from shardforge.sql.session.process import Origin
 from tests.inprocess import MEMORY, running_node
 from tests.pairs import pair
 from tests.peers import until
+from tests.unit.server.test_web import WATCHED, Tab
 
 
 def test_each_failure_doubles_the_pause_of_its_address_and_role():
@@ -29,10 +36,85 @@ def test_each_failure_doubles_the_pause_of_its_address_and_role():
 
 def test_guesses_at_many_roles_slow_the_address_but_not_who_has_logged_in_from_it():
     failures = FailedLogins()
-    failures.succeed("proxy", "app", 0.0)
+    failures.succeed("proxy", "app")
     for number in range(FREE_FOR_AN_ADDRESS + 10):
         failures.fail("proxy", f"guess{number}", 0.0)
     assert (failures.pause("proxy", "another", 0.0), failures.pause("proxy", "app", 0.0)) == (PAUSE_SECONDS_MAX, 0)
+
+
+class _LoopClock:
+    sleep = staticmethod(asyncio.sleep)
+
+    def monotonic_ns(self):
+        return round(asyncio.get_running_loop().time() * 1e9)
+
+
+def _beside_guessers(guessers, seconds):
+    """In virtual time: the waits of a client with the right password, the guesses, and the most waiting attempts."""
+    logins, attempt = Logins(None, None, _LoopClock()), Attempt(Origin("proxy", 1), "app", "")
+    waits, guesses, waiting = [], [], [0]
+
+    def wrong():
+        guesses.append(1)
+        raise failed("app")
+
+    async def guess():
+        while True:
+            with pytest.raises(NetworkError, match="password authentication failed"):
+                await logins.judged(attempt, wrong)
+            waiting[0] = max(waiting[0], logins._waiting)
+            await asyncio.sleep(0.5)
+
+    async def scene():
+        now, tasks = asyncio.get_running_loop().time, [asyncio.create_task(guess()) for _ in range(guessers)]
+        end = now() + seconds
+        while now() < end:
+            await asyncio.sleep(0.1)
+            began = now()
+            assert await logins.judged(attempt, lambda: "in") == "in"
+            waits.append(now() - began)
+        assert not any(task.done() for task in tasks)
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+
+    with asyncio.Runner(loop_factory=SimLoop) as runner:
+        runner.run(scene())
+    return waits, len(guesses), waiting[0]
+
+
+@pytest.mark.parametrize("guessers", [1, 20, 300])
+def test_wrong_passwords_only_delay_the_right_one_and_its_successes_do_not_lift_the_throttle(guessers):
+    waits, guesses, _ = _beside_guessers(guessers, 60)
+    assert 0 < max(waits) <= WAIT_SECONDS_MAX + 0.01
+    assert guesses <= 10 + 65 / PAUSE_SECONDS_MAX + (guessers - 1) * 65 / WAIT_SECONDS_MAX
+
+
+def test_a_flood_neither_grows_the_waiting_attempts_nor_keeps_the_right_password_out():
+    waits, _, waiting = _beside_guessers(WAITING_MAX + 200, 6)
+    assert (waiting, max(waits) <= WAIT_SECONDS_MAX + 0.01) == (WAITING_MAX, True)
+
+
+@pytest.mark.interpreted
+async def test_the_right_password_gets_in_at_every_port_though_its_turn_never_comes(monkeypatch):
+    security = replace(MEMORY.security, password="right", authentication="scram-sha-256")
+    asked = []
+    monkeypatch.setattr(authentication, "WAIT_SECONDS_MAX", 0.02)
+    monkeypatch.setattr(FailedLogins, "pause", lambda *_: asked.append(1) or PAUSE_SECONDS_MAX)
+    async with running_node(replace(WATCHED, security=security)) as node:
+        host, port = node.address
+        await (await asyncpg.connect(host=host, port=port, user="shardforge", password="right")).close()
+        async with aiohttp.ClientSession(f"http://{host}:{node.http_port}") as http:
+            assert await Tab(http).log_in("shardforge", "right") == 200
+        async with connect_async(f"{host}:{port}", password="right") as client:
+            await client.execute("SELECT 1")
+            asked.clear()
+            await client.execute("SELECT 1")
+            assert not asked, "a connection that has given the right password does not wait again"
+        async with connect_async(f"{host}:{port}", password="wrong") as client:
+            with pytest.raises(NetworkError, match="password authentication failed"):
+                await client.execute("SELECT 1")
+            assert asked
 
 
 async def test_the_first_password_holds_from_the_start_and_failures_are_slowed_counted_and_logged(caplog, monkeypatch):
