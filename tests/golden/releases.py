@@ -1,4 +1,4 @@
-"""Data that earlier releases wrote (`format_1` to `format_5`): how it is recorded, and how tests open and question it.
+"""Data that earlier releases wrote (`format_1` to `format_6`): how it is recorded, and how tests open and question it.
 
 Each folder has the statements that made the data (`made.sql`), the data as archives, and the release's answers
 (`answers.json`) to `questions.sql`.
@@ -37,6 +37,7 @@ FORMAT_2 = Path(__file__).parent / "format_2"
 FORMAT_3 = Path(__file__).parent / "format_3"
 FORMAT_4 = Path(__file__).parent / "format_4"
 FORMAT_5 = Path(__file__).parent / "format_5"
+FORMAT_6 = Path(__file__).parent / "format_6"
 
 
 def go_back_to(release: Path, monkeypatch: pytest.MonkeyPatch) -> None:

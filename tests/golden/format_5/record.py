@@ -12,61 +12,27 @@ Made once, by release 0.5.0; every later version is held to it. It was run as
 
 from __future__ import annotations
 
-import asyncio
 import json
 import tempfile
-import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import chdir, closing, suppress
+from contextlib import chdir, closing
 from pathlib import Path
 
 import psycopg
 
-from shardforge.backup.archive import Backup
-from shardforge.backup.schedule.job import open_stored
 from tests.e2e.servers import ServerProcess
+from tests.e2e.waiting import until
 from tests.golden.format_2.record import SETTINGS
 from tests.golden.releases import FORMAT_4, FORMAT_5, command, pack, record_answers, recording, run_file, unpack
+from tests.golden.scheduled import KEY_FILE, PLACE, backups, diary_of, schedule_backups, write_diary
 
-PLACE, KEY_FILE = "/proc/self/cwd/backups", "/proc/self/cwd/key"
-"""Nodes store these paths, which must be absolute. On Linux they lead into whichever folder a test runs in."""
 KEY = b"the key of the backups of format 5"
-DIARY = "SELECT string_agg(step || note, ' ' ORDER BY step) FROM inn.diary"
-
-
-def _wait_until(is_done: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 120
-    while not is_done():
-        assert time.monotonic() < deadline
-        time.sleep(0.2)
+DIARY = "inn.diary"
 
 
 def _value(server: ServerProcess, query: str) -> object:
     with server.connect() as connection:
         return connection.execute(query.encode()).fetchall()[0][0]
-
-
-def _backups() -> list[Backup]:
-    async def listed() -> list[Backup]:
-        return await (await open_stored(PLACE, KEY_FILE, False)).backups()
-
-    return asyncio.run(listed())
-
-
-def _wait_for_backup() -> int:
-    """Return a moment at which nothing was written, once a backup has it."""
-    moment_us = time.time_ns() // 1000 + 500_000
-    _wait_until(lambda: any(backup.time_us > moment_us + 500_000 for backup in _backups()))
-    return moment_us
-
-
-def _write_diary(server: ServerProcess, step: int) -> tuple[int, object]:
-    with server.connect() as connection:
-        connection.execute("UPDATE inn.diary SET note = note || '+'")
-        connection.execute("INSERT INTO inn.diary VALUES (%s, 'new')", (step,))
-        connection.execute("DELETE FROM inn.diary WHERE step = %s - 2", (step,))
-    return _wait_for_backup(), _value(server, DIARY)
 
 
 def _make_orphan(server: ServerProcess) -> None:
@@ -82,16 +48,10 @@ def _make_orphan(server: ServerProcess) -> None:
         with parent.transaction():
             parent.execute("SELECT name FROM users WHERE id = 1 FOR UPDATE")
             inserted = pool.submit(child.execute, "INSERT INTO orders VALUES ('old')")
-            _wait_until(lambda: _value(server, "SELECT count(*) FROM pg_locks WHERE NOT granted"))
+            until(lambda: _value(server, "SELECT count(*) FROM pg_locks WHERE NOT granted"))
             parent.execute("UPDATE users SET name = 'new' WHERE id = 1")
         inserted.result()
         assert parent.execute("SELECT o.name, u.name FROM orders o, users u").fetchall() == [("old", "new")]
-
-
-def _has_diary(standby: ServerProcess) -> bool:
-    with suppress(psycopg.Error):  # the first backup brings the table, and replaces the database
-        return _value(standby, DIARY) is not None
-    return False
 
 
 def _record_cluster() -> None:
@@ -106,24 +66,20 @@ def _record_cluster() -> None:
             node.forks = False  # a fork would keep the former working directory
             node.start()
         command(server, "shard", "split", "--shard", "2")
-        asyncio.run(open_stored(PLACE, KEY_FILE, True))
-        with server.connect() as connection:
-            for name, value in (("key_file", KEY_FILE), ("every", "2s"), ("destination", PLACE)):
-                connection.execute(f"ALTER SYSTEM SET backup.{name} = '{value}'".encode())
-        _wait_for_backup()
+        schedule_backups(server)
         command(standby, "standby", "follow", PLACE, "--key-file", KEY_FILE)
-        moments = [_write_diary(server, 1)]
-        _wait_until(lambda: _has_diary(standby))
+        moments = [write_diary(server, DIARY, 1)]
+        until(lambda: diary_of(standby, DIARY))
         standby.kill()
-        moments.append(_write_diary(server, 2))
+        moments.append(write_diary(server, DIARY, 2))
         run_file(server, FORMAT_5 / "changed.sql")
-        moments.append(_write_diary(server, 3))
-        _wait_until(lambda: any(backup.level and backup.time_us > moments[-1][0] for backup in _backups()))
+        moments.append(write_diary(server, DIARY, 3))
+        until(lambda: any(backup.level and backup.time_us > moments[-1][0] for backup in backups()))
         _make_orphan(server)
         for folder in (FORMAT_5, FORMAT_5 / "printed", FORMAT_5 / "writes"):
             with server.connect() as connection:
                 record_answers(connection, folder)
-        moments.append(_write_diary(server, 4))
+        moments.append(write_diary(server, DIARY, 4))
         (FORMAT_5 / "moments.json").write_text(json.dumps(moments) + "\n", encoding="ascii")
         pack(standby.data, FORMAT_5 / "standby.tar.xz")
         unfinished = kept_open.enter_context(closing(server.connect(autocommit=False)))

@@ -25,11 +25,12 @@ from shardforge.sql.session.background import conversions
 from shardforge.versions import NEWEST
 from tests.golden.format_5.record import DIARY, KEY
 from tests.golden.releases import FORMAT_4, FORMAT_5, check_answers, go_back_to, unpack, unpacked
+from tests.golden.scheduled import diary_query
 from tests.inprocess import failure, run, running_node, session_of
 from tests.three_nodes import until
 
 MOMENTS = json.loads((FORMAT_5 / "moments.json").read_text(encoding="ascii"))
-"""Times in microseconds, each with the answer to `DIARY`."""
+"""Times in microseconds, each with the state of the diary."""
 CORRECTIONS = [
     ("RETURN nextval('ticket')", "RETURN nextval('inn.ticket'::regclass)"),
     ("NOT lower(old.open) <~> lower(new.open)", "(NOT (lower(old.open) OPERATOR(inn.<~>) lower(new.open)))"),
@@ -60,7 +61,7 @@ async def archive_in(folder: Path) -> Archive:
 
 
 async def diary(node: Node, database: str = "shardforge") -> str:
-    return (await run(session_of(node, database=database), DIARY))[0][0]
+    return (await run(session_of(node, database=database), diary_query(DIARY)))[0][0]
 
 
 def is_converted(node: Node) -> bool:

@@ -1,0 +1,30 @@
+-- These only read, so a standby answers them too.
+SET search_path = post, public;
+SET TimeZone = 'Europe/Berlin';
+SELECT * FROM parcel WHERE sender IN (1, 5) ORDER BY sender, id;
+SELECT count(*), sum(billed), count(DISTINCT sender) FROM parcel;
+SELECT tableoid::regclass::text, depot, count(*), min(at), max(at) FROM scan GROUP BY 1, 2 ORDER BY 1, 2;
+SELECT tableoid::regclass::text, array_agg(id ORDER BY id) FROM bin GROUP BY 1 ORDER BY 1;
+SELECT note FROM bin WHERE id = 17;
+SELECT tableoid::regclass::text, sum(cost) FROM route GROUP BY 1 ORDER BY 1;
+SELECT cost FROM route WHERE day = '2024-01-02' AND id = md5('4')::uuid;
+SELECT * FROM light ORDER BY id LIMIT 5;
+SELECT id FROM depot ORDER BY spot <-> point '(40,41)' LIMIT 3;
+SELECT * FROM loads ORDER BY size;
+SELECT * FROM journal ORDER BY what, id;
+SELECT * FROM tariff_rate ORDER BY cents;
+SELECT * FROM pickup ORDER BY at;
+SELECT id, language, words, written = setweight(words, 'A') FROM letter ORDER BY id;
+SELECT count(*), max(body) FROM bulky;
+SELECT lo_get(object) FROM numbered;
+SELECT sequencename, start_value, increment_by, cache_size, cycle FROM pg_sequences WHERE schemaname = 'post' ORDER BY 1;
+SELECT rolname, rolpassword, rolconnlimit, rolvaliduntil, rolcreaterole FROM pg_authid
+    WHERE rolname IN ('staff', 'courier', 'keeper') ORDER BY 1;
+SELECT member::regrole::text, admin_option FROM pg_auth_members WHERE roleid = 'staff'::regrole ORDER BY 1;
+SELECT relname, relacl FROM pg_class WHERE relname IN ('parcel', 'sender', 'label', 'tariff_rate') ORDER BY 1;
+SELECT extname, extversion, extrelocatable, extconfig::regclass[], extcondition FROM pg_extension WHERE extname = 'tariff';
+SELECT count(*) FROM pg_depend, pg_extension e WHERE refobjid = e.oid AND deptype = 'e' AND extname = 'tariff';
+SELECT tablename, rowfilter FROM pg_publication_tables;
+SET ROLE courier;
+SELECT array_agg(id ORDER BY id) FROM parcel;
+SELECT title, has_column_privilege('sender', 'secret', 'SELECT') FROM sender WHERE id = 2;
