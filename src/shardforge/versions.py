@@ -1,6 +1,6 @@
 """The cluster's version, which says what nodes may send and store (docs/internals/upgrades.md). PURE.
 
-    if host.gate.allows(LockClaims.since):
+    if host.gate.allows(NewCall.since):
         ...  # the new message, command or stored form
 
 Only who sends or writes asks the gate. Who reads takes both forms, because it may learn of a raise late.

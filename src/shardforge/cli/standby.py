@@ -96,7 +96,7 @@ def _lacking(remote: Remote) -> list[str]:
     """The slots and subscriptions that a promotion has left behind. No failure may hold up the take-over."""
     try:
         return msgspec.msgpack.decode(_ask(remote, "standby.lacking"), type=list[str])
-    except DatabaseError as error:  # a node of release 0.5.0 does not know them
+    except DatabaseError as error:
         _notice(f"replication slots and subscriptions have to be created again, and cannot be named: {error.message}")
         return []
 

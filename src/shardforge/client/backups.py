@@ -15,7 +15,7 @@ from shardforge.backup import creation, recovery
 from shardforge.backup.archive import Archive, Backup
 from shardforge.backup.cluster import NO_TIMESTAMP, Held, Landing, Page
 from shardforge.backup.place import StoredPlace
-from shardforge.backup.plan import CLUSTER_KEYS, Selection, new_oids_notice
+from shardforge.backup.plan import CLUSTER_KEYS, Selection
 from shardforge.backup.recovery import Restored
 from shardforge.backup.state import moment_of
 from shardforge.backup.transfer import again
@@ -99,8 +99,6 @@ class RemoteCluster:
         catalog = msgpack.encode([row for row in rows if row[0] not in CLUSTER_KEYS])
         answer = await self._send("BeginRestore", request, "catalog", catalog)
         spans, notices = [(span.start, span.end) for span in answer.spans], list(answer.notices)
-        if wanted.is_everything and not answer.knows_cluster_rows:
-            notices.append(new_oids_notice("the node is of an earlier release"))
         return Landing(spans, answer.position, notices, answer.takes_blocks)
 
     async def write(self, name: str, data: bytes, position: bytes) -> int:

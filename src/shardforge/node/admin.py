@@ -36,14 +36,13 @@ from shardforge.sql.session.cluster import lock_view
 from shardforge.sql.session.commands import shard_view
 from shardforge.storage.layout import NodeIdentity
 from shardforge.telemetry.jobs import JobStatus
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.config.live import LiveConfig
     from shardforge.sql.session.instance import Instance
 
 STATUS = Method("status", bytes, bytes)
-JOBS = Method("jobs", NOTHING, list[JobStatus], 0.5, since=ClusterVersion.V0_6)
+JOBS = Method("jobs", NOTHING, list[JobStatus], 0.5)
 LOCKS = Method("locks", bytes, bytes)
 LEAVE = Method("leave", NodeId, NOTHING)
 DECOMMISSION = Method("decommission", NodeId, NOTHING)
@@ -107,8 +106,6 @@ class Operations:
 
     async def _jobs_of(self, node: NodeId) -> list[JobStatus] | None:
         """A node's jobs, or None if it cannot say. In its regular reports they would cost an idle cluster much."""
-        if not self._peering.gate.allows(JOBS.since):
-            return None
         try:
             jobs = await self._calls.to(node, JOBS, None)
         except DatabaseError:

@@ -36,7 +36,7 @@ from shardforge.storage.files import failure
 from shardforge.storage.layout import ClusterIdentity, DataDirectory
 from shardforge.storage.open_files import no_room
 from shardforge.txn.shards.shardmap import NOBODY
-from shardforge.versions import ClusterVersion, VersionState
+from shardforge.versions import VersionState
 
 BELIEF_SECONDS = 3.0
 """How long a node without the meta shard believes that whoever asked it last is still the controller."""
@@ -135,8 +135,9 @@ class NodeAgent:
         for node in before.keys() - dict(book.nodes).keys() - {here}:
             self.network.forget(node)
         machine = book.machines.get(here, here)
-        siblings = [node for node, _ in book.nodes if node != here and book.machines.get(node, node) == machine]
-        self._host.fetch.siblings = siblings if book.cluster_version >= ClusterVersion.V0_6 else ()
+        self._host.fetch.siblings = [
+            node for node, _ in book.nodes if node != here and book.machines.get(node, node) == machine
+        ]
 
     async def keep(self) -> None:
         """Write the address book down, where a start finds it."""

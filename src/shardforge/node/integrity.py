@@ -21,7 +21,6 @@ from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.ddl.integrity.findings import Finding
 from shardforge.sql.session.background.integrity import IntegrityCheck
 from shardforge.sql.session.instance import Instance
-from shardforge.versions import ClusterVersion, VersionGate
 
 POLL_SECONDS: Final = 1.0
 ABANDONED_SECONDS: Final = 30.0
@@ -37,21 +36,18 @@ class CheckProgress(msgspec.Struct, frozen=True):
     done: bool
 
 
-BEGIN_CHECK = Method("constraints.begin", NOTHING, tuple[NodeId, int], since=ClusterVersion.V0_6)
+BEGIN_CHECK = Method("constraints.begin", NOTHING, tuple[NodeId, int])
 """It returns the node and the number of a new check."""
-POLL_CHECK = Method("constraints.poll", tuple[NodeId, int, int], CheckProgress, 20.0, since=ClusterVersion.V0_6)
+POLL_CHECK = Method("constraints.poll", tuple[NodeId, int, int], CheckProgress, 20.0)
 """It takes those two, and the number of findings that the caller has."""
 
 
 class IntegrityChecks:
     """The running checks of one node."""
 
-    def __init__(
-        self, node: NodeId, calls: Calls, gate: VersionGate, clock: Clock, instance: Callable[[], Instance | None]
-    ) -> None:
+    def __init__(self, node: NodeId, calls: Calls, clock: Clock, instance: Callable[[], Instance | None]) -> None:
         self._node = node
         self._calls = calls
-        self._gate = gate
         self._instance = instance
         self._last = clock.wall_us()  # so a number from before a restart names no new check
         self._running: dict[int, tuple[IntegrityCheck, asyncio.Task[None], Signal]] = {}
@@ -80,9 +76,6 @@ class IntegrityChecks:
     async def _on_poll(self, asked: tuple[NodeId, int, int]) -> CheckProgress:
         node, number, known = asked
         if node != self._node:  # a load balancer has chosen another node for this call
-            if not self._gate.allows(POLL_CHECK.since):
-                hint = "Give --host the address of one node, or finish the upgrade first."
-                raise ConsensusError(f"the check runs at node {node}", "55000", hint=hint)
             return await self._calls.to(node, POLL_CHECK, asked)
         if number not in self._running:
             raise self._interrupted()

@@ -161,7 +161,7 @@ class Parts:
             operations.leader_of,
             lambda: None if sessions.instance is None else sessions.instance.workers,
         )
-        IntegrityChecks(local.id, peering.calls, peering.gate, clock, self._instance)
+        IntegrityChecks(local.id, peering.calls, clock, self._instance)
         self._metrics = NodeMetrics(host, peering, local.network, operations)
         local.network.serve_strangers(STATUS.name, operations.status_for_stranger)
         for method in FOR_OPERATORS:

@@ -51,7 +51,7 @@ class ShardReport(msgspec.Struct, frozen=True, array_like=True):
     tidying: bool = False
     """Whether it is being compacted, and will hold less soon."""
     copied_bytes: int = 0
-    """The bytes that have arrived of the snapshot that it is pulling. Release 0.5.0 neither sends nor reads this."""
+    """The bytes that have arrived of the snapshot that it is pulling."""
 
 
 class NodeReport(msgspec.Struct, frozen=True, array_like=True):

@@ -30,7 +30,6 @@ from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair, Snapshot, Sparse
 from shardforge.storage.files import off_loop
-from shardforge.versions import ClusterVersion
 
 SURVEY_PAIRS = 3_000
 """The number of pairs that are examined on a thread at a time."""
@@ -58,12 +57,12 @@ HAND_OVER = Method("hand-over", tuple[ShardId, NodeId, bool], NOTHING, 2.0)
 CATCH_UP = Method("catch-up", tuple[ShardId, int], NOTHING, 1.0)
 SPARE = Method("spare-replica", tuple[ShardId, NodeId], int, 2.0)
 SURVEY = Method("survey", ShardId, Balance, 60.0)
-FORECAST = Method("forecast", ShardId, Forecast, SAMPLE_SECONDS + 3, since=ClusterVersion.V0_6)
+FORECAST = Method("forecast", ShardId, Forecast, SAMPLE_SECONDS + 3)
 ORDER = Method("reshape.order", tuple[ShardId, BeginMerge | Seal | Absorb | Merge], ShardDescriptor, 2.0)
 ABSORB = ORDER._replace(seconds=PAGE_SECONDS)
 CUT = Method("reshape.cut", tuple[ShardId, int, bytes, ShardId], ShardDescriptor, 60.0)
 SEAL = Method("reshape.seal", tuple[ShardId, int, int], Merge, LOADS_SECONDS + 1)
-COPY = Method("reshape.copy", tuple[ShardId, int, int, bool], Page, PAGE_SECONDS, since=ClusterVersion.V0_6)
+COPY = Method("reshape.copy", tuple[ShardId, int, int, bool], Page, PAGE_SECONDS)
 """Asks for a page in an attempt, by its number. The last field demands that the shard is sealed."""
 
 

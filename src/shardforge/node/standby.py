@@ -16,7 +16,6 @@ from shardforge.config.live import ClusterRole, LiveConfig
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.rpc.calls import NOTHING, Calls, Method
 from shardforge.telemetry.counters import Labelled
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
@@ -28,8 +27,8 @@ FOLLOW: Final = Method("standby.follow", tuple[str, str, float], NOTHING)
 PROMOTE: Final = Method("standby.promote", tuple[int, bool, bool], tuple[int, str])
 TAKE_OVER: Final = Method("standby.take_over", NOTHING, str)
 DEMOTE: Final = Method("standby.demote", bool, int)
-RESYNC: Final = Method("standby.resync", tuple[str, str, float], NOTHING, since=ClusterVersion.V0_6)
-LACKING: Final = Method("standby.lacking", NOTHING, list[str], since=ClusterVersion.V0_6)
+RESYNC: Final = Method("standby.resync", tuple[str, str, float], NOTHING)
+LACKING: Final = Method("standby.lacking", NOTHING, list[str])
 METHODS: Final[tuple[Method[Any, Any], ...]] = (FOLLOW, PROMOTE, TAKE_OVER, DEMOTE, RESYNC, LACKING)
 _HALF_PROMOTED: Final = "its promotion has not ended: run `shardforge standby promote` again"
 _HALF_FOLLOWING: Final = "it follows no place: run `shardforge standby follow` again, or `shardforge standby promote`"

@@ -96,8 +96,6 @@ class Claims:
     def _may_share(self, guard: bytes) -> bool:
         """Whether claims are of use under a guard. Its leader would miss those that lie in another shard."""
         coordinator = self._transaction.coordinator
-        if not coordinator.client.host.gate.allows(LockClaims.since):
-            return False
         is_cut = coordinator.router.shard_of(guard).descriptor.span.end.startswith(guard)
         return not is_cut and not holds(self._transaction, guard, LockStrength.UPDATE)
 
@@ -138,8 +136,7 @@ class Claims:
     def keep(self) -> None:
         """Keep all locks until the transaction ends, and write the exclusive guards.
 
-        Only the lock on a written key can be escalated. A node of release 0.5.0 also learns from the guard's
-        version that its snapshot is too old. A deletion serves both purposes, and leaves nothing behind.
+        Only the lock on a written key can be escalated. A deletion serves that purpose, and leaves nothing behind.
         """
         for guard in each(self._exclusive):
             self._transaction.delete(guard)

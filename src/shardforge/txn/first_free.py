@@ -24,9 +24,7 @@ def may_lock_first(transaction: Transaction) -> bool:
     locks = transaction.row_locks
     if transaction.isolation is not Isolation.READ_COMMITTED or not transaction.snapshot:
         return False
-    if transaction.streamed is not None or locks.spans is not None or not locks.is_plain:
-        return False
-    return transaction.coordinator.client.host.gate.allows(LockFirst.since)
+    return transaction.streamed is None and locks.spans is None and locks.is_plain
 
 
 def candidates_among(transaction: Transaction, keys: Sequence[bytes | None]) -> list[bytes]:

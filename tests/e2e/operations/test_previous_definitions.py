@@ -12,7 +12,6 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from shardforge.backup.plan import new_oids_notice
 from shardforge.client import connect
 from shardforge.versions import NEWEST
 from tests.e2e.servers import ServerProcess
@@ -49,10 +48,6 @@ QUESTIONS = [
     "SELECT indexdef FROM pg_indexes WHERE schemaname = 'public' ORDER BY 1",
 ]
 VIRTUAL = "CREATE TABLE doubled (a int, b int GENERATED ALWAYS AS (2 * a) VIRTUAL)"
-WITHOUT_BINDINGS = (
-    "DROP VIEW sorted",
-    "CREATE OR REPLACE FUNCTION uuidv4() RETURNS text LANGUAGE sql AS $$SELECT 'own'$$",
-)
 
 
 @contextmanager
@@ -109,14 +104,10 @@ def test_definitions_go_both_ways(tmp_path: Path) -> None:
     with started(tmp_path / "raised", {}) as new:
         until(lambda: f"format_version = {NEWEST:d}" in (new.data / "cluster" / "node.toml").read_text())
         assert answers(new) == expected
-        execute(new, "ALTER TABLE doubled ADD c int", *WITHOUT_BINDINGS, "CREATE POLICY p ON doubled USING (a > 0)")
-        command(new, "backup", "create", str(tmp_path / "bound"))
-        execute(new, "DROP POLICY p ON doubled")
+        execute(new, "ALTER TABLE doubled ADD c int", "CREATE POLICY p ON doubled USING (a > 0)")
         command(new, "backup", "create", str(tmp_path / "backup"))
     with started(tmp_path / "restored", of_old) as old:
-        assert "a catalog row cannot be read: b'6'" in restore(old, tmp_path / "bound").stderr
         restore(old, tmp_path / "backup").check_returncode()
-        execute(old, "CREATE VIEW sorted AS SELECT s FROM words ORDER BY s")
         assert answers(old) == expected
         assert answer(old, "INSERT INTO doubled (a) VALUES (2) RETURNING *") == [(2, 4, None)]
     with started(tmp_path / "held", of_old) as old:
@@ -127,7 +118,7 @@ def test_definitions_go_both_ways(tmp_path: Path) -> None:
         assert answers(old) == expected
 
 
-@pytest.mark.parametrize("commit", ["ca2e9c1b", "dd9bd8c6"], ids=["0.3.0", "0.4.0"])
+@pytest.mark.parametrize("commit", ["ca2e9c1b", "dd9bd8c6", "9ab66570"], ids=["0.3.0", "0.4.0", "0.5.0"])
 def test_older_definitions_keep_their_meaning_and_their_release_refuses_a_newer_backup(
     commit: str, tmp_path: Path
 ) -> None:
@@ -136,10 +127,10 @@ def test_older_definitions_keep_their_meaning_and_their_release_refuses_a_newer_
         expected = define(old)
     with started(tmp_path / "upgraded", {}) as new:
         assert answers(new) == expected
-        execute(new, VIRTUAL, *WITHOUT_BINDINGS)
+        execute(new, VIRTUAL)
         command(new, "backup", "create", str(tmp_path / "backup"))
     with started(tmp_path / "restored", of_old) as old:
-        assert "a catalog row cannot be read: b'5'" in restore(old, tmp_path / "backup").stderr
+        assert "a catalog row cannot be read: b'6'" in restore(old, tmp_path / "backup").stderr
         assert answer(old, "TABLE words") == "42P01"
 
 
@@ -149,5 +140,5 @@ def test_this_command_restores_into_the_previous_release(tmp_path: Path) -> None
         execute(new, "CREATE TABLE t AS SELECT 1", "ALTER SYSTEM SET log_statement = ddl")
         command(new, "backup", "create", backup)
         with connect(old.advertised) as client:
-            assert client.restore(backup).notices == [new_oids_notice("the node is of an earlier release")]
+            assert client.restore(backup).notices == []
         assert answer(old, "TABLE t") == [(1,)]

@@ -1,4 +1,4 @@
-"""Three real nodes of release 0.5.0 are upgraded one by one under load, and go back until the version is raised."""
+"""Three real nodes of release 0.6.0 are upgraded one by one under load, and go back until the version is raised."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.golden.releases import PREVIOUS_RELEASE, command, source_of
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(900)]
 
-OLD, NEW = "0.5.0", __version__
+OLD, NEW = "0.6.0", __version__
 TRANSFERS = "SELECT id, source, target, amount FROM transfer"
 
 

@@ -1,4 +1,4 @@
-"""A standby of release 0.5.0 and its primary are upgraded under load, in the manual's order, and lose nothing."""
+"""A standby of release 0.6.0 and its primary are upgraded under load, in the manual's order, and lose nothing."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.backup.standby.history import Doubt
 from shardforge.versions import NEWEST
 from tests.e2e.client import row
 from tests.e2e.clusters import STEADY, ClusterProcesses
@@ -47,7 +46,7 @@ def catch_up(standby: ClusterProcesses, primary: ClusterProcesses) -> dict:
 
 
 @pytest.mark.skipif(shutil.which("pg_dump") is None, reason="pg_dump is not installed")
-def test_nothing_is_lost_and_the_standby_compares_once(tmp_path: Path) -> None:
+def test_nothing_is_lost_and_the_standby_need_not_compare(tmp_path: Path) -> None:
     old, place = STEADY | {"PYTHONPATH": str(source_of(PREVIOUS_RELEASE, tmp_path))}, tmp_path / "place"
     primary, standby = (ClusterProcesses(tmp_path / name, settings=old) for name in ("primary", "standby"))
     with primary, standby:
@@ -63,15 +62,14 @@ def test_nothing_is_lost_and_the_standby_compares_once(tmp_path: Path) -> None:
             for number in standby.nodes:
                 catch_up(standby, primary)
                 install(standby, number, STEADY)
-            standby.until(lambda status: (status["standby"] or {}).get("last_comparison"))
-            compared = catch_up(standby, primary)["last_comparison"]
-            assert compared["reason"] == Doubt.UPGRADED.value
+            standby.until(lambda status: status["cluster_version"] == NEWEST.label)
+            catch_up(standby, primary)
             clients.restarting = 1
             install(primary, 1, STEADY)
             primary.until(lambda status: status["cluster_version"] == NEWEST.label)
             clients.restarting = 0
             clients.all_advance()
-            assert catch_up(standby, primary)["last_comparison"] == compared
+            assert not catch_up(standby, primary)["last_comparison"]
         moment = run(primary, "standby", "demote").split()[-1]
         assert 'replication slot "follower"' in run(standby, "standby", "promote", "--to", moment, "--take-over")
         check_nothing_is_lost(standby, clients)

@@ -1,4 +1,4 @@
-"""A cluster of release 0.1.0 to 0.4.0 is stopped and started with this one. Nodes of the two refuse each other."""
+"""A cluster of release 0.1.0 to 0.5.0 is stopped and started with this one. Nodes of the two refuse each other."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ LARGE = "".join(hashlib.sha256(b"%d" % number).hexdigest() for number in range(5
 """More than one entry of the log takes."""
 
 
-@pytest.fixture(params=["d327bbb", "8de1cde7", "ca2e9c1b", "dd9bd8c6"])
+@pytest.fixture(params=["d327bbb", "8de1cde7", "ca2e9c1b", "dd9bd8c6", "9ab66570"])
 def released(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
     """The source of a release."""
     return source_of(request.param, tmp_path)
@@ -120,14 +120,14 @@ def test_nothing_is_lost(
             cluster.add()
 
 
-def test_a_cluster_that_the_previous_release_holds_at_0_4_takes_no_node_of_this_one(tmp_path: Path) -> None:
+def test_a_cluster_that_the_previous_release_holds_at_0_5_takes_no_node_of_this_one(tmp_path: Path) -> None:
     (tmp_path / "previous").mkdir()
-    of_0_4 = {"PYTHONPATH": str(source_of("dd9bd8c6", tmp_path))}
+    of_0_5 = {"PYTHONPATH": str(source_of("9ab66570", tmp_path))}
     held = {
         "PYTHONPATH": str(source_of(PREVIOUS_RELEASE, tmp_path / "previous")),
         "SHARDFORGE_CLUSTER_HOLD_VERSION": "true",
     }
-    first = ServerProcess(tmp_path / "first", settings=of_0_4)
+    first = ServerProcess(tmp_path / "first", settings=of_0_5)
     joining = ("--join", first.advertised)
     second = ServerProcess(tmp_path / "second", settings=held, arguments=joining)
     newcomer = ServerProcess(tmp_path / "newcomer", arguments=joining)
@@ -141,7 +141,7 @@ def test_a_cluster_that_the_previous_release_holds_at_0_4_takes_no_node_of_this_
         second.settings = {}
         with pytest.raises(NetworkError, match="node 1 still runs an older release"):
             second.start()
-        second.settings = of_0_4  # the way back is still open
+        second.settings = of_0_5  # the way back is still open
         second.start()
         with pytest.raises(NetworkError, match="cannot join a cluster whose version is before"):
             newcomer.start()

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 
 from shardforge.shard.calls.locks import LockClaims
-from shardforge.shard.leader import reclaim
+from shardforge.shard.leader import locking, reclaim
 from shardforge.shard.locks.claims import is_claim
 from shardforge.sim.run import simulate
 from shardforge.txn import claims
@@ -63,10 +65,17 @@ async def a_guard_that_is_cut_from_its_claims_is_taken_exclusively(cluster, firs
     await the_second_waits_and_fails(cluster, first, second)
 
 
+async def a_claim_waits_for_an_exclusive_guard(cluster, first, second) -> None:
+    with patch.object(claims.Claims, "_may_share", return_value=False):
+        await first.run(BOOK)
+    await the_second_waits_and_fails(cluster, first, second)
+
+
 MUTANTS = {
     claims_outlive_their_leader: mutated(reclaim._accept, "is_claim(key)", "False"),
     a_lost_claim_fails_the_commit: mutated(claims.Claims._lock_in, ", answer.lock_epoch", ""),
     a_cancelled_call_leaves_no_claim: mutated(claims.Claims._lock_in, "(*keys, guard)", "()"),
+    a_claim_waits_for_an_exclusive_guard: mutated(locking._claim_under, "if not leader", "if False and leader"),
 }
 
 

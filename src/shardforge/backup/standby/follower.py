@@ -86,7 +86,7 @@ class Follower:
         return Activity(self._own_doubt(record) or self._doubt, (now_ns - self._succeeded_ns) / 1e9)
 
     def _own_doubt(self, record: Record) -> Doubt | None:
-        return own_doubt(record, self._instance.cluster_id, self._coordinator.cluster_version)
+        return own_doubt(record, self._instance.cluster_id)
 
     def _note_progress(self) -> None:
         self._succeeded_ns = self._instance.clock.monotonic_ns()

@@ -13,7 +13,6 @@ from shardforge.backup.archive import Backup
 from shardforge.backup.lineage import includes, remembers
 from shardforge.backup.standby.record import Record
 from shardforge.ids import Timestamp
-from shardforge.versions import ClusterVersion
 
 
 class Doubt(Enum):
@@ -31,14 +30,13 @@ class Doubt(Enum):
         return self not in (Doubt.GAP, Doubt.UPGRADED)
 
 
-def own_doubt(record: Record, cluster_id: str, version: ClusterVersion) -> Doubt | None:
-    """Why the standby's rows may not be those that its record claims. The id and version are the standby's."""
+def own_doubt(record: Record, cluster_id: str) -> Doubt | None:
+    """Why the standby's rows may not be those that its record claims. The id is the standby's."""
     if record.resync:
         return Doubt.ASKED
     if record.verified_as:
         return None if record.verified_as == cluster_id else Doubt.RECOVERED
-    # Until the version is raised, a node of release 0.5.0 may drop the proof from the record again.
-    return Doubt.UPGRADED if record.applied and version >= ClusterVersion.V0_6 and not record.promoting else None
+    return Doubt.UPGRADED if record.applied and not record.promoting else None
 
 
 def followed_line(backups: Sequence[Backup], record: Record) -> list[Backup]:

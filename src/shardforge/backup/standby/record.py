@@ -76,7 +76,7 @@ class Record(msgspec.Struct, frozen=True):
     begun_us: int = 0
     """When the cluster began to follow, by its own clock."""
 
-    # A node of release 0.5.0 drops the following fields when it writes the record.
+    # A record of release 0.5.0 lacks the following fields.
     witness: Timestamp = Timestamp(0)
     """The end of the last backup from which rows were taken."""
     verified_as: str = ""

@@ -24,7 +24,6 @@ from shardforge.config.live import ClusterRole
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.session.cluster.system_settings import change_role, change_settings, read_settings
 from shardforge.txn.coordinator import Transaction
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
@@ -77,9 +76,6 @@ class Roles:
         await change_role(instance, _standby_while_recorded)  # a promotion may have come between the two steps
 
     async def _newest_for_resync(self, archive: Archive) -> Backup:
-        if self._coordinator.cluster_version < ClusterVersion.V0_6:
-            message = f"--resync needs cluster version {ClusterVersion.V0_6.label}"
-            raise QueryError(message, "55000", hint="Finish the upgrade of the standby.")
         if not (backups := await archive.backups()):
             raise QueryError("no backup at that place can be restored", "55000")
         return backups[-1]

@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING, Final
 from shardforge.errors import TransactionError
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.sql.catalog.sharing.journal import Revision
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
 
-RELEASE_OIDS: Final = Method("restore.release_oids", NOTHING, list[int], since=ClusterVersion.V0_6)
+RELEASE_OIDS: Final = Method("restore.release_oids", NOTHING, list[int])
 """A process gives up its reserved oids, and answers with the sessions that have uncommitted definitions."""
 
 

@@ -12,7 +12,7 @@ from shardforge.backup.standby.conflicts import lock_changed
 from shardforge.backup.standby.definitions import take_oids, write_definitions
 from shardforge.backup.state import Versions
 from shardforge.backup.whole.commit_keys import RECORDS, remove_records, staging_table, take_records
-from shardforge.backup.whole.processes import RELEASE_OIDS, release_oids
+from shardforge.backup.whole.processes import release_oids
 from shardforge.backup.whole.replacement import Container, Placed, Replacement, is_empty
 from shardforge.backup.whole.settings import restored_settings
 from shardforge.errors import TransactionError
@@ -53,8 +53,6 @@ async def plan_everything(instance: Instance, contents: Contents) -> Plan:
 
 
 async def _obstacle(catalog: CatalogStore, contents: Contents) -> str:
-    if catalog.coordinator.cluster_version < RELEASE_OIDS.since:
-        return "the upgrade of this cluster is not finished"
     if codec.OID_COUNTER not in contents.cluster_rows:
         return "the command is of an earlier release"
     return "" if is_empty(await _living(catalog)) else "this cluster is not empty"

@@ -103,7 +103,7 @@ class ClusterController:
         self.map = ShardMap(stored, store.client, clock, leaders, self._leader_of)
         self.tasks = self.map.tasks  # all parts end together
         self.moves = ShardMoves(self, host.node, leaders)
-        self.splitting = ShardSplitter(self, clock, peering.gate)
+        self.splitting = ShardSplitter(self, clock)
         self.merging = ShardMerger(self, clock, host)
         self._replacer = ReplicaReplacer(self, leaders)
         self._keeper = ReplicaKeeper(peering.calls, leaders, self.event)

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 from shardforge.cluster.merging import Limits, small_neighbours
 from shardforge.ids import NodeId, ShardId
-from shardforge.node.shard_leaders import COPY
 from shardforge.ports import Clock
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.shard.host.host import Host
@@ -79,8 +78,7 @@ class ShardMerger:
         """The left one of two neighbours that have been small for long enough. If they stay two, they wait again."""
         controller, config = self._controller, self._controller.config.sharding
         known, now = controller.map.shards, controller.now()
-        is_allowed = config.merge_after_sec and self._host.gate.allows(COPY.since)
-        if not is_allowed or len(known) - 1 <= config.initial_shard_count:
+        if not config.merge_after_sec or len(known) - 1 <= config.initial_shard_count:
             self._small_since.clear()
             return None
         view, shards = controller.view(), [sight.state for sight in controller.shards()]

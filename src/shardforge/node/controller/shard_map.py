@@ -36,7 +36,6 @@ from shardforge.shard.state.descriptor import ShardDescriptor, Span, tiles
 from shardforge.txn.shards import shardmap
 from shardforge.txn.shards.controller_rows import ControllerRows
 from shardforge.txn.shards.shardmap import NOBODY, ShardRow, row_of
-from shardforge.versions import too_early
 
 SEALED_SECONDS = 5.0
 """A merge is given up when its readers and writers have waited so long."""
@@ -277,8 +276,6 @@ class ShardMap:
 
         `is_needed` says whether a shard waits for a repair or for room. No replica moves during a merge.
         """
-        if not self._client.host.gate.allows(COPY.since):
-            raise too_early("a merge", COPY.since)
         if left == META_SHARD:
             raise QueryError("the meta shard is never merged", "0A000")
         right = self._client.router.shard_of(self.find(left).span.end).descriptor

@@ -26,7 +26,6 @@ from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.shard.host.rest import Lull
 from shardforge.storage.open_files import no_room
-from shardforge.versions import VersionGate
 
 if TYPE_CHECKING:
     from shardforge.node.controller.loop import ClusterController
@@ -58,9 +57,8 @@ log = logging.getLogger("shardforge.cluster")
 class ShardSplitter:
     """Splits large and busy shards, one at a time."""
 
-    def __init__(self, controller: ClusterController, clock: Clock, gate: VersionGate) -> None:
+    def __init__(self, controller: ClusterController, clock: Clock) -> None:
         self._controller = controller
-        self._gate = gate
         self._map = controller.map
         self._clock = clock
         self._lull = Lull()
@@ -156,8 +154,6 @@ class ShardSplitter:
 
     async def _by_load(self, shard: ShardState, *, is_ordered: bool) -> None:
         del self._busy[shard.id]
-        if not self._gate.allows(FORECAST.since):
-            return
         found = await self._map.ask(shard.id, FORECAST, shard.id)
         if found.pays(is_ordered=is_ordered):
             why = f" for its load, {shard.load:.0f} requests a second, with a predicted gain of {found.gain:.1f}"

@@ -184,7 +184,7 @@ async def _begin_restore(parts: Parts, cluster: LocalCluster, data: bytes) -> by
             position=landing.position,
             notices=landing.notices,
             takes_blocks=landing.takes_blocks,
-            knows_cluster_rows=True,
+            knows_cluster_rows=True,  # a command of release 0.6.0 warns of new oids without it
         )
     )
 

@@ -23,13 +23,12 @@ from shardforge.server.web.rates import Series, series
 from shardforge.server.web.visitors import Visitor
 from shardforge.sql.catalog.typenames import visible_types
 from shardforge.sql.session.cluster.activity import SAMPLES
-from shardforge.sql.session.cluster.statements import WORK_SINCE, Statements
+from shardforge.sql.session.cluster.statements import Statements
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import Settings
-from shardforge.telemetry.statement_metrics import Identity, StatementMetrics, Work
+from shardforge.telemetry.statement_metrics import Identity, StatementMetrics
 from shardforge.txn.store import Store
-from shardforge.versions import too_early
 
 T = TypeVar("T")
 Json = dict[str, Any]
@@ -70,18 +69,13 @@ class Views:
         """The costliest of the chosen statements."""
         watched, statements = await self._as(visitor, _watched_statements), Statements(visitor.instance)
         works, misses = await statements.work(chosen.minutes), await statements.misses()
-        has_keys = works is not None
-        if works is None:
-            if chosen.minutes or chosen.order == "keys":
-                raise too_early("time windows and the order by keys", WORK_SINCE)
-            works = {one.identity: Work(one.calls, one.rows, 0, one.total) for one in watched}
         return [
             {
                 "identity": [*one.identity[:2], str(one.identity.query_id)],
                 "text": one.text[:TEXT_SHOWN],
                 "calls": work.calls,
                 "rows": work.rows,
-                "keys_per_row": work.keys_per_row if has_keys else None,
+                "keys_per_row": work.keys_per_row,
                 "total_ms": 1000 * work.seconds,
                 "mean_ms": 1000 * work.seconds / work.calls,
                 "share": share,

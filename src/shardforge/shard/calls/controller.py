@@ -22,7 +22,7 @@ class Allocate(Call["News"], frozen=True, tag=30):
     """The newest segment of the caller's timeline."""
     unused_node: int = 0
     unused_shards: Sequence[tuple[int, int]] = ()
-    """Release 0.5.0 still sends these two fields, so no others can take their places."""
+    """Release 0.6.0 still sends these two fields, so no others can take their places."""
 
 
 class Reserve(Call["News"], frozen=True, tag=31):

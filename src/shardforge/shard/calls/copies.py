@@ -31,7 +31,6 @@ class ReadIndex(Answer, frozen=True, tag=143):
     index: int
     running: Sequence[Running]
     footprints: Footprints = {}
-    """Release 0.5.0 neither sends nor reads the field."""
 
 
 class Lent(msgspec.Struct, frozen=True, array_like=True):

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from shardforge.ids import Bounds, NodeId, Timestamp
 from shardforge.shard.calls.messages import Answer, Call, Done
 from shardforge.shard.state.terms import Mark
-from shardforge.versions import ClusterVersion
 
 
 class Pull(Call["Pulled"], frozen=True, tag=40):
@@ -65,8 +64,6 @@ class Versions(Answer, frozen=True, tag=106):
 class AskMark(Call["Marked"], frozen=True, tag=45):
     """Asks for a mark of the shard's history, behind the commits of some spans up to an allocated timestamp."""
 
-    since = ClusterVersion.V0_6
-
     spans: Sequence[Bounds]
     timestamp: Timestamp
 
@@ -79,8 +76,6 @@ class Marked(Answer, frozen=True, tag=145):
 
 class CheckMark(Call[Done], frozen=True, tag=46):
     """Is refused with 72000 unless the shard has passed through a mark, and has the spans' later changes."""
-
-    since = ClusterVersion.V0_6
 
     mark: Mark
     spans: Sequence[Bounds]

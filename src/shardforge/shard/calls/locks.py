@@ -13,7 +13,6 @@ from shardforge.shard.calls.messages import Answer, Done, TxnCall
 from shardforge.shard.locks.key_spans import SpanLock
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.storage.newest_cache import Entry
-from shardforge.versions import ClusterVersion
 
 NO_LOCKS: Final = INFINITY
 """The lock epoch of a transaction that has no lock to lose: every missed reclaim lies before it."""
@@ -128,8 +127,6 @@ class RunLocked(Answer, frozen=True, tag=128):
 class LockFirst(TxnCall["FirstLocked"], frozen=True, tag=47):
     """Locks the first `count` rows that are free, and have no version after the snapshot. It waits for nobody."""
 
-    since = ClusterVersion.V0_6
-
     step: int
     keys: Sequence[bytes]
     strength: LockStrength
@@ -145,8 +142,6 @@ class FirstLocked(Answer, frozen=True, tag=147):
 
 class LockClaims(TxnCall["ClaimsLocked"], frozen=True, tag=29):
     """Shares guards, locks claims under them, and lists those of other transactions. It waits for nobody."""
-
-    since = ClusterVersion.V0_6
 
     step: int
     guards: Sequence[tuple[bytes, Sequence[bytes]]]

@@ -24,7 +24,7 @@ class Found(Answer, frozen=True, tag=103):
 
     versions: Sequence[Entry]
     unused: int = 0
-    """Release 0.5.0 still sends this field, so no other one can take its place."""
+    """Release 0.6.0 still sends this field, so no other one can take its place."""
 
 
 class ScanSpans(Call["Scanned"], frozen=True, tag=2):

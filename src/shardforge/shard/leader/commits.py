@@ -38,14 +38,12 @@ from shardforge.shard.state.command import AbortRecord, Commit, CommitRecord, Ke
 from shardforge.shard.state.parcels import fit_a_parcel
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
-from shardforge.versions import ClusterVersion
 
 A = TypeVar("A", bound=Answer)
 
 # Compiled code looks the members of these enumerations up at each use.
 _APPLIED: Final = Outcome.APPLIED
 _PREWRITTEN: Final = Phase.PREWRITTEN
-_V0_6: Final = ClusterVersion.V0_6
 
 
 class _CommitCall(Writer, Generic[A]):
@@ -170,7 +168,7 @@ class _Prewriting(_CommitCall[Done | Prewritten]):
         if commit.phase is Phase.PREPARED and commit.values is None:
             self._holder.busy += 1
             self._holder.committing = self._replicating = True
-            is_parcel = is_first and fit_a_parcel(call.writes) and leader.host.gate.allows(_V0_6)
+            is_parcel = is_first and fit_a_parcel(call.writes)
             intents = Prepare(call.txn, Timestamp(0), commit.floor, leader.term, call.anchor, call.writes, is_parcel)
             leader.propose(intents, self._on_outcome)
         self._answer_if_ready()

@@ -24,7 +24,6 @@ from shardforge.shard.client.client import Shard, ShardClient
 from shardforge.shard.sharing.machine import Machine, owner_of
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage.files import failure
-from shardforge.versions import ClusterVersion
 
 
 class Wanted(msgspec.Struct, frozen=True, array_like=True):
@@ -36,7 +35,7 @@ class Wanted(msgspec.Struct, frozen=True, array_like=True):
     folder: str
 
 
-LINK: Final = Method("copies.link", Wanted, bool, 30.0, ClusterVersion.V0_6)
+LINK: Final = Method("copies.link", Wanted, bool, 30.0)
 
 log = logging.getLogger("shardforge.shard")
 
@@ -60,7 +59,7 @@ class Checkpoints:
         """
         if self._machine is None or self._client.host.find(shard.id) is not None:
             return await self._own(shard, rows, timestamp, folder)
-        if not self._client.host.gate.allows(LINK.since) or (owner := await owner_of(self._machine, shard)) is None:
+        if (owner := await owner_of(self._machine, shard)) is None:
             return False
         wanted = Wanted(shard.descriptor, list(rows), timestamp, str(folder))
         try:

@@ -34,7 +34,7 @@ FILE_PIECE = "snapshot.file-piece"
 TAKEN = "snapshot.taken"
 """The calls by which files are pulled."""
 PLACE = "snapshot.place"
-"""The call by which another process of the machine asks where it can link the files. It came with version 0.6."""
+"""The call by which another process of the machine asks where it can link the files."""
 PRESENT = "present-state"
 """The call by which a node has another one pin the present state of its replica of a shard; the answer names it."""
 PIECE_BYTES = limits.declare(__name__, "PIECE_BYTES", 1 << 20, small=4096)

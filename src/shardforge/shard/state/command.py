@@ -59,7 +59,7 @@ class Commit(msgspec.Struct, frozen=True, array_like=True, tag=1):
     number: int = 0
     """Nothing reads it. The logs of release 0.2.0 have an integer at this position."""
     backdated: bool = False
-    """Whether it has taken no locks, so that its keys may have newer versions. Release 0.5.0 ignores the field."""
+    """Whether it has taken no locks, so that its keys may have newer versions."""
 
 
 class CommitEach(msgspec.Struct, frozen=True, array_like=True, tag=24):

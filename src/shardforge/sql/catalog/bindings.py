@@ -7,11 +7,9 @@ No later DDL changes either of them. `sql.bind.definitions` records and reads th
 from __future__ import annotations
 
 import enum
-from typing import Annotated, TypeAlias
+from typing import TypeAlias
 
 import msgspec
-
-from shardforge.versions import ClusterVersion, Declared
 
 
 class Sort(enum.StrEnum):
@@ -62,5 +60,5 @@ class Bindings(msgspec.Struct, frozen=True):
         return {name.oid for name in self.names if name.oid and name.sort in sorts}
 
 
-StoredBindings: TypeAlias = Annotated[Bindings | None, Declared(ClusterVersion.V0_6, copied=True)]
+StoredBindings: TypeAlias = Bindings | None
 """A definition of release 0.5.0 or earlier has None until it is converted, and is bound by its names."""

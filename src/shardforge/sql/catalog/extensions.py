@@ -8,13 +8,12 @@ from files consists of ordinary objects.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Annotated, Final
+from typing import Final
 
 import msgspec
 
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.grants import Grant
-from shardforge.versions import ClusterVersion, Declared
 
 PGAUDIT: Final = "pgaudit"
 STORED_EXTENSION: Final = "pg_catalog.extension_"
@@ -24,7 +23,6 @@ EVERY: Final = pgdata.CORE | {pgdata.INFORMATION_SCHEMA, *pgdata.extensions()}
 """The names of all sources of functions and operators, but for `pgdata.NEWER`."""
 STORED: Final = EVERY - {"intarray"}
 """The sources that a bare name in stored text may mean. intarray would hide built-in operators such as `@>`."""
-_NEW: Final = Declared(ClusterVersion.V0_6, copied=True)
 
 
 class InitialPrivileges(msgspec.Struct, frozen=True):
@@ -44,15 +42,15 @@ class Extension(msgspec.Struct, frozen=True):
     version: str
     owner: int = 10
     comment: str | None = None
-    from_files: Annotated[bool, _NEW] = False
+    from_files: bool = False
     """If so, the next three fields keep what its control file has said. Otherwise it is built in."""
-    relocatable: Annotated[bool, _NEW] = False
-    requires: Annotated[tuple[str, ...], _NEW] = ()
-    no_relocate: Annotated[tuple[str, ...], _NEW] = ()
-    members: Annotated[tuple[int, ...], _NEW] = ()
-    dumped: Annotated[tuple[tuple[int, str], ...], _NEW] = ()
+    relocatable: bool = False
+    requires: tuple[str, ...] = ()
+    no_relocate: tuple[str, ...] = ()
+    members: tuple[int, ...] = ()
+    dumped: tuple[tuple[int, str], ...] = ()
     """The member tables and sequences whose contents belong in a dump, each with a WHERE clause or an empty text."""
-    privileges: Annotated[tuple[InitialPrivileges, ...], _NEW] = ()
+    privileges: tuple[InitialPrivileges, ...] = ()
 
     @property
     def is_relocatable(self) -> bool:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Final
 
 import msgspec
 
 from shardforge.ids import TableId
 from shardforge.sql.types.collation.orders import is_available, is_current, with_digest
-from shardforge.versions import ClusterVersion, Declared
 
 
 class IndexColumn(msgspec.Struct, frozen=True):
@@ -29,9 +28,9 @@ class IndexColumn(msgspec.Struct, frozen=True):
     """The order of a deterministic collation (`types.collation.orders`), with its version; "" for byte order."""
     digest: str = ""
     """The digest of the library ICU that has made the keys of either. Releases up to 0.4.0 store none."""
-    grouped: Annotated[bool, Declared(ClusterVersion.V0_6, copied=True)] = False
+    grouped: bool = False
     """Whether its entries are kept by networks, or by the widths of ranges (`regions`). One column at most is."""
-    sorted_terms: Annotated[bool, Declared(ClusterVersion.V0_6, copied=True)] = False
+    sorted_terms: bool = False
     """Whether the terms of btree_gin begin as the values do. Otherwise a long value has only its digest."""
 
     @property

@@ -12,7 +12,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import product
 from math import prod
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -23,7 +23,6 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.types.collation.orders import is_deterministic, with_digest
 from shardforge.sql.types.collation.values import key_type, keys_in
 from shardforge.sql.types.hashes import partition_hash
-from shardforge.versions import ClusterVersion, Declared
 
 LIST, RANGE, HASH = "l", "r", "h"
 NULL_KEY: Final = b"\x03"
@@ -47,9 +46,9 @@ class PartitionColumn(msgspec.Struct, frozen=True):
     nondeterministic one, because others do not change which texts are equal."""
     digest: str = ""
     """The digest of the library ICU that has made the keys of the bounds. Releases up to 0.4.0 store none."""
-    own_class: Annotated[int, Declared(ClusterVersion.V0_6, copied=True)] = 0
+    own_class: int = 0
     """A hash operator class that a user has made."""
-    hash_function: Annotated[int, Declared(ClusterVersion.V0_6, copied=True)] = 0
+    hash_function: int = 0
     """The function of that class by which rows are placed."""
 
     @property

@@ -53,9 +53,7 @@ from shardforge.sql.ddl.object_locks import (
 )
 from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.extensions import members
-from shardforge.sql.stored.shown import Reader
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
-from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import StoredRelation
@@ -122,16 +120,6 @@ class Ddl:
     def search_path(self) -> tuple[str, ...]:
         """The session's path; with its temporary schema once there is one, made in this statement or not."""
         return self.ctx.catalog.session_path((*self.inside, *self.ctx.search_path), self.ctx.session_id)
-
-    @property
-    def stores_bindings(self) -> bool:
-        """Whether all nodes can read the bindings of definitions."""
-        return self.store.coordinator.cluster_version >= ClusterVersion.V0_6
-
-    @property
-    def reader(self) -> Reader:
-        """Prints definitions with the schemas of all their names."""
-        return Reader(self.catalog, (), self.ctx.settings)
 
     @property
     def owner(self) -> int:

@@ -1,7 +1,6 @@
 """Gives the definitions of earlier releases their bindings (docs/internals/definitions.md#earlier-releases).
 
-A job converts them once the cluster's version allows that. Until then they are bound by their names, so DDL that
-changes a name ends with `keep_meanings`.
+A job converts them. Until it has, they are bound by their names, so DDL that changes a name ends with `keep_meanings`.
 """
 
 from __future__ import annotations
@@ -35,14 +34,12 @@ from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.routines.bodies import with_bindings, without_bindings
+from shardforge.sql.ddl.routines.bodies import with_bindings
 from shardforge.sql.ddl.routines.triggers import condition_text
 from shardforge.sql.ddl.views.query import converted_query
 from shardforge.sql.ddl.views.rule_texts import converted_rule
-from shardforge.sql.stored.printer.former import former_query, former_rule, of_policy
 from shardforge.sql.stored.references import Kind, own_oids, references
 from shardforge.sql.stored.routines import listed_names
-from shardforge.sql.stored.shown import Reader
 
 Holder: TypeAlias = Table | View | Routine
 Part = TypeVar("Part", View, Rule, Routine)
@@ -107,10 +104,6 @@ async def keep_meanings(ddl: Ddl) -> None:
         one for one in each(unconverted(ddl.catalog)) if any(is_concerned(one, part) for part in _former_parts(one))
     ]
     conversion = _Conversion(ddl, ddl.before)
-    if holders and not ddl.stores_bindings:
-        # To print a definition, the views below it must have their meanings already.
-        views = [ddl.change(conversion.converted(one)) for one in holders if isinstance(one, View)]
-        conversion = _Conversion(ddl, ddl.before, ddl.catalog.with_changes(views))
     for holder in holders:
         await conversion.store(holder)
 
@@ -137,21 +130,17 @@ def _texts(part: View | Rule | Routine) -> tuple[str, ...]:
 
 
 class _Conversion:
-    """Converts by the names of the catalog `before`, or else of the current one.
+    """Converts by the names of the catalog `before`, or else of the current one."""
 
-    With `after`, the result has no bindings, and is printed by the names of that catalog where it has to change.
-    """
-
-    def __init__(self, ddl: Ddl, before: CatalogSnapshot | None, after: CatalogSnapshot | None = None) -> None:
+    def __init__(self, ddl: Ddl, before: CatalogSnapshot | None) -> None:
         self._ddl = ddl
         self._before = before
-        self._after = after
         self._unbound: list[str] = []
 
     async def store(self, holder: Holder) -> list[str]:
         """Convert an object, and return the definitions that do not bind. Its readers and writers go on meanwhile."""
         ddl, change = self._ddl, self._ddl.change(holder)
-        new = self.converted(holder)
+        new = self._converted(holder)
         if new != holder:
             await ddl.acquire(change, TableLockMode.SHARE_UPDATE_EXCLUSIVE, holder.name)
             now = ddl.current(change)
@@ -161,76 +150,49 @@ class _Conversion:
                 await ddl.revise(new)
         return self._unbound
 
-    def converted(self, holder: Holder) -> Holder:
+    def _converted(self, holder: Holder) -> Holder:
         """The descriptor with its definitions converted."""
         ddl, self._unbound = self._ddl, []
-        reader, old = (
-            Reader(self._after or ddl.catalog, (), ddl.ctx.settings),
-            ddl.current(ddl.change(holder), self._before),
-        )
+        old = ddl.current(ddl.change(holder), self._before)
         known = _former_parts(old)
 
-        def part(
-            found: Part, what: str, bound: Callable[[BindEnvironment, Part], Part], former: Callable[[Part], Part]
-        ) -> Part:
+        def part(found: Part, what: str, bound: Callable[[BindEnvironment, Part], Part]) -> Part:
             is_due = found.bindings is None and _texts(found) in map(_texts, known)  # else the statement has made it
-            return self._part(holder, found, what, bound, former) if is_due else found
+            return self._part(holder, found, what, bound) if is_due else found
 
         def query(found: View, what: str) -> View:
-            return part(found, what, converted_query, partial(former_query, reader))
+            return part(found, what, converted_query)
 
         if isinstance(holder, Routine) and isinstance(old, Routine):
-            return part(
-                holder, f'routine "{holder.name}"', partial(self._body, old.name), partial(without_bindings, reader)
-            )
+            return part(holder, f'routine "{holder.name}"', partial(_converted_body, old.name))
         if isinstance(holder, Routine) or not isinstance(old, Table | View):
             return holder
-        on, relation = f'on "{holder.name}"', holder
+        on, relation = f'on "{holder.name}"', old
 
         def bound_rule(environment: BindEnvironment, rule: Rule) -> Rule:
-            return converted_rule(environment, old if environment.catalog is self._before else relation, rule)
+            return converted_rule(environment, relation, rule)
 
-        printed = partial(former_rule, reader, holder)
-        rules = tuple(part(rule, f'rule "{rule.name}" {on}', bound_rule, printed) for rule in holder.rules)
+        rules = tuple(part(rule, f'rule "{rule.name}" {on}', bound_rule) for rule in holder.rules)
         triggers = tuple(self._trigger(holder, trigger) for trigger in holder.triggers)
         if isinstance(holder, View):
             return replace(query(holder, f'view "{holder.name}"'), rules=rules, triggers=triggers)
         policies = []
         for policy in holder.policies:
             using, check = (one and query(one, f'policy "{policy.name}" {on}') for one in (policy.using, policy.check))
-            policies.append(replace(policy, using=using and of_policy(using), check=check and of_policy(check)))
+            policies.append(replace(policy, using=using, check=check))
         own = holder.query and query(holder.query, f'materialized view "{holder.name}"')
         return replace(holder, query=own, rules=rules, triggers=triggers, policies=tuple(policies))
 
-    def _body(self, former_name: str, environment: BindEnvironment, routine: Routine) -> Routine:
-        name = former_name if environment.catalog is self._before else routine.name
-        return replace(with_bindings(environment, replace(routine, name=name)), name=routine.name)
-
-    def _part(
-        self,
-        holder: Holder,
-        found: Part,
-        what: str,
-        bound: Callable[[BindEnvironment, Part], Part],
-        former: Callable[[Part], Part],
-    ) -> Part:
-        ddl = self._ddl
-
-        def bound_in(catalog: CatalogSnapshot) -> Part | None:
-            try:
-                with ddl.ctx.labels_of(catalog):
-                    return bound(BindEnvironment(catalog, _path(ddl, catalog, holder, found), ddl.ctx.settings), found)
-            except QueryError as error:
-                if not is_unbound(error):
-                    raise
-                self._unbound.append(f"{what} (SQLSTATE {error.sqlstate})")
-                return None
-
-        meant = bound_in(self._before or ddl.catalog)
-        if meant is None or self._after is None:
-            return meant or found
-        wanted, now = former(meant), bound_in(self._after)
-        return found if now is not None and _texts(former(now)) == _texts(wanted) else wanted
+    def _part(self, holder: Holder, found: Part, what: str, bound: Callable[[BindEnvironment, Part], Part]) -> Part:
+        ddl, catalog = self._ddl, self._before or self._ddl.catalog
+        try:
+            with ddl.ctx.labels_of(catalog):
+                return bound(BindEnvironment(catalog, _path(ddl, catalog, holder, found), ddl.ctx.settings), found)
+        except QueryError as error:
+            if not is_unbound(error):
+                raise
+            self._unbound.append(f"{what} (SQLSTATE {error.sqlstate})")
+            return found
 
     def _trigger(self, holder: Table | View, trigger: Trigger) -> Trigger:
         if self._before is not None or trigger.condition is None or not _WHOLE_ROW.search(trigger.condition):
@@ -245,6 +207,11 @@ class _Conversion:
                 raise
             self._unbound.append(f'trigger "{trigger.name}" on "{holder.name}" (SQLSTATE {error.sqlstate})')
             return trigger
+
+
+def _converted_body(former_name: str, environment: BindEnvironment, routine: Routine) -> Routine:
+    """A body may qualify its parameters with the name that the routine had before the statement."""
+    return replace(with_bindings(environment, replace(routine, name=former_name)), name=routine.name)
 
 
 def _path(ddl: Ddl, catalog: CatalogSnapshot, holder: Holder, part: View | Rule | Routine | Trigger) -> tuple[str, ...]:

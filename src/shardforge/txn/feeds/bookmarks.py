@@ -34,8 +34,6 @@ class Bookmark(msgspec.Struct, frozen=True, array_like=True):
 
 async def take_bookmark(client: ShardClient, keys: Keys, timestamp: Timestamp) -> Bookmark | None:
     """Wait for the keys' commits up to an allocated timestamp, and return its bookmark; None if there can be none."""
-    if not client.host.gate.allows(AskMark.since):
-        return None
     spans = keys.whole()
     answers = await client.ask_over(spans, AskMark(spans, timestamp))
     marks = [(shard.descriptor.span.bounds, answer.mark) for shard, answer in answers if answer.mark is not None]
@@ -44,7 +42,7 @@ async def take_bookmark(client: ShardClient, keys: Keys, timestamp: Timestamp) -
 
 async def check_bookmark(client: ShardClient, keys: Keys, bookmark: Bookmark) -> None:
     """Raise 72000 unless the shards have had the bookmark's state, and still have all changes since."""
-    if not client.host.gate.allows(CheckMark.since) or bookmark.keys != _digest(keys):
+    if bookmark.keys != _digest(keys):
         raise too_old()
     spans = keys.whole()
     for (low, high), mark in bookmark.marks:

@@ -8,7 +8,6 @@ from typing import Final
 from shardforge.ids import Timestamp, TxnId
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.txn.numbers.counter import Entry, Snapshot
-from shardforge.txn.numbers.history import SINCE
 
 
 class Status(enum.Enum):
@@ -23,12 +22,12 @@ class Status(enum.Enum):
 
 _SECONDS: Final = 2.0
 
-ASSIGN: Final = Method("numbers.assign", TxnId, int, _SECONDS, SINCE)
-ENTRIES: Final = Method("numbers.entries", list[Timestamp], list[Entry], _SECONDS, SINCE)
-NEXT: Final = Method("numbers.next", Timestamp, int, _SECONDS, SINCE)
-SNAPSHOT: Final = Method("numbers.snapshot", Timestamp, Snapshot, _SECONDS, SINCE)
-STATUS: Final = Method("numbers.status", int, Status, _SECONDS, SINCE)
-RUNNING: Final = Method("numbers.running", NOTHING, list[TxnId], _SECONDS / 2, SINCE)
+ASSIGN: Final = Method("numbers.assign", TxnId, int, _SECONDS)
+ENTRIES: Final = Method("numbers.entries", list[Timestamp], list[Entry], _SECONDS)
+NEXT: Final = Method("numbers.next", Timestamp, int, _SECONDS)
+SNAPSHOT: Final = Method("numbers.snapshot", Timestamp, Snapshot, _SECONDS)
+STATUS: Final = Method("numbers.status", int, Status, _SECONDS)
+RUNNING: Final = Method("numbers.running", NOTHING, list[TxnId], _SECONDS / 2)
 """The controller asks a process which of its transactions have asked for a number, and may still commit."""
-HAS_TIMED: Final = Method("numbers.timed", NOTHING, bool, _SECONDS, SINCE)
-"""It asks whether any of them has a number of version 0.5."""
+HAS_TIMED: Final = Method("numbers.timed", NOTHING, bool, _SECONDS)
+"""It asks whether any of them has a timed number. Only a node of release 0.6.0 may have one."""

@@ -16,7 +16,6 @@ from shardforge.rpc.retry import is_unanswered, retry
 from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.numbers.calls import ASSIGN, ENTRIES, HAS_TIMED, RUNNING
 from shardforge.txn.numbers.counter import COUNTER_KEY, Entry, counter_of, timed_number
-from shardforge.txn.numbers.history import SINCE
 from shardforge.txn.states import TxnState
 
 TIMESTAMPS_A_CALL: Final = limits.declare(__name__, "TIMESTAMPS_A_CALL", 256, small=2)
@@ -33,8 +32,7 @@ class NumberClient:
         self._calls = calls
         self._clock = clock
         self._counted: dict[TxnId, Transaction] = {}
-        self._timed: dict[TxnId, Transaction] = {}
-        """Both have the transactions that have asked for a number, until somebody notices that they have ended."""
+        """The transactions that have asked for a number, until somebody notices that they have ended."""
         self._cached: dict[Timestamp, Entry] = {}
         self._cached_until_ns = 0
         if coordinator.stale is None:
@@ -42,17 +40,13 @@ class NumberClient:
             coordinator.membership.calls.answer(HAS_TIMED, self._has_timed)
 
     async def _running(self, _sender: int, _nothing: None) -> list[TxnId]:
-        self._counted = _unended(self._counted)
+        self._counted = {
+            txn: one for txn, one in self._counted.items() if not one.committed and one.state is not TxnState.ENDED
+        }
         return list(self._counted)
 
     async def _has_timed(self, _sender: int, _nothing: None) -> bool:
-        self._timed = _unended(self._timed)
-        return bool(self._timed)
-
-    async def has_counter(self) -> bool:
-        """Whether the cluster has left version 0.5. The counter's row may tell that before this node has heard it."""
-        coordinator = self._coordinator
-        return coordinator.cluster_version >= SINCE or await coordinator.read_latest(COUNTER_KEY) is not None
+        return False
 
     async def ask(self, method: Method[A, R], question: A) -> R:
         """Ask the controller. A store of stale reads tries only once."""
@@ -74,13 +68,6 @@ class NumberClient:
         if coordinator.stale is not None:
             transaction.number = await self.next_seen()
             return
-        if coordinator.cluster_version < SINCE:
-            self._timed = _unended(self._timed) | {transaction.id: transaction}
-            now = await coordinator.oracle.next()
-            if not await self.has_counter():
-                transaction.number = timed_number(now)
-                return
-            del self._timed[transaction.id]
         self._counted[transaction.id] = transaction
         transaction.number = await self.ask(ASSIGN, transaction.id)
         transaction.is_counted = True
@@ -107,7 +94,3 @@ class NumberClient:
             entries = await self.ask(ENTRIES, some)
             known.update(zip(some, entries, strict=True))
         return known
-
-
-def _unended(transactions: dict[TxnId, Transaction]) -> dict[TxnId, Transaction]:
-    return {txn: one for txn, one in transactions.items() if not one.committed and one.state is not TxnState.ENDED}

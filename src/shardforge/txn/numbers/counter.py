@@ -96,12 +96,12 @@ def aborted_key(number: int) -> bytes:
 
 
 def counter_of(row: bytes | None) -> Counter | None:
-    """Decode the counter. A cluster of version 0.5 has none."""
+    """Decode the counter. Data of release 0.5.0 or earlier has none."""
     return None if row is None else msgspec.msgpack.decode(row, type=Counter)
 
 
 def timed_number(timestamp: int) -> int:
-    """The number of a transaction in a cluster of version 0.5."""
+    """The number that releases up to 0.5.0 gave a transaction."""
     return timestamp - _YEAR_2000_US << 10
 
 

@@ -17,17 +17,14 @@ from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 from shardforge.txn.numbers import counter as rules
 from shardforge.txn.numbers.counter import COUNTER_KEY, HISTORY, PRESENT, Counter, Entry, counter_of
 from shardforge.txn.point_reads import versions_at
-from shardforge.versions import ClusterVersion
 
-SINCE: Final = ClusterVersion.V0_6
 ENTRIES_A_READ: Final = limits.declare(__name__, "ENTRIES_A_READ", 16, small=1)
 
 
 async def begin_numbers(transaction: Transaction) -> None:
     """Give a new cluster its counter, in the transaction that makes its catalog."""
-    coordinator = transaction.coordinator
-    if coordinator.cluster_version >= SINCE and (await transaction.claim(COUNTER_KEY))[1] is None:
-        store(transaction, Counter(coordinator.oracle.last))
+    if (await transaction.claim(COUNTER_KEY))[1] is None:
+        store(transaction, Counter(transaction.coordinator.oracle.last))
 
 
 async def locked_counter(transaction: Transaction) -> Counter:
@@ -45,10 +42,7 @@ def store(transaction: Transaction, counter: Counter, entries: Sequence[Entry] =
 
 async def continue_numbers(transaction: Transaction, row: bytes | None, *, is_promotion: bool) -> None:
     """Go on above the numbers of a cluster whose rows come here. `row` is its counter, if it had one."""
-    coordinator = transaction.coordinator
-    if coordinator.cluster_version < SINCE and await coordinator.read_latest(COUNTER_KEY) is None:
-        return
-    ours, now = await locked_counter(transaction), await coordinator.oracle.next()
+    ours, now = await locked_counter(transaction), await transaction.coordinator.oracle.next()
     theirs = counter_of(row) or rules.above_timed(now)
     counter = rules.continued(ours, theirs, replaces=is_promotion or not ours.cut)
     store(transaction, replace(counter, floor=now) if is_promotion else counter)

@@ -215,12 +215,10 @@ class NumberService:
         coordinator = self._coordinator
         if META_SHARD in coordinator.frozen:
             return
-        is_upgraded = coordinator.cluster_version >= history.SINCE
-        counter = await self._counter() if is_upgraded else None
+        counter = await self._counter()
         if counter is None or not counter.is_whole:
             self._has_work.set()
-            if is_upgraded:
-                await self._outlast_timed()
+            await self._outlast_timed()
         if counter is not None and counter.unsettled:
             self._has_work.set()
             ended = await self._ended(counter.unsettled.values())
@@ -235,9 +233,8 @@ class NumberService:
             history.store(transaction, replace(await history.locked_counter(transaction), is_whole=True))
 
         await self._made_counter()
-        membership = self._coordinator.membership
-        others = await membership.calls.everywhere(HAS_TIMED, None)
-        if not any(others.values()) and not await membership.calls.to_process(membership.incarnation, HAS_TIMED, None):
+        others = await self._coordinator.membership.calls.everywhere(HAS_TIMED, None)
+        if not any(others.values()):
             await self._coordinator.oracle.reach(INFINITY)
             await transact(self._coordinator, write)
 

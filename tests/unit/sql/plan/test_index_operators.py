@@ -9,7 +9,8 @@ import pytest
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from tests.asynchronous import async_fixture
-from tests.inprocess import failure, run, run_script, running_node
+from tests.golden.releases import FORMAT_6, go_back_to, unpacked
+from tests.inprocess import failure, run, run_script, running_node, session_of
 from tests.planting import findings_of
 
 READ = "SELECT sum(seq_tup_read + coalesce(idx_tup_fetch, 0)) FROM pg_stat_user_tables"
@@ -341,3 +342,19 @@ async def test_create_index_says_what_the_index_will_not_do(session: Session) ->
         session.notices.clear()
         await run_script(session, f"CREATE INDEX i ON t USING {columns}; DROP INDEX i")
         assert [notice.message for _, notice in session.notices] == ([said] if said else [])
+
+
+async def test_an_index_of_version_0_5_stays_right_and_reindex_makes_it_faster(tmp_path, monkeypatch) -> None:
+    go_back_to(FORMAT_6, monkeypatch)
+    async with running_node(unpacked(FORMAT_6, tmp_path, "held")) as node:
+        held, query = session_of(node), "SELECT count(*) FROM t WHERE during @> 590"
+        assert (await failure(held, "INSERT INTO t VALUES ('[7,9)')")).sqlstate == "23P01"
+        await run(held, "DELETE FROM t WHERE during <@ '[1,101)'::int4range")
+        assert await answer_and_read(held, query) == (1, 490)
+        await run(held, "REINDEX TABLE t")
+        assert await answer_and_read(held, query) == (1, 2)
+        below = "SELECT count(*) FROM named WHERE name < '101'"
+        await check_counts(held, "named", {"name = rpad('7', 200)": 1}, spare=0)
+        assert await answer_and_read(held, below) == (3, 600)
+        await run(held, "REINDEX TABLE named")
+        assert await answer_and_read(held, below) == (3, 3)

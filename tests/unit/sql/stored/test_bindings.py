@@ -5,7 +5,8 @@ import re
 import pytest
 
 from shardforge.sql.ddl.conversion import unconverted
-from tests.golden.releases import FORMAT_5, go_back_to, unpacked
+from shardforge.sql.session.background.conversions import Conversions
+from tests.golden.releases import FORMAT_5, FORMAT_6, go_back_to, unpacked
 from tests.inprocess import failure, run, run_each, running_node, session_of
 from tests.three_nodes import until
 
@@ -155,6 +156,33 @@ def upgraded(tmp_path, monkeypatch):
     go_back_to(FORMAT_5, monkeypatch)
     monkeypatch.chdir(tmp_path)
     return unpacked(FORMAT_5, tmp_path)
+
+
+async def test_definitions_that_release_0_6_has_printed_at_version_0_5_keep_their_meanings(tmp_path, monkeypatch):
+    go_back_to(FORMAT_6, monkeypatch)
+    async with running_node(unpacked(FORMAT_6, tmp_path, "held")) as node:
+        held = session_of(node)
+        await until(lambda: not names_without_bindings(held))
+        await check_meanings(held)
+
+
+async def test_ddl_converts_the_definitions_that_the_job_has_not_reached(upgraded, monkeypatch):
+    monkeypatch.setattr(Conversions, "_waiting", lambda _self: [])
+    async with running_node(upgraded) as node:
+        session = session_of(node)
+        questions = ("TABLE inn.paid ORDER BY id", "SELECT * FROM inn.stays_of(3) ORDER BY 1", "TABLE inn.named")
+        expected = [await run(session, sql) for sql in questions]
+        assert {"paid", "stays_of", "stay", "sight"} <= set(names_without_bindings(session))
+        await run_each(
+            session,
+            "ALTER FUNCTION inn.stays_of RENAME TO visits_of",
+            "ALTER TABLE inn.stay RENAME TO booking",
+            "ALTER TABLE inn.bill_old RENAME TO settled",
+            "ALTER TABLE inn.sight RENAME open TO hours",
+            "UPDATE inn.sight SET hours = '[90,91)' WHERE id = 1",
+        )
+        assert [await run(session, sql.replace("stays_of", "visits_of")) for sql in questions] == expected
+        assert await run(session, "SELECT what FROM inn.audit WHERE id = 1 AND what LIKE 'moved%'") == [("moved paid",)]
 
 
 async def test_definitions_of_release_0_5_are_converted(upgraded, capsys):

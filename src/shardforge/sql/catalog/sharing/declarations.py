@@ -12,8 +12,6 @@ from typing import Any, TypeVar, cast, get_args
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import FieldInfo, fields, replace
 
-from shardforge.sql.catalog.extensions import PGAUDIT, Extension
-from shardforge.sql.catalog.named_objects import OfMethod, SearchDictionary
 from shardforge.versions import OLDEST, ClusterVersion, Declared, too_early
 
 S = TypeVar("S", bound=Struct)
@@ -24,12 +22,6 @@ def checked_version(descriptor: Struct, allowed: ClusterVersion) -> ClusterVersi
     """The oldest version whose nodes read a descriptor rightly. Raises: 55000 if that is above `allowed`."""
     used: list[tuple[ClusterVersion, str]] = []
     _with_defaults(descriptor, _is_new, used)
-    if isinstance(descriptor, SearchDictionary) and descriptor.template == "ispell":
-        used.append((ClusterVersion.V0_6, "the text search template ispell"))
-    if isinstance(descriptor, Extension) and descriptor.name == PGAUDIT:
-        used.append((ClusterVersion.V0_6, f'extension "{PGAUDIT}"'))
-    if isinstance(descriptor, OfMethod):
-        used.append((ClusterVersion.V0_6, "an operator class or family"))
     since, name = max(used, default=(OLDEST, ""))
     if since > allowed:
         raise too_early(name, since)

@@ -26,7 +26,6 @@ from shardforge.sql.extensions.built_in import PLPGSQL
 from shardforge.sql.extensions.control import Control
 from shardforge.sql.extensions.package import Package, Script, check_name
 from shardforge.sql.parse.options import options_by_name
-from shardforge.versions import ClusterVersion, too_early
 
 _ECHO: Final = re.compile(r"^\\echo.*", re.MULTILINE)
 _PLACEHOLDER: Final = re.compile(r"@extowner@|@extschema(?::([^@\n]++))?@|MODULE_PATHNAME")
@@ -98,8 +97,6 @@ async def create_extension(ddl: Ddl, node: Node) -> str:
 
 async def _create(ddl: Ddl, name: str, wanted: str | None, request: _Request) -> None:
     package, from_files = await ddl.ctx.extensions.package(name), name not in built_in.packages()
-    if from_files and ddl.store.coordinator.cluster_version < ClusterVersion.V0_6:
-        raise too_early(f'extension "{name}"', ClusterVersion.V0_6)
     version = _version(package, wanted)
     scripts = package.installations().get(version)
     if scripts is None:

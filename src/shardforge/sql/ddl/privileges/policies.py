@@ -19,7 +19,6 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, find_table, shown, split_name, strings
 from shardforge.sql.ddl.views.query import stored_query
-from shardforge.sql.stored.printer.former import of_policy
 
 _COMMANDS: Final = {"all": "*", "select": "r", "insert": "a", "update": "w", "delete": "d"}
 SWITCHES: Final = {
@@ -167,7 +166,7 @@ def _condition(ddl: Ddl, node: Node, clause: str) -> View | None:
     one = {"ResTarget": {"val": {"A_Const": {"ival": {"ival": 1}}}}}
     select = {"targetList": [one], "fromClause": [{"RangeVar": node["table"]}], "whereClause": node[clause]}
     query = {"SelectStmt": {**select, "limitOption": "LIMIT_OPTION_DEFAULT", "op": "SETOP_NONE"}}
-    return of_policy(stored_query(ddl, query)[0])
+    return stored_query(ddl, query)[0]
 
 
 async def _replace(ddl: Ddl, table: Table, old: Policy, new: Policy) -> None:

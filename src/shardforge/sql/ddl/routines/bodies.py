@@ -6,7 +6,6 @@ Source: PostgreSQL 15, src/backend/catalog/pg_proc.c (recordDependencyOnExpr for
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import partial
 
 from msgspec.structs import replace
 
@@ -18,10 +17,8 @@ from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.parse import deparse_statement
 from shardforge.sql.routines.compilation import compiled
 from shardforge.sql.routines.variables import Meaning
-from shardforge.sql.stored.printer.former import former_body
 from shardforge.sql.stored.recording import Recording, written_out
 from shardforge.sql.stored.routines import source_of
-from shardforge.sql.stored.shown import Reader
 
 
 def bound_statements(
@@ -45,8 +42,3 @@ def with_bindings(environment: BindEnvironment, routine: Routine) -> Routine:
     return replace(
         routine, source=source_of(routine, texts), uses=recording.uses(), bindings=recording.definition.bindings()
     )
-
-
-def without_bindings(reader: Reader, routine: Routine) -> Routine:
-    """A routine in the form that release 0.5.0 reads."""
-    return former_body(reader, routine, partial(bound_statements, routine))

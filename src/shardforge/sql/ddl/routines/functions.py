@@ -31,7 +31,7 @@ from shardforge.sql.ddl.names import (
     split_name,
     strings,
 )
-from shardforge.sql.ddl.routines.bodies import with_bindings, without_bindings
+from shardforge.sql.ddl.routines.bodies import with_bindings
 from shardforge.sql.ddl.set_clauses import check_named_objects, is_locked, stored_setting
 from shardforge.sql.parse import deparse_expression, deparse_statement
 from shardforge.sql.parse.options import options_by_name
@@ -298,7 +298,6 @@ async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
         seen = environment(ddl)
         routine = with_bindings(seen, routine)
         require_schemas(ddl, seen)
-        routine = routine if ddl.stores_bindings else without_bindings(ddl.reader, routine)
     await ddl.put(routine)
 
 

@@ -21,7 +21,6 @@ from shardforge.sql.functions.inverted import answers_only_equality
 from shardforge.sql.stored.definitions import collation_below
 from shardforge.sql.types.collation.orders import is_of_icu, recorded, without_digest
 from shardforge.sql.types.collation.values import names_in
-from shardforge.versions import ClusterVersion
 
 
 def _order_of_part(ddl: Ddl, table: Table, part: IndexColumn) -> str:
@@ -97,7 +96,7 @@ def renewed(ddl: Ddl, table: Table, index: Index) -> Index:
 
 def _place_to_group(ddl: Ddl, table: Table, index: Index) -> int | None:
     """The first column of networks or ranges, in an index of a method that people choose to search among those."""
-    if index.method not in ("gist", "spgist", "brin") or ddl.store.coordinator.cluster_version < ClusterVersion.V0_6:
+    if index.method not in ("gist", "spgist", "brin"):
         return None
     guarded = equal_places(index)  # the guards of an exclusion constraint must not depend on the form of its index
     for place, part in enumerate(index.columns):
@@ -107,7 +106,7 @@ def _place_to_group(ddl: Ddl, table: Table, index: Index) -> int | None:
 
 
 def _wants_sorted_terms(ddl: Ddl, index: Index, part: IndexColumn) -> bool:
-    if index.method != "gin" or ddl.store.coordinator.cluster_version < ClusterVersion.V0_6:
+    if index.method != "gin":
         return False
     used = class_of(index.method, part)
     return used is not None and answers_only_equality(used.opcname, part.type_oid)

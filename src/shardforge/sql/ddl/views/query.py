@@ -16,7 +16,6 @@ from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.parse import deparse_statement
-from shardforge.sql.stored.printer.former import former_query
 from shardforge.sql.stored.recording import Recording, written_out
 
 
@@ -31,8 +30,6 @@ def stored_query(ddl: Ddl, query: Node) -> tuple[View, tree.Query]:
     view = _with_bindings(
         View(TableId(0), "", 0, deparse_statement(written_out(recording.environment, own)), ()), recording, bound
     )
-    if not ddl.stores_bindings:
-        view = former_query(ddl.reader, replace(view, search_path=ddl.search_path))
     return view, bound
 
 

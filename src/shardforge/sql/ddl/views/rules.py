@@ -18,7 +18,6 @@ from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, find, missing, split_name, strings, system_catalog
 from shardforge.sql.ddl.views.rule_texts import with_texts
-from shardforge.sql.stored.printer.former import former_rule
 
 Relation = Table | View
 _OF_VIEW: Final = "_RETURN"
@@ -63,7 +62,6 @@ async def create_rule(ddl: Ddl, node: Node) -> str:
     environment = expressions.environment(ddl)
     rule = with_texts(environment, relation, Rule(oid, name, event, instead, comment=comment), condition, actions)
     expressions.require_schemas(ddl, environment)
-    rule = rule if ddl.stores_bindings else former_rule(ddl.reader, relation, rule)
     await _put(ddl, relation, [*(one for one in relation.rules if one is not old), rule])
     return "CREATE RULE"
 

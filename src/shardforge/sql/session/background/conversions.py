@@ -19,7 +19,6 @@ from shardforge.sql.session.background.upkeep import upkeep_session
 from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
-from shardforge.versions import ClusterVersion
 
 POLL_SECONDS: Final = 1.0
 """How often it asks whether the cluster's version has risen, or a standby was promoted, while there is work."""
@@ -60,8 +59,7 @@ class Conversions:
     def _may_convert(self) -> bool:
         """A standby has its primary's definitions, and must change none of them."""
         coordinator = self._store.coordinator
-        is_writable = META_SHARD not in coordinator.frozen and not coordinator.write_gate.is_shut
-        return is_writable and coordinator.cluster_version >= ClusterVersion.V0_6
+        return META_SHARD not in coordinator.frozen and not coordinator.write_gate.is_shut
 
     async def _round(self) -> None:
         self._due.clear()

@@ -12,9 +12,6 @@ from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.session.instance import Instance
 from shardforge.telemetry.statement_metrics import Counted, Identity, StatementMetrics, Work, summed
 from shardforge.telemetry.statement_tallies import StatementTable, Tally
-from shardforge.versions import ClusterVersion
-
-WORK_SINCE: Final = ClusterVersion.V0_6
 
 
 class Statements:
@@ -38,11 +35,8 @@ class Statements:
                 sums.setdefault(identity, Counter()).update(misses)
         return sums
 
-    async def work(self, window: int) -> dict[Identity, Work] | None:
-        """The work of the statements that ran in the last `window` minutes, or ever. None: not all nodes count it."""
-        membership = self._instance.membership
-        if membership is not None and not membership.calls.are_understood(_WORK.method):
-            return None
+    async def work(self, window: int) -> dict[Identity, Work]:
+        """The work of the statements that ran in the last `window` minutes, or ever."""
         sums: dict[Identity, Work] = {}
         for process in await _WORK.ask_all(self._instance, window):
             for identity, work in each(process):
@@ -107,5 +101,5 @@ async def _reset(instance: Instance, which: Identity) -> bool:
 _COUNTED: Final = Question("statements", NOTHING, Counted, _counted)
 _RESET: Final = Question("reset_statements", Identity, bool, _reset)
 _MISSES: Final = Question("plan_misses", NOTHING, list[tuple[Identity, dict[str, int]]], _misses)
-_WORK: Final = Question("statement_work", int, list[tuple[Identity, Work]], _work, since=WORK_SINCE)
+_WORK: Final = Question("statement_work", int, list[tuple[Identity, Work]], _work)
 QUESTIONS: Final = (_COUNTED, _MISSES, _RESET, _WORK)

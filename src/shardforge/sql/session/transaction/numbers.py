@@ -24,9 +24,7 @@ from shardforge.txn.coordinator import LockStrength, Transaction
 from shardforge.txn.locking import may_write
 from shardforge.txn.numbers.calls import NEXT, SNAPSHOT, STATUS, Status
 from shardforge.txn.numbers.counter import EPOCH, Entry
-from shardforge.txn.numbers.history import SINCE
 from shardforge.txn.point_reads import versions_at
-from shardforge.versions import too_early
 
 INTERRUPTIBLE = False  # it works on what the process's transactions share
 
@@ -94,11 +92,9 @@ class SessionNumbers:
         takes_long()
         if self._is_standby:
             raise unsupported(f"{function} on a standby", hint="Ask the cluster that it follows.")
-        if not wait_here(self._client.has_counter()):
-            raise too_early(function, SINCE)
 
     def newest(self) -> int:
-        """The number from which ages count during this transaction. It is 0 in a cluster of version 0.5."""
+        """The number from which ages count during this transaction."""
         transaction = self._transaction()
         if self._newest[0] != transaction.id:
             takes_long()
@@ -109,8 +105,6 @@ class SessionNumbers:
         if transaction.is_counted:
             return transaction.number
         timestamp = await transaction.read_timestamp()
-        if not await self._client.has_counter():
-            return 0
         try:
             return await self._client.ask(NEXT, timestamp)
         except DatabaseError as error:
@@ -123,8 +117,6 @@ class SessionNumbers:
     def xmins(self, table: Table, pairs: Sequence[tuple[bytes, bytes]], *, are_locked: bool) -> list[int]:
         """The xmin of stored rows that the statement has just read at its snapshot, or under their locks."""
         takes_long()
-        if not wait_here(self._client.has_counter()):
-            return [_digest(value) for _, value in each(pairs)]
         own = wait_here(_own_among(self._transaction(), [key for key, _ in pairs]))
         others = [key for key, _ in pairs if key not in own]
         numbers = wait_here(self._committed(table, others, are_locked=are_locked))
@@ -134,8 +126,6 @@ class SessionNumbers:
         """The xmin of a row that the statement writes or replaces."""
         takes_long()
         transaction, codec = self._transaction(), codec_of(table)
-        if not wait_here(self._client.has_counter()):
-            return _digest(value)
         if may_write(transaction, key, LockStrength.NO_KEY_UPDATE) and wait_here(_written(transaction, key)) != value:
             stored = wait_here(transaction.coordinator.read_latest(key))
             if stored is not None and codec.encode(codec.decode(stored)) == value:
@@ -187,7 +177,7 @@ class SessionNumbers:
 
 
 def _digest(value: bytes) -> int:
-    """The xmin in a cluster of version 0.5. It is odd, so it matches no current row after the upgrade."""
+    """The xmin of a row whose commit a stale reader cannot find. It is odd, so it matches no current row."""
     return crc32(value) | 1
 
 

@@ -43,15 +43,15 @@ BoundNode = tuple[Node, BindEnvironment]
 """A statement, and the environment in which it has been bound."""
 
 
-def printing_environment(reader: Reader, search_path: Sequence[str] = ()) -> BindEnvironment:
+def _printing_environment(reader: Reader, search_path: Sequence[str] = ()) -> BindEnvironment:
     """An environment in which a definition is bound to be printed. `search_path`: its own, if it has one."""
     path = search_path or reader.search_path
     return BindEnvironment(reader.catalog, path, reader.settings).for_definition(Meanings())
 
 
-def bound_query(reader: Reader, view: View, style: Style) -> tuple[Printer, Node]:
+def _bound_query(reader: Reader, view: View, style: Style) -> tuple[Printer, Node]:
     """The tree of a stored query, and its printer."""
-    env, node = printing_environment(reader, view.search_path), parsed(view.query, stored_definition(view.bindings))
+    env, node = _printing_environment(reader, view.search_path), parsed(view.query, stored_definition(view.bindings))
     scope = Scope(Shared(env))
     scope.shared.silent = 1
     bind_query(scope, node["SelectStmt"])
@@ -65,7 +65,7 @@ def view_text(reader: Reader, relation: View | Table, style: Style) -> str:
     view = relation.query if isinstance(relation, Table) else relation
     assert isinstance(view, View), "only these have a query"
     try:
-        p, node = bound_query(reader, view, style)
+        p, node = _bound_query(reader, view, style)
         names = [column.name for column in relation.columns if not column.hidden]
         return finished(query_text(p, node, names=names, rows=_SIDES)) + ";"
     except QueryError as error:
@@ -82,7 +82,7 @@ def _as_stored(reader: Reader, text: str, error: QueryError) -> str:
 def policy_text(reader: Reader, query: View, style: Style) -> str:
     """The condition of a policy, which is stored as the WHERE of a query over its table."""
     try:
-        p, node = bound_query(reader, query, style)
+        p, node = _bound_query(reader, query, style)
     except QueryError as error:
         return _as_stored(reader, deparse_expression(parse_query(query.query)["SelectStmt"]["whereClause"]), error)
     select = node["SelectStmt"]
@@ -105,7 +105,7 @@ def _scope_with_rows(
 
 def pretty_text(reader: Reader, table: Table, stored: str, *, of_trigger: bool = False) -> str:
     """Stored expressions over a table's columns, or over `old` and `new`, with as few parentheses as they need."""
-    env, rows = printing_environment(reader), _SIDES if of_trigger else (table.name,)
+    env, rows = _printing_environment(reader), _SIDES if of_trigger else (table.name,)
     scope, p = _scope_with_rows(env, table, rows), Printer(reader, env, Style(pretty=True), stored=True)
     scope.shared.silent, env.keep_conversions = 1, True  # so a cast of ARRAY[...] does not move to the elements
     p.in_domain = not table.id
@@ -146,16 +146,16 @@ def _rule_part(
     reader: Reader, relation: Table | View, rule: Rule, text: str, style: Style, *, is_condition: bool
 ) -> str:
     try:
-        return rule_part(reader, relation, rule, text, style, is_condition=is_condition)
+        return _printed_rule_part(reader, relation, rule, text, style, is_condition=is_condition)
     except QueryError as error:
         return " " * (not is_condition) + _as_stored(reader, text, error)
 
 
-def rule_part(
+def _printed_rule_part(
     reader: Reader, relation: Table | View, rule: Rule, text: str, style: Style, *, is_condition: bool
 ) -> str:
     """The condition or an action of a rule. It is bound inside a scope that has the rows `old` and `new`."""
-    env, definition = printing_environment(reader), stored_definition(rule.bindings)
+    env, definition = _printing_environment(reader), stored_definition(rule.bindings)
     node = parsed(f"SELECT {text}" if is_condition else text, definition)
     scope = _scope_with_rows(env, relation if isinstance(relation, Table) else relation.as_table(), _SIDES, definition)
     scope.depth = 0  # an action is a statement of its own
@@ -177,7 +177,7 @@ def body_text(reader: Reader, routine: Routine, bound: Callable[[BindEnvironment
     is_block = has_block(routine)
     texts = []
     try:
-        for node, env in bound(printing_environment(reader)):
+        for node, env in bound(_printing_environment(reader)):
             p = Printer(reader, env, Style(lines=is_block), definition_of(*node.values()), stored=False)
             p.routine, p.parameters, p.indent = routine.name, [parameter.name for parameter in inputs(routine)], 1
             if not is_block:

@@ -41,8 +41,6 @@ def _function_name(
     """The function's name, with its schema unless the bare name finds it for arguments of these types."""
     if is_constructor(row.oid, row.prorettype):
         return p.reader.type_name(row.prorettype)
-    if p.style.for_storage and row in pgdata.newer_procs_named(row.proname):  # a user's namesake would go first
-        return quote_qualified("pg_catalog", row.proname)
     found = resolve(p.reader_scope, (row.proname,), tuple(types), tuple(labels), expand=not variadic)
     if isinstance(found, FunctionCandidate) and found.row.oid == row.oid:
         return quote_identifier(row.proname)
@@ -238,8 +236,6 @@ def _xml(p: Printer, node: Node) -> Term:
     word, args = node["op"].removeprefix("IS_"), node.get("args", [])
     if word == "DOCUMENT":
         text = p.hidden(args[0]).text
-        if p.style.for_storage:  # PostgreSQL prints no brackets, even where the text needs them
-            return Term(f"({text} IS DOCUMENT)", Kind.CLOSED)
         return Term(f"({text}) IS DOCUMENT" if p.style.pretty else f"{text} IS DOCUMENT", Kind.CLOSED)
     if word == "XMLPARSE":
         keeps = args[1]["A_Const"]["boolval"].get("boolval")

@@ -78,9 +78,7 @@ def _unique(name: str, *taken: Container[str]) -> str:
 class RangeNames:
     """The names in force, query by query."""
 
-    def __init__(self, meanings: Meanings, *, keeps_namesakes: bool) -> None:
-        """`keeps_namesakes`: the columns of a subquery may share a name, which its whole row shows."""
-        self._keeps_namesakes = keeps_namesakes
+    def __init__(self, meanings: Meanings) -> None:
         self._meanings = meanings
         self.levels: list[Level] = []
         self.former_names: Container[str] = ()
@@ -180,8 +178,7 @@ class RangeNames:
             if not entry.columns[place]:
                 wanted = entry.given[place] or entry.own[place]
                 entry.columns[place] = _unique(wanted, taken, level.merged, entry.reserved)
-                if not (self._keeps_namesakes and entry.relation is None and known[place] and not entry.sides):
-                    taken.add(entry.columns[place])
+                taken.add(entry.columns[place])
 
     def entry_of(self, node: Node) -> Entry:
         """The entry of a node in FROM, without its wrapper."""

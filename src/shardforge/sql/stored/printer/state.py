@@ -8,26 +8,24 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
-from typing import Any, Final, NamedTuple, TypeAlias
+from dataclasses import replace
+from typing import Final, NamedTuple, TypeAlias
 
 from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import BindEnvironment, tree
 from shardforge.sql.bind.definitions import BY_PATH, Definition
 from shardforge.sql.bind.dispatch import bind
-from shardforge.sql.bind.expressions.coercion import REG_TYPES, Coercion, can_coerce, pathway
+from shardforge.sql.bind.expressions.coercion import Coercion, can_coerce, pathway
 from shardforge.sql.bind.expressions.constants import value_of
 from shardforge.sql.bind.expressions.rows import fields_of, known_fields
 from shardforge.sql.bind.scope import Node, Scope, Shared
-from shardforge.sql.catalog.collations import collatable, own_oid
+from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.object_names import collation_name
-from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.stored.printer.range_names import RangeNames
 from shardforge.sql.stored.printer.terms import Kind, Term
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import STORED_TEXT, StoredTextSettings
 from shardforge.sql.types.registry import output_function
 
 STEP: Final = 8
@@ -48,13 +46,6 @@ class Style(NamedTuple):
     """Whether clauses begin lines."""
     width: int = 0
     """The column after which a select list or FROM list goes on in the next line; negative: never."""
-    for_storage: bool = False
-    """Whether the text is stored for release 0.5.0 (`former`), and must not depend on the session's settings."""
-
-
-@dataclass(frozen=True, slots=True)
-class _StoredLabels(StoredTextSettings):
-    catalog: Any = None
 
 
 Handler: TypeAlias = Callable[["Printer", Node], Term]
@@ -92,7 +83,7 @@ class Printer:
         self.reader = reader
         self.style = style
         self.meanings = env.meanings
-        self.ranges = RangeNames(self.meanings, keeps_namesakes=style.for_storage)
+        self.ranges = RangeNames(self.meanings)
         self.writer_scope = Scope(Shared(replace(env, meanings=None)))
         """Resolves names as the definition does."""
         self.writer_scope.shared.silent = int(stored)
@@ -183,8 +174,6 @@ class Printer:
         bound = self.value(node)
         assert isinstance(bound, tree.Collated), "collations are applied when the whole statement is bound"
         name = collation_name(self.reader.catalog, bound.collation, self.reader.search_path)
-        if self.style.for_storage and own_oid(bound.collation):
-            name = quote_qualified("pg_catalog", bound.collation)
         return Term(self.enclosed(f"{self.operand(term, Kind.OPEN)} COLLATE {name}"), Kind.OPEN)
 
     def literal(self, constant: Node, made: tree.Expression) -> Term:
@@ -193,7 +182,7 @@ class Printer:
         if constant.get("isnull"):
             return Term(f"NULL::{self.reader.type_name(oid)}", Kind.CONSTANT, "NULL")
         if isinstance(made, tree.Const | tree.RowExpr) and oid != oids.UNKNOWN:
-            text = output_function(oid, self._formats(oid))(value_of(made))
+            text = output_function(oid, self.reader.settings)(value_of(made))
         else:
             text = constant["sval"].get("sval", "")
         if oid == oids.BOOL:
@@ -204,13 +193,6 @@ class Printer:
             label = "" if oid == oids.UNKNOWN else f"::{self.reader.type_name(oid)}"
             return Term(quoted(text) + label, Kind.CONSTANT, quoted(text))
         return Term(bare, Kind.CONSTANT, bare)
-
-    def _formats(self, oid: int) -> Any:
-        """The settings by which a constant is written. Stored text has ISO formats and oids, but labels."""
-        settings: Any = self.reader.settings
-        if not self.style.for_storage:
-            return settings
-        return STORED_TEXT if oid in REG_TYPES and oid != oids.REGROLE else _StoredLabels(catalog=settings.catalog)
 
     # ---- parentheses -----------------------------------------------------------------------------
 
