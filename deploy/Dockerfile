@@ -21,7 +21,6 @@ COPY --from=build /opt/shardforge /opt/shardforge
 ENV PATH=/opt/shardforge/bin:$PATH \
     SHARDFORGE_CLUSTER_BIND_ADDRESS=0.0.0.0:5432 \
     SHARDFORGE_CLUSTER_DATA_DIRECTORY=/var/lib/shardforge/data \
-    SHARDFORGE_MONITORING_LOG_MAX_SIZE=64MB \
     SHARDFORGE_MONITORING_METRICS_PORT=8432
 USER 10001
 VOLUME /var/lib/shardforge

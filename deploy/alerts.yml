@@ -89,6 +89,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Many logins to {{ $labels.job }} fail. error.log has their addresses."
+      - alert: ShardForgeAuditLogFails
+        expr: shardforge_log_file_failing{file="audit.log"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its audit log. shardforge cluster status --jobs shows why."
+      - alert: ShardForgeAuditLogNearlyFull
+        expr: shardforge_audit_log_bytes / (shardforge_audit_log_max_bytes > 0) > 0.75
+        labels: {severity: warning}
+        annotations:
+          summary: "Move audit.log of {{ $labels.instance }} away. At monitoring.audit_max_size, audited statements fail."
+      - alert: ShardForgeLogLosesLines
+        expr: >-
+          shardforge_log_file_failing{file!="audit.log"} == 1
+          or increase(shardforge_log_lines_dropped_total[15m]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write {{ $labels.file }}, or has dropped lines of it."
   # Only the controller has these metrics. The rules drop its instance, so that an alert outlasts a change of controller.
   - name: shardforge-backups
     rules:

@@ -81,6 +81,28 @@ def sync_each(blocking: Blocking, sync: Callable[[int], None], descriptors: Sequ
     gather(*map(one, descriptors)).add_done_callback(ended)
 
 
+class AuditFile(Protocol):
+    """The file of the audit log. No call blocks."""
+
+    @property
+    def problem(self) -> str:
+        """Why lines are not being written; empty while they are."""
+        ...
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the queue has reached its bound, so that whoever can wait should `flush` first."""
+        ...
+
+    def append(self, line: str) -> bool:
+        """Queue a line; False if it is dropped, because the file fails and the queue is full."""
+        ...
+
+    async def flush(self) -> str:
+        """Wait until the queued lines are written, or probe the file if there are none; the problem, if any."""
+        ...
+
+
 class MachineMemory(NamedTuple):
     """Memory that the processes of one machine share: a page for each, which only that process writes.
 

@@ -1,20 +1,22 @@
 """system.log, query.log and error.log: one JSON object a line, by structlog over logging.
 
-audit.log gets its lines as they are, and exists from the first of them on.
 system.log also goes to standard error in a form for people. The level can be changed while running.
+A handler only formats and queues its lines. A `LogWriter` writes them.
 """
 
 from __future__ import annotations
 
 import logging
 import sys
-from logging.handlers import WatchedFileHandler
 from pathlib import Path
 
 import structlog
 
+from shardforge.adapters.log_sinks import RotatingSink
+from shardforge.adapters.log_writer import LogWriter
+from shardforge.adapters.standard_streams import QueuedStream
+
 ROOT = "shardforge"
-AUDIT = "shardforge.audit"
 _EARLY = "early"
 FILES = {"shardforge.query": "query.log", "shardforge.error": "error.log"}
 _CHAIN: list[structlog.typing.Processor] = [
@@ -25,70 +27,42 @@ _CHAIN: list[structlog.typing.Processor] = [
 ]
 
 
-class _BoundedFile(WatchedFileHandler):
-    """A file that gets the ending `.1` when it has `max_bytes`, unless that is 0. Others may move it away too."""
+class _Queued(logging.Handler):
+    """Hands the lines to a writer."""
 
-    def __init__(self, path: Path, max_bytes: int, *, delay: bool = False) -> None:
-        super().__init__(path, encoding="utf-8", delay=delay)
-        self._path = path
-        self._max_bytes = max_bytes
+    def __init__(self, writer: LogWriter, formatter: logging.Formatter) -> None:
+        super().__init__()
+        self.writer = writer
+        self.setFormatter(formatter)
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            if self._max_bytes and self._path.exists() and self._path.stat().st_size >= self._max_bytes:
-                self._path.replace(f"{self._path}.1")
-            super().emit(record)
-        except OSError:  # a log must not fail the work that it tells of
+            self.writer.put(f"{self.format(record)}\n".encode(errors="backslashreplace"))
+        except Exception:  # noqa: BLE001 - a log must not fail the work that it reports
             self.handleError(record)
 
 
-def _handler(path: Path, max_bytes: int) -> logging.Handler:
-    handler = _BoundedFile(path, max_bytes)
-    handler.setFormatter(
-        structlog.stdlib.ProcessorFormatter(
-            foreign_pre_chain=_CHAIN,
-            processors=[
-                structlog.stdlib.ProcessorFormatter.remove_processors_meta,
-                structlog.processors.JSONRenderer(ensure_ascii=False),
-            ],
-        )
-    )
-    return handler
+def _file(path: Path, max_bytes: int) -> _Queued:
+    writer = LogWriter(path.name, RotatingSink(path, max_bytes))
+    writer.put(b"")  # the file exists from the start
+    processors: list[structlog.typing.Processor] = [
+        structlog.stdlib.ProcessorFormatter.remove_processors_meta,
+        structlog.processors.JSONRenderer(ensure_ascii=False),
+    ]
+    return _Queued(writer, structlog.stdlib.ProcessorFormatter(foreign_pre_chain=_CHAIN, processors=processors))
 
 
-def console(name: str = "") -> logging.Handler:
-    """For standard error. `name` stands before each line: of one of several processes."""
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(logging.Formatter(f"%(asctime)s %(levelname)s {name}%(message)s"))
-    return handler
+def console(prefix: str = "") -> _Queued:
+    """A handler for standard error. `prefix` stands before each line, and names one of several processes."""
+    stream = sys.stderr if isinstance(sys.stderr, QueuedStream) else QueuedStream("stderr", sys.stderr)
+    return _Queued(stream.writer, logging.Formatter(f"%(asctime)s %(levelname)s {prefix}%(message)s"))
 
 
 def speak_early() -> None:
-    """Write to standard error until `open_logs`: a node may wait for its cluster before it has a folder."""
+    """Write to standard error until there are `LogFiles`: a node may wait for its cluster before it has a folder."""
     handler = console()
     handler.name = _EARLY
     logging.getLogger(ROOT).addHandler(handler)
-
-
-def open_logs(folder: Path, level: str, name: str = "", max_bytes: int = 0) -> list[logging.Handler]:
-    """Start writing the logs into `folder`; the handlers are for `close_logs`. `name`: see `console`."""
-    root = logging.getLogger(ROOT)
-    root.propagate = False
-    root.handlers = [handler for handler in root.handlers if handler.name != _EARLY]
-    handlers = [_handler(folder / "system.log", max_bytes), console(name)]
-    for handler in handlers:
-        root.addHandler(handler)
-    files = {name: _handler(folder / file, max_bytes) for name, file in FILES.items()}
-    # With a bound, a user could push the lines about one statement out by running many others.
-    files[AUDIT] = _BoundedFile(folder / "audit.log", 0, delay=True)
-    for name, handler in files.items():
-        logger = logging.getLogger(name)
-        logger.propagate = False
-        logger.setLevel(logging.INFO)
-        logger.addHandler(handler)
-        handlers.append(handler)
-    set_level(level)
-    return handlers
 
 
 def set_level(level: str) -> None:
@@ -96,11 +70,26 @@ def set_level(level: str) -> None:
     logging.getLogger(ROOT).setLevel(level.upper())
 
 
-def close_logs(handlers: list[logging.Handler]) -> None:
-    """Flush and close."""
-    for name in (ROOT, AUDIT, *FILES):
-        logger = logging.getLogger(name)
-        for handler in handlers:
+class LogFiles:
+    """Writes the logs into a folder until it is closed."""
+
+    def __init__(self, folder: Path, level: str, prefix: str, max_bytes: int) -> None:
+        """`prefix`: see `console`."""
+        root = logging.getLogger(ROOT)
+        root.handlers = [handler for handler in root.handlers if handler.name != _EARLY]
+        files = {ROOT: "system.log", **FILES}
+        self._handlers = [(logging.getLogger(name), _file(folder / file, max_bytes)) for name, file in files.items()]
+        self._handlers.append((root, console(prefix)))
+        for logger, handler in self._handlers:
+            logger.propagate = False
+            logger.setLevel(logging.INFO)
+            logger.addHandler(handler)
+        set_level(level)
+        self.writers = [handler.writer for _, handler in self._handlers]
+
+    def close(self) -> None:
+        """Write the last lines, unless that takes long, and close the files."""
+        for logger, handler in self._handlers:
             logger.removeHandler(handler)
-    for handler in handlers:
-        handler.close()
+            if handler.writer is not getattr(sys.stderr, "writer", None):  # a server's stream outlives its node
+                handler.writer.close()

@@ -3,8 +3,8 @@
 It opens the sockets that they listen at, forks them, links them to the first one, and starts again what ends. It runs
 no SQL and holds no data. Clients that connect while the first process starts again wait in its socket's queue.
 
-A fork has all modules loaded, so a process is there again in a fraction of a second. For that the parent has one thread
-and no event loop.
+A fork has all modules loaded, so a process is there again in a fraction of a second. For that the parent has no event
+loop, and no threads but those that write its messages and read its configuration. They reset themselves in a fork.
 
 Every folder of a further process is started, also beyond N: it may hold the only replica of a shard. Such a process
 gets no clients, gives its replicas away, and leaves.
@@ -19,17 +19,17 @@ import os
 import select
 import signal
 import socket
-import sys
 import time
 import traceback
 from collections.abc import Callable, Sequence
 from math import inf
 from pathlib import Path
 
+from shardforge.adapters.log_writer import drain_all
 from shardforge.adapters.logs import console
 from shardforge.cli.output import EXIT_SUPERSEDED
 from shardforge.cli.process import DRAIN, EXIT_LEFT, EXITED, LINGER, LINK, MESSAGE, READY, run_process
-from shardforge.cli.serve import Launch
+from shardforge.cli.serve import CONFIGURATION, Launch
 from shardforge.cluster.processes import Restarts, advertised, divided, settings_of
 from shardforge.config import Config, join_address, split_address
 from shardforge.config.live import reloaded
@@ -41,6 +41,7 @@ from shardforge.server.siblings import Siblings
 from shardforge.storage.damage import DamageError
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.process_folders import further_folders
+from shardforge.storage.side_files import read_side_file_now
 
 PORTS_MAX = 100
 """This many ports are tried for a further process."""
@@ -126,7 +127,7 @@ class Process:
         except BaseException:  # noqa: BLE001  # the parent's frames are below
             traceback.print_exc()
         finally:
-            sys.stdout.flush()
+            drain_all()
             os._exit(code)
 
     def ended(self) -> int:
@@ -230,7 +231,7 @@ class Machine:
         """Each process reads its configuration again, and one that is started again later begins with the new one."""
         self._reloads = False
         with contextlib.suppress(DatabaseError):  # the processes say what is wrong
-            read = self._launch.read_config()
+            read = read_side_file_now(CONFIGURATION, self._launch.read_config)
             for process in self._all:
                 process.config = reloaded(process.config, read)
         for process in self._all:

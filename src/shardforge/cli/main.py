@@ -87,12 +87,15 @@ def start(
         ("cluster", "processes"): processes,
     }
     source = partial(load, config, os.environ, {name: value for name, value in flags.items() if value is not None})
-    try:
-        settings = source()
-        if _serve(settings, source) and settings.cluster.rejoin:
-            _clear(Path(settings.cluster.data_directory))
-    except DatabaseError as error:
-        fail(error)
+    from shardforge.adapters.standard_streams import queued_standard_streams  # other commands need none of it
+
+    with queued_standard_streams():
+        try:
+            settings = source()
+            if _serve(settings, source) and settings.cluster.rejoin:
+                _clear(Path(settings.cluster.data_directory))
+        except DatabaseError as error:
+            fail(error)
 
 
 def _clear(path: Path) -> None:

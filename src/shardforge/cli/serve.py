@@ -36,7 +36,10 @@ from shardforge.scheduler.yielding import yield_now
 from shardforge.server.server import Server
 from shardforge.server.siblings import Siblings
 from shardforge.sql.functions.registry import load_in_steps
+from shardforge.storage.side_files import read_side_file
 from shardforge.telemetry.counters import COMPILED
+
+CONFIGURATION = "the configuration"
 
 log = logging.getLogger("shardforge.node")
 
@@ -53,7 +56,7 @@ class Launch(NamedTuple):
         """The environment of a server whose `sockets` listen already. `hands_on`: it gives clients to its siblings."""
         return Environment(
             clock=SystemClock(time_ns),
-            read_config=self.read_config,
+            read_config=partial(read_side_file, CONFIGURATION, self.read_config),
             siblings=siblings,
             listen=partial(Server.listen, sockets=sockets, holds_clients=hands_on),
             listening_since=self.listening_since,
@@ -95,7 +98,7 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stopping.set)
-    loop.add_signal_handler(signal.SIGHUP, lambda: node.live.read_again())
+    loop.add_signal_handler(signal.SIGHUP, lambda: tasks.spawn(node.live.read_again(), name="reload"))
     stopped = tasks.spawn(stopping.wait(), name="signals")
     starting = asyncio.create_task(node.start(), name="start")  # noqa: TID251
     await asyncio.wait({starting, stopped}, return_when=asyncio.FIRST_COMPLETED)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from enum import StrEnum
@@ -23,13 +23,17 @@ class ClusterRole(StrEnum):
     DEMOTED = "demoted"
 
 
+async def _nothing_to_read() -> bool:
+    return False
+
+
 class LiveConfig:
     """`now` is replaced by each change, and listeners are told."""
 
     def __init__(self, config: Config) -> None:
         self.now = config
         self.changes = 0
-        self.read_again: Callable[[], bool] = lambda: False
+        self.read_again: Callable[[], Awaitable[bool]] = _nothing_to_read
         """Does what SIGHUP does, and says whether it has worked. The node sets it."""
         self.altered: Mapping[str, str] = {}
         """The settings of ALTER SYSTEM that count here: keys as "section.key", and defaults of sessions."""

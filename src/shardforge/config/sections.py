@@ -483,10 +483,20 @@ class MonitoringConfig:
         SYSTEM,
     )
     log_max_size: int = key(
-        0,
+        64 * MIB,
         values.size_or_none(MIB),
         'a size like "64MB", 1MB or more, or 0',
-        "Each log begins anew at this size, and one older file of it is kept. 0: logs grow without a bound.",
+        "Each log but audit.log is rotated at this size, and one older file of it is kept. 0: no rotation.",
+    )
+    audit_max_size: int = key(
+        4096 * MIB,
+        values.size_or_none(MIB),
+        'a size like "4GB", 1MB or more, or 0',
+        "At this size audit.log counts as unwritable, until you move it away. 0: it grows without a bound.",
+        SYSTEM,
+    )
+    audit_required: bool = key(
+        True, values.flag, "true or false", "Whether audited statements fail while audit.log cannot be written.", SYSTEM
     )
     log_statement: str = key(
         "none",

@@ -51,7 +51,7 @@ class Environment:
     open_threads: Callable[[], Threads] = ThreadBlocking
     workers: Launcher | None = None
     """Starts the workers for bulk work. None: they are processes, or work in place under the memory engine."""
-    read_config: Callable[[], Config] | None = None
+    read_config: Callable[[], Awaitable[Config]] | None = None
     """Reads the configuration again. None: a program has given it, and it stays."""
     siblings: Siblings | None = None
     """The processes of this machine, if a parent runs them all."""

@@ -13,10 +13,10 @@ from pathlib import Path
 from shardforge.adapters import logs
 from shardforge.config import ColumnsConfig
 from shardforge.config.live import LiveConfig
-from shardforge.config.loading import first_password
 from shardforge.config.memory import apportioned, plan_copies_max, plans_max
 from shardforge.ids import NodeId
 from shardforge.node.environment import Environment
+from shardforge.node.reloading import read_first_password
 from shardforge.node.standby import replayed_us
 from shardforge.node.unreadable import unreadable_job
 from shardforge.scheduler.budget import Budget
@@ -160,7 +160,7 @@ class Incarnation:
         """No client may come in before the rules and the first password hold."""
         await read_settings(self.instance)
         role, security = self.instance.catalog.role_named(SUPERUSER), self.instance.config.security
-        if role is not None and role.verifier is None and (password := first_password(security)):
+        if role is not None and role.verifier is None and (password := await read_first_password(security)):
             session = Session(self.instance, user=SUPERUSER, database=self.instance.catalog.open_database())
             session.serve_upkeep()
             try:

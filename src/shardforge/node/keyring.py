@@ -17,6 +17,7 @@ from shardforge.ids import NodeId
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Calls, Method, pack, unpack
 from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.storage.side_files import read_side_file
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 from shardforge.txn.internal import transact
 
@@ -26,6 +27,13 @@ ROUND_SECONDS: Final = 0.5
 SECRET_LETTERS_MIN: Final = 16
 
 log = logging.getLogger("shardforge.cluster")
+
+
+async def read_configured_key(security: SecurityConfig) -> ClusterKey:
+    """`configured_key`, with its file read on a thread. Raises StorageError."""
+    if not security.cluster_key_file:
+        return ClusterKey()
+    return await read_side_file("security.cluster_key_file", lambda: configured_key(security))
 
 
 def configured_key(security: SecurityConfig) -> ClusterKey:

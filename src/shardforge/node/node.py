@@ -14,7 +14,6 @@ from shardforge import __version__
 from shardforge.adapters.recursion import allow_nested_routines
 from shardforge.config import Config, ConfigError
 from shardforge.config.live import LiveConfig
-from shardforge.config.loading import first_password
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId
 from shardforge.node.admin import Operations
@@ -22,6 +21,7 @@ from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.environment import Environment
 from shardforge.node.lifecycle import Lifecycle
+from shardforge.node.logs import NodeLogs
 from shardforge.node.membership.arrival import Arrival
 from shardforge.node.membership.identity import Founding, LocalIdentity
 from shardforge.node.membership.own_address import OwnAddress
@@ -30,7 +30,7 @@ from shardforge.node.metrics import MetricValues
 from shardforge.node.monitoring import Monitoring
 from shardforge.node.parts import Parts
 from shardforge.node.public import cluster_of
-from shardforge.node.reloading import Reloader
+from shardforge.node.reloading import Reloader, read_first_password
 from shardforge.scheduler.jobs import Runner
 from shardforge.server.authentication import is_trusted, origin_of
 from shardforge.server.grpc.gateway import Gateway
@@ -77,7 +77,9 @@ class Node:
         self.sessions = Sessions(self.live, self.telemetry, self.clock, environment.siblings)
         self.parts: Parts | None = None
         """None until the node knows its id, and after it has stopped."""
-        self._local = LocalIdentity(config, environment, seeds or config.cluster.seeds, founding or Founding(), machine)
+        self._logs = NodeLogs(self.live, self.sessions.audit.log, self.clock, self.jobs)
+        seeds = seeds or config.cluster.seeds
+        self._local = LocalIdentity(config, environment, seeds, founding or Founding(), machine, self._logs)
         self._address = OwnAddress(config.cluster, machine)
         self._monitoring = Monitoring(self, environment.siblings)
         self._is_open = False
@@ -86,7 +88,7 @@ class Node:
 
     async def start(self) -> None:
         """Bring the node up. Raises DatabaseError, with everything released, when it cannot."""
-        self._open()
+        await self._open()
         try:
             await self._start()
         except BaseException:
@@ -94,14 +96,15 @@ class Node:
             await self._release()
             raise
 
-    def _open(self) -> None:
+    async def _open(self) -> None:
         """Check the configuration, and make what the node needs before it has an id."""
         config, environment = self.config, self.environment
         allow_nested_routines()
-        first_password(config.security)  # a file that cannot be read is reported at once
+        await read_first_password(config.security)  # a file that cannot be read is reported at once
         if libc_order(config.sql.initial_locale or "C") is None:
             raise ConfigError(f"sql.initial_locale {config.sql.initial_locale}: expected a locale such as en_US.UTF-8")
         self._reloader = reloader = Reloader(self.live, environment.read_config, self._address, self.clock, self.jobs)
+        await reloader.open()
         self._threads = environment.open_threads()
         self.network = network = environment.open_network(NodeId(0), "", environment.random)
         network.own_address, network.trusts = self._address, self._trusts
@@ -224,7 +227,8 @@ class Node:
         """Metrics for monitoring. To be called on the event loop."""
         if self.parts is None:
             return {}
-        return {**self.parts.metrics(), **self._reloader.metrics(), "ready": int(self.sessions.ready)}
+        own = {**self._reloader.metrics(), **self._logs.metrics(), "ready": int(self.sessions.ready)}
+        return {**self.parts.metrics(), **own}
 
     async def dismissed(self) -> None:
         """Return when this node has left the cluster, and is to stop. Raises SupersededError, and it is to stop too."""
@@ -273,6 +277,7 @@ class Node:
     async def _release(self) -> None:
         await self._monitoring.stop()
         await self._reloader.stop()
+        await self._logs.stop()
         if self.parts is not None:
             await self.parts.stop()
         self.parts, self._is_open = None, False

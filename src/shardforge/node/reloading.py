@@ -2,31 +2,36 @@
 
 It also reads its certificates alone when their files have changed, as when Kubernetes swaps the links of a Secret.
 Invariant: it takes all that it has read, or nothing. Connections that are open keep their certificates.
+All files are read on threads, because their mount may hang.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from shardforge.adapters import logs
 from shardforge.config import Config, ConfigError, SecurityConfig, split_address
 from shardforge.config.live import LiveConfig, awaiting_restart
+from shardforge.config.loading import first_password
 from shardforge.config.values import is_wildcard
 from shardforge.errors import DatabaseError
 from shardforge.ports import Clock
 from shardforge.scheduler.jobs import Job, Lifetime, Runner
 from shardforge.scheduler.waiting import Tasks
 from shardforge.server.tls import Certificates, read_certificates
+from shardforge.storage.side_files import read_side_file
 from shardforge.telemetry.counters import Labelled
 
 WARNING_TIME: Final = timedelta(days=30)
 WATCH_SECONDS: Final = 2.0
 """Files are read when they have stayed the same for so long, because they may be written one after the other."""
+_CERTIFICATES: Final = "the certificates"
 
 Stamps = list[tuple[int, int, int] | None]
 
@@ -39,29 +44,53 @@ class Reloader:
     def __init__(
         self,
         live: LiveConfig,
-        source: Callable[[], Config] | None,
+        source: Callable[[], Awaitable[Config]] | None,
         address: Callable[[], str],
         clock: Clock,
         jobs: Runner,
     ) -> None:
-        """`source` reads the configuration; None: a program has given it. Raises DatabaseError."""
-        config = live.now
-        self._taken = self._seen = _stamps(config.security)
+        """`source` reads the configuration; None: a program has given it."""
+        self.certificates = Certificates()
+        self.users: list[Callable[[Certificates], None]] = []
+        self.failures = 0
+        self._taken: Stamps = []
+        self._seen: Stamps = []
         self._refused: Stamps = []
+        self._reading: list[Stamps] = []
+        """The files that threads are reading, perhaps for ever."""
+        self._turn = asyncio.Lock()
+        """A slow read must not replace the result of a later one."""
         self._jobs = jobs
         self._tasks = Tasks()
         self._watching: asyncio.Task[None] | None = None
-        self.certificates = read_certificates(config.security)
-        self.users: list[Callable[[Certificates], None]] = []
-        self.failures = 0
         self._live = live
-        self._source = source or (lambda: config)
-        self._started = self._source()
+        self._source = source
+        self._given = self._started = live.now
         self._address = address
         self._clock = clock
-        self._level = config.monitoring.log_level
-        live.read_again = self.reload
-        live.listeners.append(self._apply_level)
+        self._level = live.now.monitoring.log_level
+
+    async def open(self) -> None:
+        """Read the certificates, and follow reloads from now on. Raises DatabaseError."""
+        security = self._live.now.security
+        self._taken = self._seen = await _stamps(security)
+        self.certificates = await self._read_certificates(security, self._taken)
+        self._started = await self._read_config()
+        self._live.read_again = self.reload
+        self._live.listeners.append(self._apply_level)
+
+    async def _read_config(self) -> Config:
+        return self._given if self._source is None else await self._source()
+
+    async def _read_certificates(self, security: SecurityConfig, stamps: Stamps) -> Certificates:
+        def read() -> Certificates:
+            self._reading.append(stamps)
+            try:
+                return read_certificates(security)
+            finally:
+                self._reading.remove(stamps)
+
+        return await read_side_file(_CERTIFICATES, read) if security.tls_certificate else Certificates()
 
     def _apply_level(self) -> None:
         level = self._live.now.monitoring.log_level
@@ -85,11 +114,16 @@ class Reloader:
             if end < soon:
                 log.warning("security.%s expires on %s UTC", key, f"{end:%Y-%m-%d %H:%M}")
 
-    def reload(self) -> bool:
+    async def reload(self) -> bool:
         """Read everything again; whether it counts now."""
+        async with self._turn:
+            return await self._reload()
+
+    async def _reload(self) -> bool:
         try:
-            read = self._source()
-            stamps, certificates = _stamps(read.security), self._usable(read.security)
+            read = await self._read_config()
+            stamps = await _stamps(read.security)
+            certificates = await self._usable(read.security, stamps)
             may_switch = read.security.mixed_tls or self._live.now.security.mixed_tls
             if bool(certificates.peers) != bool(self.certificates.peers) and not may_switch:
                 raise ConfigError("TLS between nodes is switched on or off only by way of security.mixed_tls")
@@ -106,9 +140,9 @@ class Reloader:
         self.check()
         return True
 
-    def _usable(self, security: SecurityConfig) -> Certificates:
+    async def _usable(self, security: SecurityConfig, stamps: Stamps) -> Certificates:
         """The certificates in the files, unless they are worse than those in use. Raises DatabaseError."""
-        certificates = read_certificates(security)
+        certificates = await self._read_certificates(security, stamps)
         problem = self._problem(certificates)
         if problem and not self._problem(self.certificates):
             raise ConfigError(problem)
@@ -127,19 +161,22 @@ class Reloader:
 
     async def look(self) -> None:
         """Take certificates that have changed. Refused ones are tried again, because they may not be valid yet."""
-        security = self._live.now.security
-        before, stamps = self._seen, _stamps(security)
+        async with self._turn:
+            await self._take_changed(self._live.now.security)
+
+    async def _take_changed(self, security: SecurityConfig) -> None:
+        before, stamps = self._seen, await _stamps(security)
         self._seen = stamps
-        if stamps == self._taken or stamps != before:
+        if stamps == self._taken or stamps != before or stamps in self._reading:
             return
         try:
-            certificates = self._usable(security)
+            certificates = await self._usable(security, stamps)
         except DatabaseError as error:
             if stamps != self._refused:
                 self._refused, self.failures = stamps, self.failures + 1
                 log.error("the certificates stay as they were: %s", error.message)
             return
-        if stamps == _stamps(security):
+        if stamps == await _stamps(security):
             self._take(certificates, stamps)
             log.info("the certificates have changed, and were read again")
             self.check()
@@ -156,10 +193,17 @@ class Reloader:
         return {"certificate_expiry_seconds": Labelled(("key",), ends), "reloads_failed_total": self.failures}
 
 
-def _stamps(security: SecurityConfig) -> Stamps:
+async def read_first_password(security: SecurityConfig) -> str:
+    """`first_password`, with its file read on a thread. Raises DatabaseError."""
+    read = partial(first_password, security)
+    return await read_side_file("security.password_file", read) if security.password_file else read()
+
+
+async def _stamps(security: SecurityConfig) -> Stamps:
     """Values that change with the files. Symbolic links are followed."""
     files = security.tls_certificate, security.tls_key, security.tls_ca, security.tls_client_ca
-    return [_stamp(Path(file)) for file in files if file]
+    paths = [Path(file) for file in files if file]
+    return await read_side_file(_CERTIFICATES, lambda: [_stamp(path) for path in paths]) if paths else []
 
 
 def _stamp(file: Path) -> tuple[int, int, int] | None:

@@ -73,6 +73,8 @@ class Job:
     """For a job that cannot safely repeat: called after a bug, or after any error of a job without a trigger."""
     subject: int = 0
     """Distinguishes jobs of one name, such as by their shard."""
+    is_urgent: bool = False
+    """Whether its first failure degrades the cluster already. Only the start and the end of a streak are logged."""
 
 
 class _Streak(NamedTuple):
@@ -83,10 +85,11 @@ class _Streak(NamedTuple):
     pause: float
     lasted: float
     """The length of the round that has failed last. The next one may take twice as long to fail."""
+    is_urgent: bool = False
 
     def is_failing(self, now: float) -> bool:
         due = self.last + self.pause + 2 * self.lasted
-        return self.last - self.first >= FAILING_SECONDS and now < due + RECOVERY_SECONDS
+        return (self.is_urgent or self.last - self.first >= FAILING_SECONDS) and now < due + RECOVERY_SECONDS
 
 
 class Runner:
@@ -137,7 +140,8 @@ class Runner:
                     return  # the streak stays, so the successor backs off
             else:
                 status.succeeded_us, trigger = self._clock.wall_us(), job.trigger
-                self._streaks.pop(key, None)
+                if self._streaks.pop(key, None) and job.is_urgent:
+                    log.warning('the job "%s" has recovered', job.name)
                 if trigger is None:
                     return
         self._streaks.pop(key, None)
@@ -146,11 +150,13 @@ class Runner:
     def _note_failure(self, job: Job, error: BaseException) -> None:
         self._forget_old_failures()
         now, status, (shortest, longest) = self._now(), self._statuses[job.name], job.backoff
-        first, last, pause, _ = self._streaks.get((job.name, job.subject), _Streak(now, now, 0.0, 0.0))
+        key = job.name, job.subject
+        is_due = key not in self._streaks if job.is_urgent else now - self._logged_at.get(job.name, -inf) >= LOG_SECONDS
+        first, last, pause, *_ = self._streaks.get(key, _Streak(now, now, 0.0, 0.0))
         lasted = max(0.0, now - last - pause)
-        self._streaks[job.name, job.subject] = _Streak(first, now, min(max(2 * pause, shortest), longest), lasted)
+        self._streaks[key] = _Streak(first, now, min(max(2 * pause, shortest), longest), lasted, job.is_urgent)
         level, text = _described(error)
-        if text != status.error or now - self._logged_at.get(job.name, -inf) >= LOG_SECONDS:
+        if text != status.error or is_due:
             self._logged_at[job.name] = now
             level = level if now - first < FAILING_SECONDS else max(level, logging.WARNING)
             log.log(

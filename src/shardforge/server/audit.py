@@ -10,20 +10,23 @@ from shardforge.errors import DatabaseError
 from shardforge.ports import Clock
 from shardforge.sql.catalog.roles import session_defaults
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.session.audit.lines import sqlstate_of, write_line
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import Origin, Process
 from shardforge.sql.session.settings.audit_policy import DEFAULTS, policy_of
 from shardforge.sql.session.settings.parameters import usable
+from shardforge.sql.session.shared.audit_log import AuditLog, sqlstate_of
 
 NAME_MAX: Final = 200
 """A client that has proved nothing must not fill the disk with the names that it gives."""
+_NEVER_REFUSED: Final = frozenset({"who", "status", "stop.may", "stop.check"})
+"""With these commands an operator finds a node whose audit log fails, and stops it."""
 
 
 class AccessAudit:
-    """Logs the logins and the operators' commands of one node."""
+    """Logs the logins and the operators' commands of one node. A login does not wait for its line."""
 
     def __init__(self, live: LiveConfig, clock: Clock, instances: Callable[[], list[Instance]]) -> None:
+        self.log = AuditLog(lambda: live.now.monitoring.audit_required)
         self._live = live
         self._clock = clock
         self._instances = instances
@@ -59,15 +62,20 @@ class AccessAudit:
         details: Mapping[str, object],
         work: Callable[[], Awaitable[bytes]],
     ) -> bytes:
-        """Carry out an operator's command, between a line for its start and one for its end."""
+        """Carry out an operator's command, between a line for its start and one for its end. Raises: 53000."""
 
         def write(**outcome: str) -> None:
             self._write("OPERATION", command[:NAME_MAX], origin, user, {"details": details, **outcome})
 
         was_on = self._is_on_anywhere()
+        needs_line = was_on and command not in _NEVER_REFUSED
+        if needs_line:
+            await self.log.admit()
         if was_on:
             write(outcome="started")
         try:
+            if needs_line:
+                await self.log.confirm()
             answer = await work()
         except BaseException as error:
             if was_on:
@@ -99,4 +107,4 @@ class AccessAudit:
     def _write(self, audit_class: str, command: str, origin: Origin, user: str, more: Mapping[str, object]) -> None:
         what = {"audit_type": "SERVER", "class": audit_class, "command": command}
         who = {"user": user[:NAME_MAX], "client": origin.host, "port": origin.port}
-        write_line(self._clock.wall_us(), {**what, **who, **more})
+        self.log.append(self._clock.wall_us(), {**what, **who, **more})

@@ -157,6 +157,7 @@ class Sessions:
         self.refusal, self.sickness = refusal, sickness
 
     def _attach(self, instance: Instance) -> None:
+        instance.audit_log = self.audit.log
         instance.interrupt_session = self.interrupt_session
         instance.watch_lock_waits = self._lock_waits.watch
         instance.neighbours = lambda: self.instances

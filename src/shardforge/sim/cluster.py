@@ -214,13 +214,14 @@ class SimNode:
     def _make_node(self) -> None:
         founding = self._founding._replace(cluster_id=self._world.cluster_id)
         machine = founding.machines.get(self.id)
-        self.node = Node(
-            self._read_config(), self._environment(), seeds=self._seeds, founding=founding, machine=machine
-        )
+        self.node = Node(self._config_now(), self._environment(), seeds=self._seeds, founding=founding, machine=machine)
         """The present process, or the last one."""
         self.sessions = SimSessions(self.node.sessions)
 
-    def _read_config(self) -> Config:
+    async def _read_config(self) -> Config:
+        return self._config_now()
+
+    def _config_now(self) -> Config:
         cluster, path = self.config.cluster, str(self.disk.directory.path)
         observer = cluster.observer or self.id in self._founding.observers
         return replace(

@@ -14,6 +14,7 @@ A replica has one `Engine` and one log, and calls both synchronously. `mvcc` lay
     sst/        RocksDB's sorted files, read and written in bulk
     wal/        one shard's Raft log: segments of checksummed records
     layout      the data directory: names, identity files, the lock
+    side_files  reads files outside the data directory, on threads that may hang
     spill       files without a name, for what does not fit into memory
 
 Invariants: an engine never logs. After a crash it holds an earlier state at a known applied index, and the entries

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import logging
 from pathlib import Path
 
 import pytest
 
-from shardforge.adapters import logs
 from shardforge.adapters.clock import SystemClock
 from shardforge.cli.signing import new_authority, signed
 from shardforge.config import ConfigError, load
@@ -26,6 +24,7 @@ async def test_a_swapped_secret_is_taken_and_a_bad_one_keeps_the_old_certificate
     swap_secret(tmp_path, *first, authority[0])
     live = LiveConfig(load(None, {"SHARDFORGE_SECURITY_CERTS": str(tmp_path)}))
     reloader, taken = Reloader(live, None, lambda: "127.0.0.1:5432", SystemClock(), Runner(SystemClock())), []
+    await reloader.open()
     reloader.users.append(taken.append)
     old = reloader.certificates
     foreign = signed(*new_authority("other", 100), "node", ["127.0.0.1"], 50)
@@ -48,16 +47,6 @@ def test_a_folder_with_both_kinds_of_names_keeps_its_meaning(tmp_path: Path):
     for name in ("node.crt", "tls.crt"):
         (tmp_path / name).touch()
     assert load(None, {"SHARDFORGE_SECURITY_CERTS": str(tmp_path)}).security.tls_key == str(tmp_path / "node.key")
-
-
-def test_a_log_keeps_its_newest_lines_in_two_bounded_files(tmp_path: Path):
-    handler = logs._handler(tmp_path / "query.log", 1000)
-    for number in range(100):
-        handler.handle(logging.makeLogRecord({"msg": f"line {number}", "levelname": "INFO"}))
-    handler.close()
-    newer, older = sorted(tmp_path.iterdir())
-    assert (older.name, older.stat().st_size // 200, newer.stat().st_size < 1200) == ("query.log.1", 5, True)
-    assert "line 99" in newer.read_text()
 
 
 @pytest.mark.parametrize("has_replica", [False, True])

@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from shardforge import __version__, unpatched
-from shardforge.adapters import logs
 from shardforge.cluster.claims import Record
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import Config
 from shardforge.errors import ConsensusError, NetworkError, StorageError
 from shardforge.ids import META_SHARD, NodeId
 from shardforge.node.environment import Environment
-from shardforge.node.keyring import configured_key
+from shardforge.node.keyring import read_configured_key
+from shardforge.node.logs import NodeLogs
 from shardforge.node.membership.discovery import JOIN_SECONDS
 from shardforge.node.membership.join import PAUSE_SECONDS, Admission, JoinRequest, join
 from shardforge.node.membership.outdated import check_may_join, check_may_skip_versions
@@ -69,13 +69,20 @@ class LocalIdentity:
     """A node's id and key, which its disk keeps and its network shows. `directory` None: in memory."""
 
     def __init__(
-        self, config: Config, environment: Environment, seeds: Sequence[str], founding: Founding, machine: NodeId | None
+        self,
+        config: Config,
+        environment: Environment,
+        seeds: Sequence[str],
+        founding: Founding,
+        machine: NodeId | None,
+        logs: NodeLogs,
     ) -> None:
         """`seeds` are addresses of members. `machine`: the first process of this machine, if it is not this one."""
         self.seeds = seeds
         self.founding = founding
         self._environment = environment
         self._files = environment.files
+        self._logs = logs
         self.id = NodeId(config.cluster.node_id or 1)
         self.directory: DataDirectory | None = None
         self.book: AddressBook | None = None
@@ -105,7 +112,7 @@ class LocalIdentity:
         """Lock the disk, and return the node's identity; None if it has to ask others. Raises DatabaseError."""
         self.network, self.blocking = network, blocking
         network.cluster_version = lambda: self.disk.version.version
-        known, record = self._open_known(), read_record(self.disk)
+        known, record = await self._open_known(), read_record(self.disk)
         if record.superseded:
             raise SupersededError(record.superseded)
         if self._environment.siblings is None and self.directory is not None:
@@ -137,14 +144,15 @@ class LocalIdentity:
         """Make a record of claims durable. Raises StorageError."""
         await self.blocking.run(lambda: write_record(self.disk, record))
 
-    def _open_known(self) -> NodeIdentity | None:
+    async def _open_known(self) -> NodeIdentity | None:
         if (memory := self._environment.disk).node is not None:
             self.id, self.key = NodeId(memory.node.node_id), memory.key
             return memory.node
         path, cluster = self._path, self._config.cluster
         made_anew = "" if path is None else make_identity_anew(path, cluster.name, cluster.node_id, self._files)
         known = None if path is None else DataDirectory.known(path, self._files)
-        self.key = (None if known is None else _stored_key(path, self._files)) or configured_key(self._config.security)
+        stored = None if known is None else _stored_key(path, self._files)
+        self.key = stored or await read_configured_key(self._config.security)
         if path is None or known is None:
             return None
         if not cluster.node_id:
@@ -286,12 +294,9 @@ class LocalIdentity:
         )
         self.directory = directory
         self._closers.append(directory.close)
-        if not self._environment.writes_logs:
-            return directory
-        name = "" if self.machine is None else f"{path.name}: "
-        monitoring = self._config.monitoring
-        handlers = logs.open_logs(directory.logs, monitoring.log_level, name, monitoring.log_max_size)
-        self._closers.append(lambda: logs.close_logs(handlers))
+        if self._environment.writes_logs:
+            self._logs.open(directory.logs, "" if self.machine is None else f"{path.name}: ")
+            self._closers.append(self._logs.close)
         return directory
 
     def close(self) -> None:

@@ -140,7 +140,7 @@ async def open_feed(session: SessionState, node: Node, options: Options) -> Outc
         await coordinator.past(options.cursor, await coordinator.oracle.next())
         if catalog.redefined.get(table.id, 0) > options.cursor:
             raise unsupported(f'changes of table "{name}" from before its definition changed')
-    session.audit_use("select", (Need("r", table.id, "r"),))
+    await session.audit_use("select", (Need("r", table.id, "r"),))
     batches = _rows(session.instance, session.settings, table, options)
     await anext(batches)
     return Outcome("SELECT", COLUMNS, batches=batches)

@@ -341,6 +341,6 @@ async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> I
     context.transaction.begin_statement()
     inner = await made_ready(session, inner, context.transaction)
     assert inner.executable is not None, "an INSERT is planned"
-    session.audit_use(inner.kind, inner.needs)
+    await session.audit_use(inner.kind, inner.needs)
     columns = [by_name[name] for name in names]
     return Insertion(context, inner.executable, table, columns, form, prepared.text == session.query)

@@ -11,15 +11,15 @@ from typing import Final
 
 from shardforge.config import Config
 from shardforge.errors import QueryError
-from shardforge.ports import Blocking
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.extensions import EVERY
 from shardforge.sql.extensions import built_in
 from shardforge.sql.extensions.control import Control, parse_control
 from shardforge.sql.extensions.package import Package, Script, check_name
 from shardforge.sql.types.encodings import UTF8, decode
-from shardforge.storage.files import off_loop
+from shardforge.storage.side_files import read_side_file
 
+_SUBJECT: Final = "sql.extension_directory"
 _RESERVED: Final = EVERY | {pgdata.NEWER, built_in.PLPGSQL}
 """These names stand for built-in objects, whatever files have them."""
 
@@ -27,9 +27,8 @@ _RESERVED: Final = EVERY | {pgdata.NEWER, built_in.PLPGSQL}
 class Folder:
     """Reads the files on a thread. It keeps nothing, so a new file counts at once."""
 
-    def __init__(self, config: Config, blocking: Blocking) -> None:
+    def __init__(self, config: Config) -> None:
         self._path = config.sql.extension_directory
-        self._blocking = blocking
 
     async def packages(self) -> list[Package]:
         """All extensions. Raises: the error of a wrong control file."""
@@ -72,12 +71,11 @@ class Folder:
     async def _listing(self, subfolder: str = "") -> list[str]:
         if not self._path:
             return []
-        listing = partial(_files_in, Path(self._path, subfolder))
-        return await off_loop(self._blocking, listing, "list sql.extension_directory")
+        return await read_side_file(_SUBJECT, partial(_files_in, Path(self._path, subfolder)))
 
     async def _read(self, subfolder: str, file: str, encoding: str = UTF8) -> str:
         path = Path(self._path, subfolder, file)
-        return decode(await off_loop(self._blocking, path.read_bytes, f'read file "{file}"'), encoding)
+        return decode(await read_side_file(_SUBJECT, path.read_bytes), encoding)
 
 
 def _files_in(folder: Path) -> list[str]:

@@ -91,7 +91,7 @@ async def run(session: TransactionControl, text: str) -> Outcome | Sender:
         shared_snapshots.end_exports(session)
     words = _Words(text)
     if session.settings.audit is not None and (command := _COMMAND.match(text)):
-        session.auditor.log_replication(_AUDIT_CLASSES.get(command[1], "MISC"), command[1], text)
+        await session.auditor.log_replication(_AUDIT_CLASSES.get(command[1], "MISC"), command[1], text)
     if words.take("IDENTIFY_SYSTEM"):
         words.options()
         system = await system_identifier(session.coordinator, writes=session.stale is None)

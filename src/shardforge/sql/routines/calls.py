@@ -292,7 +292,7 @@ class Routines:
             if len(self._frames) > DEPTH_MAX:
                 raise too_deep()
             if self._host.settings.audit is not None and frame.body.routine is not None:
-                self._host.auditor.log_call(frame.body.routine)
+                await self._host.auditor.log_call(frame.body.routine)
             return await self._languages[frame.body.language](frame)
         except RecursionError:
             raise too_deep() from None

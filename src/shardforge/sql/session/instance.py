@@ -28,6 +28,7 @@ from shardforge.sql.session.plan_cache.cache import PlanCache
 from shardforge.sql.session.process import Process
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.shared.advisory_client import AdvisoryClient
+from shardforge.sql.session.shared.audit_log import AuditLog
 from shardforge.sql.session.shared.channels import Channels
 from shardforge.sql.session.shared.logs import Logs
 from shardforge.sql.session.shared.process_ids import ProcessIds
@@ -92,6 +93,8 @@ class Instance:
     """Set by the node. Backups name their cluster by it."""
     started_us: int = 0
     """When the node started, in microseconds since 1970."""
+    audit_log: AuditLog = field(default_factory=AuditLog)
+    """Set by the server."""
     interrupt_session: Callable[[Process, bool], bool] = lambda session, terminate: False
     """Set by the server: cancel a session's statement, or end the session."""
     watch_lock_waits: Callable[[Instance, Process], None] = lambda instance, session: None

@@ -7,7 +7,6 @@ from copy import copy
 from typing import Any
 
 from shardforge.config.live import LiveConfig
-from shardforge.ports import Blocking
 from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.catalog.codec import Position
 from shardforge.sql.catalog.descriptors import Index, Table
@@ -97,11 +96,6 @@ class Introspection:
     def statement_us(self) -> int:
         """The statement's time, in microseconds since 2000."""
         return self.session.statement_us - UNIX_EPOCH_TO_2000_US
-
-    @property
-    def blocking(self) -> Blocking:
-        """The threads on which files are read."""
-        return self.session.instance.blocking
 
     def activity(self) -> Iterator[Activity]:
         """Yield every session of the cluster, with details only where the user may watch it."""

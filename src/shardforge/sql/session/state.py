@@ -277,10 +277,10 @@ class SessionState(Process):
         if access is not None:
             access.check(prepared.needs)
 
-    def audit_use(self, kind: str, needs: tuple[Need, ...]) -> None:
+    async def audit_use(self, kind: str, needs: tuple[Need, ...]) -> None:
         """Tell the audit log, if it is on, which relations the running statement is about to read or write."""
         if self.settings.audit is not None:
-            self.auditor.log_use(kind, needs)
+            await self.auditor.log_use(kind, needs)
 
     def statement_context(self, names: Names | None = None) -> ExecContext:
         """The context for a statement that begins now. `has_same_catalog` compares with the catalog of this moment."""

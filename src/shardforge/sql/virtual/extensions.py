@@ -61,7 +61,7 @@ def pg_extension(ctx: VirtualContext) -> Iterator[Record]:
 def _available(ctx: VirtualContext) -> list[tuple[Package, str | None]]:
     """The extensions that this node can install, each with the version that the database has."""
     installed = {PLPGSQL: PLPGSQL_VERSION} | {one.name: one.version for one in ctx.snapshot.extensions}
-    packages = wait_here(Folder(ctx.live.now, ctx.blocking).packages())
+    packages = wait_here(Folder(ctx.live.now).packages())
     return [(package, installed.get(package.name)) for package in packages]
 
 

@@ -18,6 +18,7 @@ from shardforge.sql.ddl.named_objects import altered_object, creation_place
 from shardforge.sql.ddl.names import checked_name, strings
 from shardforge.sql.functions.textsearch.dictionaries import Files, Options, dictionary, file_names
 from shardforge.sql.types.textsearch_names import TEMPLATES, TOKENS
+from shardforge.storage.side_files import read_side_file
 
 _TOKENS: Final = {alias: number for number, alias, _ in TOKENS}
 FILE_BYTES_MAX: Final = 4 << 20
@@ -163,7 +164,7 @@ async def create_dictionary(ddl: Ddl, node: Node) -> str:
 
 async def _files(ddl: Ddl, options: Options) -> Files:
     """This node's files that the options name. The catalog keeps them, so that all nodes have the same."""
-    folder, workers = ddl.ctx.search_files, ddl.ctx.workers
+    folder = ddl.ctx.search_files
     names = file_names(options)
     if folder is None or not names:
         return ()
@@ -171,7 +172,7 @@ async def _files(ddl: Ddl, options: Options) -> Files:
     def read() -> Files:
         return tuple((name, _read(folder / name)) for name in names if (folder / name).is_file())
 
-    return read() if workers is None else await workers.blocking.run(read)
+    return await read_side_file("the files of text search", read)
 
 
 def _read(path: Path) -> str:

@@ -168,9 +168,9 @@ class Incoming:
         modifier = Deleter(child) if deleted and action == "c" else Updater(child, columns)
         strength = LockStrength.UPDATE if isinstance(modifier, Deleter) else child.strength_for(columns)
         if isinstance(modifier, Deleter):
-            run.exec.session.audit_use("delete", (Need("r", child.table.id, "d"),))
+            await run.exec.session.audit_use("delete", (Need("r", child.table.id, "d"),))
         else:
-            run.exec.session.audit_use("update", (Need("r", child.table.id, "w", columns),))
+            await run.exec.session.audit_use("update", (Need("r", child.table.id, "w", columns),))
         with run.exec.session.routines.in_key_action(child.table.owner) if child.fires else nullcontext():
             await modifier.begin(run)
             run.transaction.writes.hidden = None  # the rows are found as those triggers have left them

@@ -24,7 +24,7 @@ def config_dump(context: EvalContext, relation: int, condition: str) -> str:
 def update_paths(context: EvalContext, name: str) -> Iterator[tuple[str, str, str | None]]:
     """Each pair of an extension's versions, with the way that an update would take."""
     node = context.session.virtual_context()
-    package = wait_here(Folder(node.live.now, node.blocking).package(name))
+    package = wait_here(Folder(node.live.now).package(name))
     for source in package.versions:
         paths = package.paths_from(source)
         for target in package.versions:

@@ -6,12 +6,11 @@
     objects     names the objects of a line
     texts       keeps secrets out of a line
     row_counts  counts the rows of a result
-    lines       writes a line
 
 Each hook tests `Settings.audit` first, so none of this runs for a statement while the log is off.
 
-Invariant: a planned statement that gets a line starts only in `Session.run`, after that line is written. So a new fast
-path needs no hook, and one that declines causes no second line.
+Invariant: a planned statement that gets a line starts only in `Session.run`, after that line is in the file. So a new
+fast path needs no hook, and one that declines causes no second line.
 """
 
 CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client

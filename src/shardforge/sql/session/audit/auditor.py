@@ -2,26 +2,29 @@
 
 A query or a change is logged before it runs. A command is logged when it has ended, because only then are its objects
 known. That comes before its answer, and before the commit of its transaction.
+Either way the statement waits until its line is in the file, and fails if that cannot be written.
 """
 
 from __future__ import annotations
 
+import asyncio
 import csv
 import io
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, Protocol
 
 from shardforge.errors import DatabaseError
+from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Routine
 from shardforge.sql.catalog.privileges import Access, Need
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change, Descriptor
 from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.routines.calls import Routines
-from shardforge.sql.session.audit.entries import Entry, class_of, entries_of_plan
-from shardforge.sql.session.audit.lines import sqlstate_of, write_line
+from shardforge.sql.session.audit.entries import Entry, class_of, entries_of_plan, is_never_refused
 from shardforge.sql.session.audit.marks import check_marks_stay
 from shardforge.sql.session.audit.objects import Changed, Named, changed_by, named, subjects_of
 from shardforge.sql.session.audit.row_counts import count_rows
@@ -32,6 +35,7 @@ from shardforge.sql.session.process import Origin
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.settings.audit_policy import Policy
 from shardforge.sql.session.settings.values import Settings
+from shardforge.sql.session.shared.audit_log import AuditLog, sqlstate_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import output_function
 
@@ -60,6 +64,7 @@ class Audited(Protocol):
     database: str
     query: str
     statement_us: int
+    has_lasting_effects: bool
 
     @property
     def catalog(self) -> CatalogSnapshot: ...
@@ -105,6 +110,10 @@ class Auditor:
         policy = self._session.settings.audit
         assert policy is not None, "each hook tests that first"
         return policy
+
+    @property
+    def _audit_log(self) -> AuditLog:
+        return self._session.instance.audit_log
 
     # ---- statements ------------------------------------------------------------------------------
 
@@ -179,12 +188,12 @@ class Auditor:
                 is_final = session.is_fresh(prepared) and not session.instance.catalog.has_pending_ddl()
                 if is_final:
                     session.check_privileges(prepared)
-                    self.log_use(prepared.kind, prepared.needs)
+                    await self.log_use(prepared.kind, prepared.needs)
                 proceed = partial(proceed, declined=not is_final)
             outcome = await proceed()
         except DatabaseError as error:
             if error.sqlstate == "42501" and session.settings.audit is not None:
-                self._log(statement, self._entries_of(prepared.kind, prepared.needs), sqlstate=error.sqlstate)
+                self._log_refusal(statement, self._entries_of(prepared.kind, prepared.needs), error)
             raise
         if policy.log_rows and statement.lines:
             count_rows(outcome, partial(self._write_rows, policy, statement.lines))
@@ -198,10 +207,13 @@ class Auditor:
             return await proceed()
         entry = Entry("SESSION", audit_class.removesuffix("_SET"), statement.command)
         if audit_class == "FUNCTION":
-            self._log(statement, [entry])
+            await self._log(statement, [entry])
             return await proceed()
-        # The command may change the role and the policy. And afterwards a cancel must find nothing that yields.
-        fields = self._fields(statement)
+        may_refuse, had_effects = not is_never_refused(prepared.node), self._session.has_lasting_effects
+        if may_refuse:  # a rollback does not undo every command, so the file is tested first
+            await self._audit_log.admit()
+            await self._audit_log.confirm()
+        fields = self._fields(statement)  # the command may change the role and the policy
         try:
             outcome = await proceed(declined=False)
         except BaseException as error:
@@ -211,27 +223,33 @@ class Auditor:
             entry = entry._replace(command=outcome.tag)
         subjects = subjects_of(entry.command, statement.changed) if audit_class == "DDL" else []
         self._write(policy, [entry._replace(object=one) for one in subjects] or [entry], fields)
+        has_committed = "AlterSystemStmt" in prepared.node or (self._session.has_lasting_effects and not had_effects)
+        if may_refuse and not has_committed:
+            await undone_by(self._audit_log.confirm(), outcome.discard)
+        else:  # an error would tell the client that nothing has happened
+            with suppress(DatabaseError, asyncio.CancelledError):
+                await self._audit_log.confirm()
         return outcome
 
     # ---- what happens inside a statement ---------------------------------------------------------
 
-    def log_use(self, kind: str, needs: tuple[Need, ...]) -> None:
+    async def log_use(self, kind: str, needs: tuple[Need, ...]) -> None:
         """Log that the running statement is about to read or write relations, unless that is logged already."""
         statement, entries = self._current(), self._entries_of(kind, needs)
-        self._log(statement, [entry for entry in entries if entry.object.name or not statement.copies_table])
+        await self._log(statement, [entry for entry in entries if entry.object.name or not statement.copies_table])
 
-    def log_call(self, routine: Routine) -> None:
+    async def log_call(self, routine: Routine) -> None:
         """Log the first call of a user's function or procedure in the running statement."""
         if "FUNCTION" in self._policy.classes and routine.id >= FIRST_USER_OID and routine.result_type != oids.TRIGGER:
             function = Named("FUNCTION", named(self._session.catalog, routine).name)
-            self._log(self._current(), [Entry("SESSION", "FUNCTION", "EXECUTE", function)])
+            await self._log(self._current(), [Entry("SESSION", "FUNCTION", "EXECUTE", function)])
 
-    def log_replication(self, audit_class: str, command: str, text: str) -> None:
+    async def log_replication(self, audit_class: str, command: str, text: str) -> None:
         """Log a command of the replication protocol before it runs."""
         statement = _Statement(text, command)
         self._begin(statement)
         if audit_class in self._policy.classes:
-            self._log(statement, [Entry("SESSION", audit_class, command)])
+            await self._log(statement, [Entry("SESSION", audit_class, command)])
 
     def review_changes(
         self, before: CatalogSnapshot, after: CatalogSnapshot, changes: Sequence[tuple[Change, Descriptor | None]]
@@ -260,10 +278,18 @@ class Auditor:
             entries = self._entries[key] = entries_of_plan(policy, catalog, kind, needs)
         return entries
 
-    def _log(self, statement: _Statement, entries: Sequence[Entry], **more: str) -> None:
+    async def _log(self, statement: _Statement, entries: Sequence[Entry]) -> None:
+        """Write the lines that a statement lacks, and wait until they are in the file. Raises: 53000."""
         if new := [entry for entry in entries if entry not in statement.logged]:
-            lines = self._write(self._policy, new, self._fields(statement) | more)
+            await self._audit_log.admit()
+            lines = self._write(self._policy, new, self._fields(statement))
+            await self._audit_log.confirm()
             statement.lines = statement.lines or lines
+            statement.logged.update(new)  # only now, or a routine could catch the error and retry without a line
+
+    def _log_refusal(self, statement: _Statement, entries: Sequence[Entry], error: DatabaseError) -> None:
+        if new := [entry for entry in entries if entry not in statement.logged]:
+            self._write(self._policy, new, self._fields(statement) | {"sqlstate": error.sqlstate})
             statement.logged.update(new)
 
     def _fields(self, statement: _Statement) -> Line:
@@ -324,7 +350,7 @@ class Auditor:
             self._emit(policy, _without_text(line) | {"rows": rows})
 
     def _emit(self, policy: Policy, line: Line) -> None:
-        write_line(self._session.instance.clock.wall_us(), line)
+        self._audit_log.append(self._session.instance.clock.wall_us(), line)
         if policy.client_severity:
             self._session.notice(policy.client_severity, "00000", _as_notice(line))
 

@@ -30,6 +30,7 @@ _STATEMENTS: Final = {
 }
 _CLASSES: Final = {f"{name}Stmt": kind for kind, names in _STATEMENTS.items() for name in names.split()}
 """The classes of parse nodes. Any other is DDL."""
+_OWN_SETTINGS: Final = ("pgaudit.", "monitoring.audit_")
 _CHANGES: Final = {"a": "INSERT", "w": "UPDATE", "d": "DELETE"}
 
 
@@ -52,6 +53,15 @@ def class_of(statement: Node) -> str:
     if node.get("renameType") == "OBJECT_ROLE":
         return "ROLE"
     return "DDL" if "intoClause" in node else _CLASSES.get(name, "DDL")
+
+
+def is_never_refused(statement: Node) -> bool:
+    """Whether a command runs although its line cannot be written.
+
+    Transactions must be able to end, and a superuser must be able to change the audit's settings.
+    """
+    setting = statement.get("VariableSetStmt") or statement.get("AlterSystemStmt", {}).get("setstmt", {})
+    return "TransactionStmt" in statement or setting.get("name", "").lower().startswith(_OWN_SETTINGS)
 
 
 def entries_of_plan(policy: Policy, catalog: CatalogSnapshot, kind: str, needs: Sequence[Need]) -> list[Entry]:

@@ -70,7 +70,7 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
         raise QueryError("EXPLAIN options ANALYZE and GENERIC_PLAN cannot be used together", "22023")
     session.check_privileges(inner)
     if inner.has_plan:  # the estimates tell of the rows, also without ANALYZE
-        session.audit_use(inner.kind, inner.needs)
+        await session.audit_use(inner.kind, inner.needs)
     inner = session.runner.with_partitions(inner, None if len(params) < len(whole.parameter_types) else values)
     if inner.steps is not None:
         lines = _explain_steps(session, inner)

@@ -15,7 +15,7 @@ async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, p
     """Carry out the statements that take a statement's place."""
     prepared = session.refreshed(prepared)
     session.check_privileges(prepared)
-    session.audit_use(prepared.kind, prepared.needs)
+    await session.audit_use(prepared.kind, prepared.needs)
     count, columns, spools = 0, prepared.columns, session.context().spools()
     rows: Sequence[Row] = []
     try:

@@ -164,7 +164,7 @@ class SessionDdl:
     @property
     def extensions(self) -> Folder:
         """The extensions that this node can install."""
-        return Folder(self.session.instance.config, self.session.instance.blocking)
+        return Folder(self.session.instance.config)
 
     @property
     def installing(self) -> int:

@@ -126,6 +126,13 @@ class Outcome:
         """The rows to come, as values."""
         return None if self.packed_batches is None else Batches(self.packed_batches)
 
+    async def discard(self) -> None:
+        """Free what the statement holds, because its outcome will not reach the client."""
+        if self.copy_in is not None:
+            await self.copy_in.close()
+        if self.packed_batches is not None:
+            await Batches(self.packed_batches).aclose()
+
     def complete(self, count: int) -> str:
         """Return the command tag, given that `count` rows were sent."""
         return self.tag if self.packed_batches is None or self.is_counted else f"{self.tag} {count}"

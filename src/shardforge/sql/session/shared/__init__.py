@@ -6,6 +6,7 @@
     notifications     NOTIFY to the other processes that listen
     sequence_use      the lock that keeps a sequence's definition while a session takes values from it
     process_ids       gives each session a process id that is unique in the cluster
+    audit_log         this process's audit log, which refuses audited work while it cannot be written
     logs              the counters and the files of this process's Raft logs
 
 Invariant: a process counts as alive until the roster lacks it. Silence frees no lock and drops no message.

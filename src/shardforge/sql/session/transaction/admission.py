@@ -91,7 +91,7 @@ async def admit(
     if stale is not None and prepared.executable is not None:
         prepared = await stale.begin_statement(transaction, prepared, session.refreshed)
         prepared = session.runner.with_partitions(prepared, params)  # a table of that time may have been partitioned
-    session.audit_use(prepared.kind, prepared.needs)
+    await session.audit_use(prepared.kind, prepared.needs)
     return prepared
 
 
@@ -169,6 +169,6 @@ class Replanner:
         if executable is None:  # a rule was made meanwhile
             raise serialization_failure(cause="change of a definition")
         self.executable, self._defined = executable, session.instance.catalog.defined
-        session.audit_use(self._prepared.kind, self._prepared.needs)
+        await session.audit_use(self._prepared.kind, self._prepared.needs)
         self.has_other_tables = self._prepared.locks != before.locks
         return self._prepared is not before

@@ -1,0 +1,116 @@
+"""The destinations of logs: files that are rotated, and standard streams. Every call may block."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import select
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, TextIO
+
+from shardforge.adapters.log_writer import HANG_SECONDS, HANGS
+
+_APPEND: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK
+"""Without O_NONBLOCK, a named pipe would hold the thread even after it was replaced."""
+
+
+def _write_some(descriptor: int, data: memoryview) -> int:
+    while True:
+        try:
+            return os.write(descriptor, data)
+        except BlockingIOError:
+            room = select.poll()
+            room.register(descriptor, select.POLLOUT)
+            if not room.poll(HANG_SECONDS * 1000):
+                raise OSError(errno.ETIMEDOUT, HANGS) from None
+
+
+class FileSink:
+    """Appends to the file that has a name now, so others may rename, remove or truncate it without a signal."""
+
+    def __init__(self, path: Path) -> None:
+        self.size = 0
+        self._path = path
+        self._descriptor = -1
+        self._opened: os.stat_result | None = None
+        self._written = 0
+        """The part of the data that a failed attempt has written."""
+
+    def write(self, data: bytes) -> None:
+        """Append whole lines. Raises OSError."""
+        if self._reopen_if_moved():
+            self._written = data.rfind(b"\n", 0, self._written) + 1  # a torn line is repeated whole
+        if not self._written:
+            self._make_room(data)
+        while self._written < len(data):
+            count = _write_some(self._descriptor, memoryview(data)[self._written :])
+            self._written += count
+            self.size += count
+        self._written = 0
+
+    def _make_room(self, data: bytes) -> None:
+        """Enforce the bound of the file. Raises OSError."""
+
+    def _reopen_if_moved(self) -> bool:
+        """Whether the earlier lines have left the file. Raises OSError."""
+        with suppress(FileNotFoundError):
+            if self._opened is not None and os.path.samestat(named := self._path.stat(), self._opened):
+                has_shrunk, self.size = named.st_size < self.size, named.st_size
+                return has_shrunk
+        self.close()
+        self._descriptor = os.open(self._path, _APPEND, 0o666)
+        self._opened = os.fstat(self._descriptor)
+        self.size = self._opened.st_size
+        return True
+
+    def close(self) -> None:
+        """Release the file."""
+        descriptor, self._descriptor, self._opened = self._descriptor, -1, None
+        if descriptor >= 0:
+            with suppress(OSError):
+                os.close(descriptor)
+
+
+class RotatingSink(FileSink):
+    """A file that gets the suffix `.1` when it has `max_bytes`, unless that is 0."""
+
+    def __init__(self, path: Path, max_bytes: int) -> None:
+        super().__init__(path)
+        self._max_bytes = max_bytes
+
+    def _make_room(self, data: bytes) -> None:
+        if 0 < self._max_bytes <= self.size:
+            # Processes that share the file must rotate it once. Closing it releases the lock.
+            fcntl.flock(self._descriptor, fcntl.LOCK_EX)
+            try:
+                if not self._reopen_if_moved():
+                    self._path.replace(f"{self._path}.1")
+            finally:
+                self.close()
+            self._reopen_if_moved()
+
+
+class StreamSink:
+    """Standard error or output, which other processes may share."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+        self._written = 0
+
+    def write(self, data: bytes) -> None:
+        """Write in pieces that a pipe does not interleave, and that end with a line. Raises OSError."""
+        try:
+            descriptor = self._stream.fileno()  # a blocked write would hold the stream's lock at exit
+        except (OSError, ValueError, AttributeError):  # a program has put an object in its place, or has closed it
+            with suppress(ValueError, AttributeError):
+                self._stream.write(data.decode())
+            return
+        while (start := self._written) < len(data):
+            end = data.rfind(b"\n", start, start + select.PIPE_BUF) + 1 or start + select.PIPE_BUF
+            self._written += _write_some(descriptor, memoryview(data)[start:end])
+        self._written = 0
+
+    def close(self) -> None:
+        """The stream stays open."""

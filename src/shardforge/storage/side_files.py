@@ -1,0 +1,116 @@
+"""Reads of side files: those outside the data directory, such as certificates, the configuration and extensions.
+
+Such a file may lie on a mount that hangs for ever, and a call to it cannot be interrupted. So each subject has a few
+daemon threads of its own: a hang takes none from the shards or from another subject, and does not delay the exit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from queue import SimpleQueue
+from typing import Any, Final, TypeVar
+
+from shardforge.errors import StorageError
+
+READ_SECONDS: Final = 4.0
+"""It is below the timeout of a call between nodes, so pg_reload_conf() gets every node's answer."""
+THREADS_MAX: Final = 4
+CALLS_MAX: Final = 1000
+
+T = TypeVar("T")
+
+
+class DaemonPool:
+    """Daemon threads, of which there are as many as calls have been under way at once."""
+
+    def __init__(self, name: str, size: int) -> None:
+        self._name = name
+        self._size = size
+        self._reset()
+        os.register_at_fork(after_in_child=self._reset)
+
+    def _reset(self) -> None:
+        self._calls: SimpleQueue[tuple[Callable[[], Any], Future[Any]]] = SimpleQueue()
+        self._open: set[Future[Any]] = set()
+        self._count = 0
+        self._lock = threading.Lock()
+
+    @property
+    def backlog(self) -> int:
+        """The calls that run or are queued."""
+        return len(self._open)
+
+    def submit(self, call: Callable[[], T]) -> Future[T]:
+        """Queue a call."""
+        future: Future[T] = Future()
+        with self._lock:
+            self._open.add(future)
+            if self._count < min(len(self._open), self._size):
+                self._count += 1
+                threading.Thread(target=self._work, name=self._name, daemon=True).start()
+        self._calls.put((call, future))
+        return future
+
+    def _work(self) -> None:
+        while True:
+            self._run(*self._calls.get())  # a variable would keep the last file's bytes
+
+    def _run(self, call: Callable[[], T], future: Future[T]) -> None:
+        try:
+            if future.set_running_or_notify_cancel():
+                future.set_result(call())
+        except BaseException as error:  # noqa: BLE001 - the caller gets it
+            future.set_exception(error)
+        with self._lock:
+            self._open.remove(future)
+
+    def linger(self, seconds: float) -> None:
+        """Block until the calls have ended, or for `seconds`."""
+        with self._lock:
+            futures = list(self._open)
+        wait(futures, seconds)
+
+
+_pools: Final[dict[str, DaemonPool]] = {}
+
+
+async def read_side_file(subject: str, read: Callable[[], T]) -> T:
+    """The result of `read()`, made on a thread. Raises: what it raises; StorageError 58030 for OSError or a hang."""
+    future = asyncio.wrap_future(_submit(subject, read))
+    try:
+        await asyncio.wait({future}, timeout=READ_SECONDS)
+        return _result(subject, future)
+    finally:
+        future.cancel()
+
+
+def read_side_file_now(subject: str, read: Callable[[], T]) -> T:
+    """`read_side_file` for a process without an event loop. It blocks for at most `READ_SECONDS`."""
+    future = _submit(subject, read)
+    wait({future}, READ_SECONDS)
+    return _result(subject, future)
+
+
+def _submit(subject: str, read: Callable[[], T]) -> Future[T]:
+    if subject not in _pools:
+        _pools[subject] = DaemonPool(subject, THREADS_MAX)
+    if _pools[subject].backlog >= CALLS_MAX:
+        raise _hangs(subject)
+    return _pools[subject].submit(read)
+
+
+def _result(subject: str, future: Future[T] | asyncio.Future[T]) -> T:
+    if not future.done():
+        raise _hangs(subject)
+    try:
+        return future.result()
+    except OSError as error:
+        raise StorageError(f"could not read {subject}: {error}", "58030") from error
+
+
+def _hangs(subject: str) -> StorageError:
+    return StorageError(f"could not read {subject}: the file system does not answer", "58030")
