@@ -98,7 +98,7 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stopping.set)
-    loop.add_signal_handler(signal.SIGHUP, lambda: tasks.spawn(node.live.read_again(), name="reload"))
+    loop.add_signal_handler(signal.SIGHUP, lambda: tasks.spawn(node.reload(), name="reload"))
     stopped = tasks.spawn(stopping.wait(), name="signals")
     starting = asyncio.create_task(node.start(), name="start")  # noqa: TID251
     await asyncio.wait({starting, stopped}, return_when=asyncio.FIRST_COMPLETED)

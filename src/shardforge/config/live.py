@@ -23,18 +23,14 @@ class ClusterRole(StrEnum):
     DEMOTED = "demoted"
 
 
-async def _nothing_to_read() -> bool:
-    return False
-
-
 class LiveConfig:
     """`now` is replaced by each change, and listeners are told."""
 
     def __init__(self, config: Config) -> None:
         self.now = config
         self.changes = 0
-        self.read_again: Callable[[], Awaitable[bool]] = _nothing_to_read
-        """Does what SIGHUP does, and says whether it has worked. The node sets it."""
+        self.read_again: Callable[[], Awaitable[bool]] | None = None
+        """Does what SIGHUP does, and says whether it has worked. The node sets it when it starts."""
         self.altered: Mapping[str, str] = {}
         """The settings of ALTER SYSTEM that count here: keys as "section.key", and defaults of sessions."""
         self.role = ClusterRole.PRIMARY

@@ -230,6 +230,11 @@ class Node:
         own = {**self._reloader.metrics(), **self._logs.metrics(), "ready": int(self.sessions.ready)}
         return {**self.parts.metrics(), **own}
 
+    async def reload(self) -> None:
+        """Read the configuration and the certificates again, unless the start has yet to read them."""
+        if self.live.read_again is not None:
+            await self.live.read_again()
+
     async def dismissed(self) -> None:
         """Return when this node has left the cluster, and is to stop. Raises SupersededError, and it is to stop too."""
         try:

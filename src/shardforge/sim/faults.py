@@ -346,7 +346,7 @@ class Faults:
         if node.running:
             wanted = node.config.sql.max_connections + 1
             node.config = replace(node.config, sql=replace(node.config.sql, max_connections=wanted))
-            await node.node.live.read_again()
+            await node.node.reload()
             if node.node.live.now.sql.max_connections != wanted:
                 self.mistakes.append(f"node {node.id} has not reloaded its configuration")
 

@@ -29,6 +29,8 @@ pytestmark = pytest.mark.e2e
 
 ROOT = Path(__file__).parents[3]
 FILE_EVENTS = ("open", "os.listdir", "os.scandir", "os.rename", "os.remove", "os.mkdir", "os.truncate", "os.stat")
+EXCUSED = ("importlib._bootstrap", "server/grpc/gateway.py")
+"""A library that is being loaded, and the folder of gRPC's Unix socket."""
 
 
 def watch_files(folder: Path) -> None:
@@ -45,7 +47,7 @@ def watch_files(folder: Path) -> None:
             is_above = any(one.startswith(path) for one in allowed)
             if os.path.isabs(path) and (path.startswith(side) or not (path.startswith(allowed) or is_above)):  # noqa: PTH117
                 stack = [f"{frame.f_code.co_filename}:{line}" for frame, line in traceback.walk_stack(None)]
-                if not any("importlib._bootstrap" in place for place in stack):  # a library that is being loaded
+                if not any(excuse in place for place in stack for excuse in EXCUSED):
                     write(report, f"{event} {path} {stack[:12]}\n".encode())
 
     def noted_stat(path, *more, **options):  # Python has no audit event for these two

@@ -336,7 +336,7 @@ def test_timeouts_and_limits_are_those_of_the_code(page: str, words: str, number
     assert words.format(number) in read("docs", page)
 
 
-UNITS = {"": 1, "s": 1, "minutes": 60, "hours": 3600, "MB": 1 << 20}
+UNITS = {"": 1, "s": 1, "minutes": 60, "hours": 3600, "MB": 1 << 20, "GB": 1 << 30}
 
 
 @pytest.mark.parametrize("page", USER_PAGES, ids=name_of)

@@ -178,7 +178,7 @@ async def _take_role(instance: Instance) -> None:
 
 
 async def _reload(instance: Instance, _: None) -> bool:
-    return await instance.live.read_again()
+    return instance.live.read_again is not None and await instance.live.read_again()
 
 
 RELOAD: Final = Question("reload", NOTHING, bool, _reload)
