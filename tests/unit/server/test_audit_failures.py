@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import json
 import os
 import threading
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager
 from pathlib import Path
 
 import asyncpg
+import psycopg2
 import pytest
 
 from shardforge.adapters import audit_file, log_writer
@@ -202,6 +204,23 @@ async def test_grpc_and_operators_commands_are_refused_too_but_the_node_may_stop
         origin = next(iter(audited.node.sessions.clients)).origin
         assert await audited.node.sessions.audit.operation("stop.may", origin, "", {}, work) == b"done"
     assert await audited.client.fetchval("SELECT count(*) FROM t") == 1
+
+
+async def test_replication_commands_and_feeds_are_refused_too(audited):
+    dsn = f"host=127.0.0.1 port={audited.node.address[1]} user=shardforge dbname=shardforge"
+
+    def refusals():
+        with closing(psycopg2.connect(dsn, replication="database")) as connection:
+            connection.autocommit = True
+            for sql in ("CREATE_REPLICATION_SLOT one LOGICAL pgoutput", "SELECT * FROM t"):
+                with pytest.raises(psycopg2.errors.InsufficientResources):
+                    connection.cursor().execute(sql)
+
+    async with audited.broken():
+        await asyncio.to_thread(refusals)
+        with pytest.raises(REFUSED):
+            await audited.client.execute("COPY t TO STDOUT (changefeed)")
+    assert await audited.client.fetchval("SELECT count(*) FROM pg_replication_slots") == 0
 
 
 async def test_a_superuser_gets_in_and_out_and_the_log_then_has_those_lines_and_its_gap(audited):

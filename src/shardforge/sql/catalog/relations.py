@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 
-from shardforge.ports import Blocking
 from shardforge.sql.catalog.descriptors import Column, Index, Role, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.progress import Progress
@@ -191,8 +190,6 @@ class VirtualContext(Protocol):
 
     @property
     def live(self) -> LiveConfig: ...
-    @property
-    def blocking(self) -> Blocking: ...
     def slots(self) -> Iterable[Slot]: ...
     def age_us(self, timestamp: int) -> int: ...
     def sending(self) -> Iterable[Sending]: ...
