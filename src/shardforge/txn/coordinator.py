@@ -153,7 +153,7 @@ class Coordinator:
         Its first read raises 22023 for a time that has not come yet, and 72000 for one that is not kept any more.
         """
         transaction = self.begin(Isolation.REPEATABLE_READ, read_only=True)
-        transaction.as_of = timestamp
+        transaction.as_of, transaction.names_past = timestamp, True
         return transaction
 
     def begin_at(self, moment: Callable[[Timeline, Timestamp], Timestamp]) -> Transaction:

@@ -87,6 +87,8 @@ class Transaction(Reader):
         """The past timestamp at which the transaction reads, or 0 if it reads the present."""
         self.find_as_of: Callable[[Timeline, Timestamp], Timestamp] | None = None
         """The function that turns the time that the client has named into `as_of`. It is None once it has run."""
+        self.names_past = False
+        """Whether it reads at a timestamp that was not allocated for it: `as_of`, or an imported snapshot."""
         self.has_read = False
         """Whether the transaction has ever taken a snapshot."""
         self.has_emitted = False
@@ -249,7 +251,7 @@ class Transaction(Reader):
         coordinator = self.coordinator
         await coordinator.past(timestamp, await coordinator.oracle.next())
         coordinator.snapshots.pin(timestamp)
-        self.snapshot, self.has_read = timestamp, True
+        self.snapshot, self.has_read, self.names_past = timestamp, True, True
 
     async def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`: the transaction's own write if the statement sees one, or else the snapshot's."""

@@ -41,6 +41,7 @@ from shardforge.sql.catalog.sharing import journal, readability
 from shardforge.sql.catalog.sharing.bootstrap import prepare
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.sharing.notes import Notes
+from shardforge.sql.catalog.sharing.past import PastCatalogs
 from shardforge.sql.catalog.sharing.publisher import Publisher
 from shardforge.sql.catalog.sharing.row_numbers import RowNumbers
 from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
@@ -100,6 +101,7 @@ class CatalogStore:
         """For each former partition, the table that it has left, and the timestamp of that."""
         self.changed = Timestamp(0)
         """A timestamp from which on the catalog is as it is now."""
+        self.past = PastCatalogs(self)
         self.unseen: dict[int, Timestamp] = {}
         """The indexes and storages that uncommitted DDL has filled, each with a timestamp from which on it is seen."""
         self.lost: Mapping[int, Iterable[str]] = {}
@@ -169,10 +171,11 @@ class CatalogStore:
         counter, statistics, rows = await stored_rows(self.coordinator, *prefixes)
         descriptors = await run_preemptible(_described, rows)
         times = await self._definition_times(descriptors)
+        logged, _ = await self.coordinator.newest(journal.POSITION_KEY)  # no role or grant has changed after it
         decoded = decode_statistics(row for _, row in statistics)
         position = journal.position_in(counter[0][1] if counter else None)
         if position >= self.position:
-            self.statistics = decoded
+            self.statistics, self.changed = decoded, Timestamp(max(self.changed, logged))
             unbroken(self._install_whole, position, descriptors, times)
 
     def _install_whole(self, position: int, descriptors: list[Described], times: dict[int, int]) -> None:

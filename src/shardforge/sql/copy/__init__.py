@@ -18,6 +18,7 @@ copies a file of the node itself.
     encoded      writes the rows that the worker has encoded in the session's transaction
     defaults     the defaults and the values of sequences that the worker needs
     changefeed   sends a table's changes as they are committed
+    feed_guard   ends a change feed with its user's rights, and keeps it to one table
 
 Invariant: input that a worker is not sure of is read row by row, so both ways report the same errors.
 """

@@ -10,30 +10,32 @@ many seconds lie between two of them. The feed begins after the timestamp CURSOR
 UNTIL. With INITIAL_SCAN it first sends the rows that exist.
 
 Like any COPY TO, it holds ACCESS SHARE on its table. Writers go on, and changes of the table's definition wait.
+It ends with an error when its user loses a right, or its name comes to mean another table (`feed_guard`).
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import aclosing
+from contextlib import ExitStack, aclosing
 from json.encoder import encode_basestring as quote
 from typing import NamedTuple
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.ids import Timestamp
+from shardforge.ids import INFINITY, Timestamp
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
-from shardforge.sql.catalog.policies import limited_by
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.copy.feed_guard import RESTART_HINT, FeedGuard, followed_table
 from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
 from shardforge.sql.functions.json.build import json_writer
 from shardforge.sql.parse import Node
 from shardforge.sql.parse.options import flag
-from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.sql.session.results.outcome import Outcome, Row, typed_columns
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.transaction.table_locks import lock_tables
 from shardforge.sql.types import oids
 from shardforge.txn.feeds.feed import COALESCE_SECONDS, Feed, changes, rows_at
 
@@ -117,63 +119,60 @@ async def open_feed(session: SessionState, node: Node, options: Options) -> Outc
         raise unsupported("a change feed of anything but a whole table")
     if session.instance.is_stale:
         raise unsupported("a change feed on a node that no majority leads")
-    name = relation["relname"]
-    catalog = session.instance.catalog
-    table = session.catalog.table(relation.get("schemaname"), name, session.search_path)
-    if session.access is not None:
-        session.access.require(table, "r")
-        if limited_by(session.catalog, table, session.access.role) is not None:
-            raise unsupported("a change feed of a table whose policies hold for the user")
-    if table.partitioning is not None:
-        raise unsupported("a change feed of a partitioned table", hint="Follow each of its partitions.")
-    session.transaction()
-    await catalog.locks.acquire(
-        session.lock_owner,
-        table.id,
-        TableLockMode.ACCESS_SHARE,
-        timeout_ms=session.settings.lock_timeout_ms,
-        name=name,
-    )
-    table = session.catalog.table(relation.get("schemaname"), name, session.search_path)
-    coordinator = session.instance.store.coordinator
+    table = await _locked_table(session, relation)
     if options.cursor is not None:
-        await coordinator.past(options.cursor, await coordinator.oracle.next())
-        if catalog.redefined.get(table.id, 0) > options.cursor:
-            raise unsupported(f'changes of table "{name}" from before its definition changed')
+        await session.coordinator.past(options.cursor, await session.coordinator.oracle.next())
+        if session.instance.catalog.redefined.get(table.id, 0) > options.cursor:
+            raise unsupported(f'changes of table "{table.name}" from before its definition changed', hint=RESTART_HINT)
     await session.audit_use("select", (Need("r", table.id, "r"),))
-    batches = _rows(session.instance, session.settings, table, options)
+    batches = _rows(session, relation, table, options)
     await anext(batches)
     return Outcome("SELECT", COLUMNS, batches=batches)
 
 
-async def _rows(instance: Instance, settings: Settings, table: Table, options: Options) -> AsyncIterator[list[Row]]:
-    write, clock = _Writer(settings, table), instance.clock
+async def _locked_table(session: SessionState, relation: Node) -> Table:
+    """Lock the table that a name means once the lock is held, and return it as it is then."""
+    session.transaction()  # the lock ends with it
+    locks, owner = session.instance.catalog.locks, session.lock_owner
+    table = followed_table(session, relation)  # a user without rights must not queue for the lock
+    while True:
+        locked, before = table.id, owner.held.get(table.id, 0)
+        await lock_tables(session, [TableUse(locked, TableLockMode.ACCESS_SHARE, table.name)])
+        table = followed_table(session, relation)
+        if table.id == locked:
+            session.statement_context()  # values are written with the present labels of enums
+            return table
+        locks.release(owner, locked, before)
+
+
+async def _rows(session: SessionState, relation: Node, table: Table, options: Options) -> AsyncIterator[list[Row]]:
+    write, clock, coordinator = _Writer(session.settings, table), session.instance.clock, session.coordinator
     space = IndexSpace(table, table.indexes[0])
-    coordinator = instance.store.coordinator
-    feed = await Feed.open(coordinator, space, instance.spill, options.cursor)
-    try:
+    last = INFINITY if options.until is None else options.until
+    with ExitStack() as stack:
+        feed = await Feed.open(coordinator, space, session.instance.spill, options.cursor)
+        stack.callback(feed.close)
+        guard = await FeedGuard.open(session, relation, table, feed, stack)
         yield []  # `open_feed` takes this batch, so the feed is open before the client is answered
         if options.initial_scan:
             async with aclosing(rows_at(coordinator, space, feed.position)) as chunks:
                 async for chunk in chunks:
+                    guard.check_present()
                     yield [(feed.position, "initial", None, write(row)) for _, row in chunk]
             yield [(feed.position, "resolved", None, None)]
-        while options.until is None or feed.position < options.until:
+        while feed.position < last:
             end = clock.monotonic_ns() + options.resolved * 1e9
             while True:
-                async for batch in changes(feed):
-                    yield [
-                        (c.timestamp, _event(c.before, c.after), write(c.before), write(c.after))
-                        for c in batch
-                        if options.until is None or c.timestamp <= options.until
-                    ]
+                until = min(await coordinator.oracle.next(), last)
+                await guard.advance(until)
+                async for batch in changes(feed, until):
+                    guard.check_present()
+                    yield [(c.timestamp, _event(c.before, c.after), write(c.before), write(c.after)) for c in batch]
                 left = (end - clock.monotonic_ns()) / 1e9
-                if left < COALESCE_SECONDS or (options.until is not None and feed.position >= options.until):
+                if left < COALESCE_SECONDS or feed.position >= last:
                     break
                 await feed.wait(left)
             yield [(feed.position, "resolved", None, None)]
-    finally:
-        feed.close()
 
 
 def _event(before: bytes | None, after: bytes | None) -> str:

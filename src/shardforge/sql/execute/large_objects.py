@@ -17,7 +17,7 @@ from shardforge.scheduler.yielding import yield_now
 from shardforge.sql.catalog.keyspace import Limit
 from shardforge.sql.catalog.large_objects import PAGE, LargeObject, LargeObjectTables, missing
 from shardforge.sql.execute.dml.rowwriter import RowWriter
-from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
+from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 
 PORTION: Final = 128
 """Pages that are read or written at a time."""
@@ -37,6 +37,11 @@ class LargeObjectStore:
     async def get(self, transaction: Transaction, oid: int) -> LargeObject | None:
         """An object, as the transaction sees it; None: there is none."""
         value = await transaction.get(self._metadata.row_key((oid, 0, None)))
+        return None if value is None else LargeObject.of_row(self._metadata.decode(value))
+
+    async def newest(self, coordinator: Coordinator, oid: int) -> LargeObject | None:
+        """An object as it was last committed; None: there is none."""
+        value = await coordinator.read_latest(self._metadata.row_key((oid, 0, None)))
         return None if value is None else LargeObject.of_row(self._metadata.decode(value))
 
     async def find(self, transaction: Transaction, oid: int) -> LargeObject:

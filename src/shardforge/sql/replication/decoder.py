@@ -34,7 +34,7 @@ from shardforge.sql.catalog.replication.row_positions import Positions
 from shardforge.sql.catalog.replication.slots import Slot
 from shardforge.sql.catalog.snapshot import KIND_OF
 from shardforge.sql.replication import pgoutput
-from shardforge.sql.replication.eras import CATALOG, Era, Spans, catalog_at
+from shardforge.sql.replication.eras import CATALOG, Era, Spans
 from shardforge.sql.replication.options import Options
 from shardforge.sql.replication.order import Order, Replay, Versions
 from shardforge.sql.replication.tables import Format, SentTable
@@ -91,7 +91,9 @@ class Decoder:
     async def open(cls, session: SessionState, options: Options, slot: Slot, asked: Timestamp) -> Decoder:
         """Open a decoder that sends a slot's changes after `asked`. Raises: 72000 if they are no longer kept."""
         decoder, since = cls(session, options, slot, asked), slot.kept
-        catalog = await catalog_at(session.instance.catalog, session.catalog, since)
+        await session.coordinator.past(since, await session.coordinator.oracle.next())
+        await session.instance.catalog.catch_up()
+        catalog = await session.instance.catalog.past.at(session.catalog, since)
         decoder._era = Era(catalog, options.publications, decoder._form)
         decoder._feed = await Feed.open(session.coordinator, decoder._era.spans, session.instance.spill, since)
         return decoder

@@ -9,23 +9,18 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from shardforge.encoding.keys import prefix_end
-from shardforge.ids import Bounds, Timestamp
+from shardforge.ids import Bounds
 from shardforge.scheduler.shared_map import SharedMap
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, storage_number, table_finder
-from shardforge.sql.catalog.loading import snapshots_of
 from shardforge.sql.catalog.replication import journal
 from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.replication.publishing import Coverage, Published, publications, with_partitions
-from shardforge.sql.catalog.sharing import journal as catalog_log
-from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Change
-from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.replication.tables import Format, SentTable
 from shardforge.sql.session.info.catalog_functions import CatalogFunctions
-from shardforge.txn.coordinator import Coordinator
-from shardforge.txn.feeds.feed import rows_at
 
 CATALOG: Final = codec.CATALOG_PREFIX, prefix_end(codec.CATALOG_PREFIX)
 
@@ -107,42 +102,3 @@ class Era:
         if oid not in self._sent:
             self._sent[oid] = SentTable(self.catalog, self.tables[oid], self._by[oid], self._form)
         return self._sent[oid]
-
-
-async def catalog_at(store: CatalogStore, database: CatalogSnapshot, at: Timestamp) -> CatalogSnapshot:
-    """Return the catalog that a database had at a timestamp. Raises: 72000 if its versions are no longer kept.
-
-    Only the objects that have changed since are read, unless the catalog's log no longer lists them all.
-    """
-    coordinator, oid = store.coordinator, database.database.id
-    counter = await _rows_at(coordinator, [catalog_log.POSITION_KEY], at)
-    then = catalog_log.position_in(counter[0] if counter else None)
-    await store.catch_up()
-    now, defined = store.snapshot_of(oid), store.defined
-    gone = await _removals(coordinator, oid, then, defined) if 0 < then <= store.position else None
-    if now is None or gone is None:
-        found = map(codec.decode_row, each(await _rows_at(coordinator, [codec.CATALOG_PREFIX], at)))
-        described = [(KIND_OF[type(one)], place, one) for place, one in found]
-        return snapshots_of(described, database.virtual_by_version)[oid]
-    if not gone:
-        return now
-    rows = await _rows_at(coordinator, [codec.descriptor_key(one.kind, one.database_id, one.id) for one in gone], at)
-    former = [Change(KIND_OF[type(one)], place, one.id, one) for place, one in map(codec.decode_row, each(rows))]
-    return now.advanced([*gone, *former])  # the removals come first, because objects may have swapped their names
-
-
-async def _removals(coordinator: Coordinator, database: int, after: int, last: int) -> list[Change] | None:
-    """Return the removal of each object that some entries of the log have changed; None if one is no longer there."""
-    found: dict[Change, None] = {}
-    for position in range(after + 1, last + 1):
-        entry = await catalog_log.read(coordinator, position)
-        if entry is None:
-            return None
-        own = (change for change in each(entry[0].changes) if change.database_id in (0, database))
-        found.update((change._replace(descriptor=None), None) for change in own)
-    return list(found)
-
-
-async def _rows_at(coordinator: Coordinator, prefixes: list[bytes], at: Timestamp) -> list[bytes]:
-    spans = Spans((), *((prefix, prefix_end(prefix)) for prefix in prefixes))
-    return [row async for rows in rows_at(coordinator, spans, at) for _, row in rows]

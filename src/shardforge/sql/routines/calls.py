@@ -118,6 +118,11 @@ class Routines:
         """Whether a statement is one of a body."""
         return bool(self._frames)
 
+    def definers(self) -> tuple[Routine, ...]:
+        """The SECURITY DEFINER routines that are running, the outermost first."""
+        running = [frame.body.routine for frame in self._frames]
+        return tuple([routine for routine in running if routine is not None and routine.security_definer])
+
     def call_stack(self) -> str:
         """Where each running body stands, innermost first, as PG_CONTEXT shows it."""
         places, length = [], 0

@@ -34,6 +34,7 @@ from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Origin, Process
 from shardforge.sql.session.reading import as_of
 from shardforge.sql.session.reading.gaps import GapNotices
+from shardforge.sql.session.reading.rights import Reader
 from shardforge.sql.session.reading.stale_reads import StaleReading
 from shardforge.sql.session.results.cursors import Cursor
 from shardforge.sql.session.runner import Runner
@@ -98,7 +99,7 @@ class SessionState(Process):
         self._catalog_functions: CatalogFunctions | None = None
         self._functions_for: Names | None = None
         self._known_names: Names | None = None
-        self.stale = StaleReading(instance, settings, self._current_catalog) if instance.is_stale else None
+        self.stale = StaleReading(instance, settings, self._current_catalog, self.reader) if instance.is_stale else None
         """Its stale reads, if its instance is for those."""
         self.bulk = Chooser(instance.workers, settings.bulk_work)
         self.sequences = SequenceState(settings, SequenceUse(self, instance.catalog.locks, self._current_catalog))
@@ -276,6 +277,20 @@ class SessionState(Process):
         access = (names or self.names()).access
         if access is not None:
             access.check(prepared.needs)
+
+    def reader(self) -> Reader:
+        """The roles that the session reads as, for a check against the catalog of another time."""
+        catalog = self.catalog
+        session_user, user = self.settings.own_roles(catalog)
+        return Reader(session_user.id, user.id, self.settings.acting_role(catalog).id, self.routines.definers())
+
+    async def past_catalog(self) -> CatalogSnapshot | None:
+        """The catalog of the past timestamp that the transaction has named, if the user needs its rights too."""
+        transaction = self.transaction()
+        if not transaction.names_past or self.reader().is_superuser(self.catalog):
+            return None
+        timestamp, store = await transaction.read_timestamp(), self.instance.catalog
+        return None if store.changed <= timestamp else await store.past.at(self.catalog, timestamp)
 
     async def audit_use(self, kind: str, needs: tuple[Need, ...]) -> None:
         """Tell the audit log, if it is on, which relations the running statement is about to read or write."""

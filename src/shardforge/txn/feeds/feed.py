@@ -55,7 +55,7 @@ class Feed:
         self.position = since
         """Everything up to here has been handed out."""
         self._backlog = Backlog(spill)
-        self._watcher = ChangeWatcher(coordinator, keys, since, self._backlog.add, self._wake)
+        self._watcher = ChangeWatcher(coordinator, keys, since, self._backlog.add, self.wake)
         self._has_news = False
         self._news = Signal()
         coordinator.snapshots.pin(since)
@@ -80,7 +80,8 @@ class Feed:
         self._backlog.close()
         self.coordinator.snapshots.unpin(self.position)
 
-    def _wake(self) -> None:
+    def wake(self) -> None:
+        """End the current or the next `wait`."""
         self._has_news = True
         self._news.send()
 
@@ -102,7 +103,7 @@ class Feed:
         A feed in which this has failed can only be closed.
         """
         old = self._watcher
-        self._watcher = ChangeWatcher(self.coordinator, keys, self.position, self._backlog.add, self._wake)
+        self._watcher = ChangeWatcher(self.coordinator, keys, self.position, self._backlog.add, self.wake)
         try:
             await self._watcher.pull(self.position, 0)
             await self._watcher.take_over(old, added)
@@ -156,9 +157,9 @@ def behind(timestamp: Timestamp) -> Hint:
     return Timestamp(timestamp + 1), b""
 
 
-async def changes(feed: Feed) -> AsyncIterator[list[Change]]:
-    """Batches of all that was committed before this call. Afterwards `feed.position` is resolved."""
-    until = await feed.coordinator.oracle.next()
+async def changes(feed: Feed, until: Timestamp | None = None) -> AsyncIterator[list[Change]]:
+    """Batches of all commits up to an allocated timestamp, or up to now. Afterwards `feed.position` is resolved."""
+    until = until or await feed.coordinator.oracle.next()
     await feed.fill(until)
     async for hints in feed.hints(behind(feed.position), behind(until)):
         if batch := await read_changes(feed.coordinator.client, hints):

@@ -108,33 +108,33 @@ class StaleStore:
         """How old at most what is read now is."""
         return self._clock.monotonic_ns() // 1000 - self._closed.asked_us
 
-    def ready(self, age_us_max: int | None) -> bool:
-        """Whether a transaction may read now, and, unless any age will do, at most so far back."""
+    def ready(self, age_us_max: int | None, least: int = 1) -> bool:
+        """Whether a transaction may read now, at the timestamp `least` or later, and within the age if one is given."""
         self.advance()
         timestamp = self._replicas.closed
         return (
-            timestamp > 0
+            timestamp >= least
             and self.readable()
             and self._has_versions_at(timestamp)
             and (age_us_max is None or self.age_us <= age_us_max)
         )
 
-    async def wait_ready(self, age_us_max: int | None) -> bool:
+    async def wait_ready(self, age_us_max: int | None, least: int = 1) -> bool:
         """`ready`, awaited for a moment in which the leaders are asked for more."""
         self.wanted()
-        if self.ready(age_us_max):
+        if self.ready(age_us_max, least):
             return True
         # A task: a connection's flow has no timeouts.
-        return await spawn(self._ready_in_time(age_us_max))
+        return await spawn(self._ready_in_time(age_us_max, least))
 
-    async def _ready_in_time(self, age_us_max: int | None) -> bool:
+    async def _ready_in_time(self, age_us_max: int | None, least: int) -> bool:
         try:
-            await asyncio.wait_for(self._become_ready(age_us_max), WAIT_SECONDS)
+            await asyncio.wait_for(self._become_ready(age_us_max, least), WAIT_SECONDS)
         except TimeoutError:
             return False
         return True
 
-    async def _become_ready(self, age_us_max: int | None) -> None:
-        while not self.ready(age_us_max):
+    async def _become_ready(self, age_us_max: int | None, least: int) -> None:
+        while not self.ready(age_us_max, least):
             self.wanted()
             await self.host.heard()

@@ -44,9 +44,9 @@ def play(scenario: Scenario, shards: int = 1, table: str = "WITH (sharding = 'ha
     asyncio.run(main())
 
 
-async def follow(session: Session, options: str = "") -> AsyncIterator[Event]:
-    """The events of a feed over t, as a client reads them."""
-    sql = f"COPY t TO STDOUT (CHANGEFEED, RESOLVED 0.02{options})"
+async def follow(session: Session, options: str = "", table: str = "t") -> AsyncIterator[Event]:
+    """The events of a feed over a table, as a client reads them."""
+    sql = f"COPY {table} TO STDOUT (CHANGEFEED, RESOLVED 0.02{options})"
     session.begin_statement(sql)
     prepared = session.prepare(sql)
     assert prepared is not None, "a statement"
@@ -218,7 +218,7 @@ async def test_an_ended_feed_keeps_nothing(node: Node, session: Session) -> None
     async with aclosing(follow(reader)) as events:  # type: ignore[type-var]
         await anext(events)
         assert store.metrics()["snapshots_active"] == 1
-        assert len(open_feeds(store.coordinator)) == 1
+        assert len(open_feeds(store.coordinator)) == 2, "of the table and of the catalog's log"
     for _ in range(20):
         await asyncio.sleep(0)
     await reader.close()

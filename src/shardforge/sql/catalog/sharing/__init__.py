@@ -5,6 +5,7 @@ The committing process tells the others to do so (`publisher`). A strong table l
 (`strong_locks`), which keeps a note of it (`notes`). Values of sequences come from the controller's memory (`reserves`,
 `sequence_service`), and hidden row numbers from a block in each process (`row_numbers`).
 The processes agree on the library ICU of each index through its descriptor (`libraries`).
+The log also leads back to the catalog of an earlier timestamp (`past`).
 
 Invariant: a process installs what a transaction has defined before it drops the notes of that transaction's locks.
 """

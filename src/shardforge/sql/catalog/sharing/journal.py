@@ -23,6 +23,7 @@ from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.versions import NEWEST
 
 POSITION_KEY: Final = meta_key("counter", "catalog")
+LOG_PREFIX: Final = meta_key("cataloglog")
 SLOTS: Final = 256
 """A process that has missed more entries reads the whole catalog again."""
 
@@ -89,6 +90,11 @@ def _encode(revision: Revision) -> bytes:
             rows.append((kind, database, oid, row))
     statistics = list(revision.statistics.items())
     return msgspec.msgpack.encode(_Content(rows, statistics, revision.analyzed, list(revision.unseen)))
+
+
+def entry_of(stored: bytes | None) -> Revision | None:
+    """The entry that a row of the log holds, whichever position it has."""
+    return None if stored is None else entry_in(stored, int.from_bytes(stored[:8]))
 
 
 def entry_in(stored: bytes | None, position: int) -> Revision | None:

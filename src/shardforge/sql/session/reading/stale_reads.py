@@ -5,6 +5,7 @@ statement takes the newest closed timestamp and the catalog of that timestamp, w
 READ transaction, or a block with an open cursor, keeps both for its later statements.
 
 Invariant: a statement reads tables at a closed timestamp, with the definitions that they had at that timestamp.
+Its user needs the rights of that timestamp, and those of the newest catalog that this process knows.
 """
 
 from __future__ import annotations
@@ -12,10 +13,12 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Callable
 from weakref import WeakSet
 
-from shardforge.errors import ConsensusError, TransactionError
+from shardforge.errors import ConsensusError, QueryError, TransactionError
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.reading import rights
 from shardforge.sql.session.results.outcome import Row
 from shardforge.sql.session.settings.values import LEVEL, Settings
 from shardforge.txn.coordinator import Isolation, Transaction
@@ -47,17 +50,25 @@ class Stream:
 class StaleReading:
     """The stale reads of one session."""
 
-    def __init__(self, instance: Instance, settings: Settings, catalog: Callable[[], CatalogSnapshot]) -> None:
+    def __init__(
+        self,
+        instance: Instance,
+        settings: Settings,
+        catalog: Callable[[], CatalogSnapshot],
+        reader: Callable[[], rights.Reader],
+    ) -> None:
         self.schema: CatalogSnapshot | None = None
         """The catalog of the timestamp that the transaction keeps. With None, the current catalog is used."""
         self._catalog_at_timestamp: CatalogSnapshot | None = None
         """The catalog at the moment when the transaction took its timestamp."""
+        self._position_at_timestamp = 0
         self._streams: WeakSet[Stream] = WeakSet()
         assert instance.stale_store is not None, "its instance is for stale reads"
         self._store = instance.stale_store
         self._instance = instance
         self._settings = settings
         self._catalog = catalog
+        self._reader = reader
 
     @property
     def hint(self) -> str:
@@ -119,28 +130,61 @@ class StaleReading:
         """Whether a read of one key may be answered outside a transaction, at the present closed timestamp."""
         return not self._instance.standby and self._store.ready(self._age_us_max())
 
+    def _newest(self) -> CatalogStore:
+        """The newest catalog of this process. While the node serves, it has all DDL that was acknowledged."""
+        newest = self._instance.catalog
+        for instance in self._instance.neighbours():
+            if instance.catalog.position > newest.position:
+                newest = instance.catalog
+        return newest
+
+    def refusal(self, prepared: Prepared) -> QueryError | None:
+        """The error for a statement that its timestamp allows, but the present rights do not."""
+        newest = self._newest()
+        if newest.defined <= (self._instance.catalog.position if self.schema is None else self._position_at_timestamp):
+            return None
+        bound, reader = self._catalog(), self._reader()
+        present = newest.snapshot_of(bound.database.id)
+        if reader.is_superuser(newest.of_roles()):
+            return None
+        if present is None:
+            return QueryError(f'database "{bound.database.name}" does not exist', "3D000")
+        try:
+            rights.require(reader, prepared.needs, [use.table for use in prepared.locks], bound, present, is_past=False)
+        except QueryError as error:
+            return error
+        return None
+
     async def begin_statement(
         self, transaction: Transaction, prepared: Prepared, refreshed: Callable[[Prepared], Prepared]
     ) -> Prepared:
         """Take the statement's timestamp, and return the statement as bound to the catalog of that timestamp.
 
-        Raises: 57P03 if no closed timestamp is recent enough for the session.
+        Raises: 57P03 if no closed timestamp is recent enough for the session, and 42501.
         """
         if not prepared.locks and (transaction.isolation is Isolation.READ_COMMITTED or self._instance.standby):
             return prepared
         if self._keeps_timestamp(transaction):
             self.schema = self._catalog_at_timestamp
-            return refreshed(prepared)
+            return self._allowed(refreshed(prepared))
         transaction.begin_statement()
         self.schema = None
         if not self._instance.standby:  # nothing newer will come, and `check` has looked at the age
             await self._wait()
+            if self.refusal(refreshed(prepared)) is not None:  # the newer definitions may allow it in their own way
+                await self._store.wait_ready(self._age_us_max(), self._newest().changed)
         # Nothing below really waits, so the timestamp and the catalog are of the same moment.
-        prepared = refreshed(prepared)
+        prepared = self._allowed(refreshed(prepared))
         await transaction.read_timestamp()
-        self._catalog_at_timestamp = self._catalog()
+        self._catalog_at_timestamp, self._position_at_timestamp = self._catalog(), self._instance.catalog.position
         if transaction.isolation is not Isolation.READ_COMMITTED:
             self.schema = self._catalog_at_timestamp
+        return prepared
+
+    def _allowed(self, prepared: Prepared) -> Prepared:
+        error = self.refusal(prepared)
+        if error is not None:
+            raise error
         return prepared
 
     async def _wait(self) -> None:

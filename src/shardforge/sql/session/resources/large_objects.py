@@ -21,7 +21,7 @@ from shardforge.sql.catalog.large_objects import (
     new_tables,
     tables_of,
 )
-from shardforge.sql.catalog.privileges import Access
+from shardforge.sql.catalog.privileges import Access, access_of
 from shardforge.sql.catalog.snapshot import PG_TOAST, Change
 from shardforge.sql.catalog.stored_rows import write_changes
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
@@ -29,6 +29,7 @@ from shardforge.sql.ddl import remove_large_object_comment
 from shardforge.sql.execute.large_objects import LargeObjectStore
 from shardforge.sql.session.ddl.context import SessionDdl
 from shardforge.sql.session.info.privilege_functions import has_large_object_privilege
+from shardforge.sql.session.reading.rights import require_role
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.coordinator import Isolation, Transaction
 from shardforge.txn.read_views import ReadView
@@ -109,6 +110,18 @@ class LargeObjects:
     def _transaction(self) -> Transaction:
         return self._session.transaction()
 
+    async def _readable(self, store: LargeObjectStore, oid: int) -> LargeObject:
+        """Return an object that the user may read. The past takes the right of both times. Raises: 42704, 42501."""
+        session, transaction = self._session, self._transaction()
+        found = await store.find(transaction, oid)
+        found.require(self._access, "r")
+        if transaction.names_past and session.settings.show("lo_compat_privileges") != "on":
+            ((await store.newest(session.coordinator, oid)) or found).require(self._access, "r")
+            past = await session.past_catalog()
+            if past is not None:  # no definer lends its rights: the user's own count
+                found.require(access_of(past, require_role(session.reader(), past)), "r")
+        return found
+
     async def _writable(self, oid: int) -> tuple[LargeObjectStore, LargeObject]:
         """Lock an object against other writers, and return it with its store. Raises: 42704."""
         store = await self.store(TableLockMode.ROW_EXCLUSIVE)
@@ -154,7 +167,7 @@ class LargeObjects:
         if length is not None and length < 0:
             raise QueryError("requested length cannot be negative", "22023")
         store, transaction = await self.store(TableLockMode.ACCESS_SHARE), self._transaction()
-        (await store.find(transaction, oid)).require(self._access, "r")
+        await self._readable(store, oid)
         _check_target(offset)
         size = await store.size(transaction, oid)
         left = max(size - offset, 0)
@@ -197,8 +210,7 @@ class LargeObjects:
         writes = bool(mode & WRITES)
         store = await self.store(TableLockMode.ROW_EXCLUSIVE if writes else TableLockMode.ACCESS_SHARE)
         transaction = self._transaction()
-        found = await store.find(transaction, oid)
-        found.require(self._access, "r")
+        found = await self._readable(store, oid)
         if writes:
             found.require(self._access, "w")
         view = ReadView(transaction, None if writes else await transaction.read_timestamp())

@@ -45,15 +45,16 @@ class Names:
         """
 
 
-def names_of(catalog: CatalogSnapshot, settings: Settings, session_id: int) -> Names:
-    """Work out a session's scope from its settings.
+def names_of(catalog: CatalogSnapshot, settings: Settings, session_id: int, search_path: str | None = None) -> Names:
+    """Work out a session's scope from its settings, or with another `search_path`.
 
     The path is search_path with "$user" replaced, and without the schemas that the user may not use. The session's
     temporary schema comes first, once it has one.
     """
+    search_path = settings.search_path if search_path is None else search_path
     access = access_of(catalog, settings.acting_role(catalog))
-    names = (settings.user if name == "$user" else name for name in names_in(settings.search_path))
-    if is_long(settings.search_path):  # a lookup walks the whole path without yielding, so shorten it
+    names = (settings.user if name == "$user" else name for name in names_in(search_path))
+    if is_long(search_path):  # a lookup walks the whole path without yielding, so shorten it
         path = list(dict.fromkeys(name for name in names if name in _BUILT_IN or catalog.schema_by_name(name)))
     else:
         path = list(names)

@@ -377,6 +377,10 @@ class Settings:
                 self._put(name, kept, local=True, refreshed=False)
             self._refresh()
 
+    def own_roles(self, catalog: CatalogSnapshot) -> tuple[Role, Role]:
+        """The session user, and the current user outside of SECURITY DEFINER functions."""
+        return role_in(catalog, self._current, SESSION), role_in(catalog, self._current, self._acting)
+
     def acting_role(self, catalog: CatalogSnapshot) -> Role:
         """The current user as a catalog knows it, without any rights once it has gone."""
         if self.definer is not None:

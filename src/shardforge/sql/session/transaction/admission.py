@@ -8,6 +8,8 @@ go with its snapshot. The ordinary way waits for that (`admit`). A fast path dec
 The plan comes first, because it names the tables to lock, and the snapshot has to be newer than those locks. Allocating
 the snapshot brings this process's catalog up to it (`Transaction.definitions`). If that changes anything, the statement
 is planned again.
+
+A statement that reads at a past timestamp also needs the rights of that time (`reading/rights.py`).
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from shardforge.errors import serialization_failure
 from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.reading import as_of
+from shardforge.sql.session.reading import as_of, rights
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import older_snapshot, read_only
 from shardforge.sql.session.transaction.table_locks import locked, try_lock_tables
@@ -45,6 +47,8 @@ def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) 
     if not session.holds(prepared.dependencies, names):
         return None
     session.check_privileges(prepared, names)
+    if session.stale is not None and session.stale.refusal(prepared) is not None:
+        return None
     if transaction is not None and _lacks_lasting_snapshot(session, transaction):
         transaction.try_snapshot(catalog.changed)
         if not transaction.snapshot:
@@ -91,6 +95,7 @@ async def admit(
     if stale is not None and prepared.executable is not None:
         prepared = await stale.begin_statement(transaction, prepared, session.refreshed)
         prepared = session.runner.with_partitions(prepared, params)  # a table of that time may have been partitioned
+        session.check_privileges(prepared)
     await session.audit_use(prepared.kind, prepared.needs)
     return prepared
 
@@ -104,8 +109,8 @@ async def made_ready(
     """
     catalog = session.instance.catalog
     prepared = await locked(session, prepared, params)
-    if transaction.as_of:
-        as_of.check_tables(catalog, prepared, await transaction.past_timestamp())
+    if transaction.names_past:
+        prepared = await _admitted_to_past(session, prepared, transaction, params)
     elif not transaction.snapshot and session.stale is None and _needs_snapshot(session, prepared, transaction):
         if params is not None and await _lock_only_row(session, prepared, transaction, params):
             return prepared
@@ -122,6 +127,26 @@ async def made_ready(
         read_only.check_writes(session, prepared)
     if 0 < transaction.snapshot < catalog.changed and not transaction.as_of:
         prepared = older_snapshot.adapted(session, prepared, transaction.snapshot)
+    return prepared
+
+
+async def _admitted_to_past(
+    session: SessionState, prepared: Prepared, transaction: Transaction, params: Sequence[Any] | None
+) -> Prepared:
+    """Check a locked statement against the definitions and the rights of the time that it reads."""
+    past = None
+    while True:
+        if transaction.as_of:
+            as_of.check_tables(session.instance.catalog, prepared, await transaction.past_timestamp())
+        if not prepared.locks:
+            return prepared
+        past = past or await session.past_catalog()
+        if session.is_current(prepared):
+            break
+        prepared = await locked(session, prepared, params)  # DDL came during the wait
+    if past is not None:
+        tables = [use.table for use in prepared.locks]
+        rights.require(session.reader(), prepared.needs, tables, session.catalog, past, is_past=True)
     return prepared
 
 

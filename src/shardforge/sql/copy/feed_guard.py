@@ -1,0 +1,158 @@
+"""Keeps a change feed to one table, and to the times at which its user may read that table.
+
+The table's lock keeps only DDL on that table away. REVOKE, changes of roles and a renamed schema pass it. So a guard
+follows the catalog's log beside the rows, and checks each catalog that was in force from the feed's cursor on.
+
+Invariant: a feed passes a timestamp only after the guard has. So a cursor's name meant the feed's table at the cursor.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+from shardforge.encoding.keys import prefix_end
+from shardforge.errors import QueryError, unsupported
+from shardforge.ids import Bounds, Timestamp
+from shardforge.scheduler.yielding import run_preemptible
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.policies import limited_by
+from shardforge.sql.catalog.privileges import Need
+from shardforge.sql.catalog.roles import session_defaults
+from shardforge.sql.catalog.sharing import journal
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Relation
+from shardforge.sql.parse import Node
+from shardforge.sql.session.reading import rights
+from shardforge.sql.session.settings.defaults import defaults_of
+from shardforge.sql.session.settings.names import names_of
+from shardforge.sql.session.settings.parameters import PARAMETERS
+from shardforge.sql.session.state import SessionState
+from shardforge.txn.feeds.feed import Feed, changes
+
+RESTART_HINT = "Begin again with INITIAL_SCAN."
+
+
+def followed_table(session: SessionState, relation: Node) -> Table:
+    """Return the table that a name means now, if the user may follow it. Raises: 42P01, 42501, 0A000."""
+    table = session.catalog.table(relation.get("schemaname"), relation["relname"], session.search_path)
+    _require_readable(session, table)
+    if table.partitioning is not None:
+        raise unsupported("a change feed of a partitioned table", hint="Follow each of its partitions.")
+    return table
+
+
+def _require_readable(session: SessionState, table: Table) -> None:
+    access = session.access
+    if access is not None:
+        if not table.temporary_session:
+            access.check((Need("n", table.schema_id, "U"),))
+        access.require(table, "r")
+        if limited_by(session.catalog, table, access.role) is not None:
+            raise unsupported("a change feed of a table whose policies hold for the user")
+
+
+class _LogKeys:
+    """The `Keys` of the catalog's log. Each commit of definitions writes one of them."""
+
+    def whole(self) -> list[Bounds]:
+        return [(journal.LOG_PREFIX, prefix_end(journal.LOG_PREFIX))]
+
+    def owner(self) -> None:
+        return None
+
+    def infix(self) -> bytes:
+        return b""
+
+
+class FeedGuard:
+    """The checks of one running feed."""
+
+    def __init__(self, session: SessionState, relation: Node, table: Table, log: Feed, then: CatalogSnapshot) -> None:
+        self._session = session
+        self._relation = relation
+        self._table = table
+        self._log = log
+        self._then = then
+        """The catalog at the position of `_log`."""
+        self._checked = 0
+        """The version of the last present catalog that has passed."""
+        # No grant on a column covers the attnum 0, so this takes SELECT on the whole table.
+        self._needs = (Need("r", table.id, "r", frozenset({0})),)
+
+    @classmethod
+    async def open(cls, session: SessionState, relation: Node, table: Table, feed: Feed, stack: ExitStack) -> FeedGuard:
+        """Check the position at which a feed begins. The guard ends with `stack`. Raises: 42501, 0A000."""
+        store = session.instance.catalog
+        log = await Feed.open(session.coordinator, _LogKeys(), session.instance.spill, feed.position)
+        stack.callback(log.close)
+
+        def wake(revision: journal.Revision) -> None:
+            if revision.changes:
+                feed.wake()
+
+        store.listeners.append(wake)
+        stack.callback(store.listeners.remove, wake)
+        await store.catch_up()
+        guard = cls(session, relation, table, log, await store.past.at(session.catalog, feed.position))
+        guard.check_present()
+        guard._check_former_name()
+        guard._check_then()
+        return guard
+
+    async def advance(self, until: Timestamp) -> None:
+        """Check every catalog up to an allocated timestamp, and the present one. Raises: 42501, 0A000."""
+        async for batch in changes(self._log, until):
+            for change in batch:
+                revision = await run_preemptible(journal.entry_of, change.after)
+                if revision is not None and revision.changes:
+                    await self._session.instance.catalog.reach(revision.position)
+                    self._then = await run_preemptible(self._then.advanced, revision.changes)
+                    self.check_present()
+                    self._check_then()
+        self.check_present()
+
+    def check_present(self) -> None:
+        """Raise 42501 if the user has lost a right, and 0A000 if the name no longer means the table."""
+        session = self._session
+        catalog = session.catalog
+        if catalog.definitions_version == self._checked:
+            return
+        rights.require_role(session.reader(), catalog)
+        _require_readable(session, catalog.table_by_id(self._table.id) or self._table)
+        found = self._named(catalog, session.search_path)
+        if found is None or found.id != self._table.id:
+            raise self._other_table()
+        self._checked = catalog.definitions_version
+
+    def _check_then(self) -> None:
+        reader, present = self._session.reader(), self._session.catalog
+        if not reader.is_superuser(present):
+            rights.require(reader, self._needs, (), present, self._then, is_past=True)
+
+    def _check_former_name(self) -> None:
+        """Refuse a cursor at which the name meant another table. If it meant none, the table was renamed or moved."""
+        session, then = self._session, self._then
+        paths = [names_of(then, session.settings, session.process_id).path]
+        before, now = self._default_path(then), self._default_path(session.catalog)
+        if before != now and session.settings.search_path == now:  # the consumer has probably used the former default
+            paths.append(names_of(then, session.settings, session.process_id, before).path)
+        for path in paths:
+            found = self._named(then, path)
+            if found is not None and found.id != self._table.id:
+                raise self._other_table()
+
+    def _default_path(self, catalog: CatalogSnapshot) -> str:
+        """The search_path with which a session of this login begins, by ALTER ROLE and ALTER DATABASE."""
+        defaults = session_defaults(catalog.database, self._session.settings.login(catalog))
+        return (defaults_of(self._session.instance.live) | defaults).get(
+            "search_path", PARAMETERS["search_path"].default
+        )
+
+    def _named(self, catalog: CatalogSnapshot, path: tuple[str, ...]) -> Relation | None:
+        try:
+            return catalog.relation(self._relation.get("schemaname"), self._relation["relname"], path)
+        except QueryError:  # there is no such schema
+            return None
+
+    def _other_table(self) -> QueryError:
+        name = self._relation["relname"]
+        return unsupported(f'a change feed across a change of the table that "{name}" names', hint=RESTART_HINT)

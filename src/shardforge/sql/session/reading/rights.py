@@ -1,0 +1,274 @@
+"""The one rule for reading rows of another time: it takes the privileges and the policies of both times. PURE.
+
+A statement is bound to one catalog, and checked against it like any other. `require` checks it against a second one:
+the past catalog for `shardforge.as_of_system_time`, imported snapshots and change feeds, and the present one for
+follower reads, which are bound to the past. It refuses whatever the second catalog might not have shown:
+
+- The user must exist in it, with SELECT on the columns and USAGE of the schema, and be allowed its SET ROLE.
+- The policies that the statement applies must be at least as strict as those of the second catalog.
+- A view or a SECURITY DEFINER function lends its owner's rights only if it is the same in both. Otherwise the user
+  needs rights of its own on the tables below.
+
+Definitions are compared, not evaluated. Callers exempt a user who is a superuser now, since that one can become anyone.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.descriptors import Policy, Role, Routine, Table, View
+from shardforge.sql.catalog.policies import limited_by, policies_for
+from shardforge.sql.catalog.privileges import Need, access_of, denied, rights_of
+from shardforge.sql.catalog.roles import may_become, memberships
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+
+_ASKS_FOR_ROLES: Final = re.compile(r"pg_has_role|has_\w+_privilege|pg_auth_members|pg_roles|_roles\b", re.IGNORECASE)
+"""Functions and catalog tables that answer from today's roles, whichever time is read."""
+
+
+class Reader(NamedTuple):
+    """The oids of the roles that a session reads as. A role that was dropped has 0."""
+
+    session_user: int
+    user: int
+    """The current user outside of SECURITY DEFINER functions."""
+    acting: int
+    definers: tuple[Routine, ...]
+    """The SECURITY DEFINER functions that are running, the outermost first."""
+
+    def is_superuser(self, catalog: CatalogSnapshot) -> bool:
+        """Whether the user is a superuser in a catalog."""
+        role = catalog.role_by_id(self.user)
+        return role is not None and role.superuser
+
+
+def require(
+    reader: Reader,
+    needs: Sequence[Need],
+    tables: Iterable[int],
+    bound: CatalogSnapshot,
+    other: CatalogSnapshot,
+    *,
+    is_past: bool,
+) -> None:
+    """Raise 42501 unless the `other` catalog also allows what a statement reads. `is_past`: it is the older one.
+
+    `tables` are the oids of all tables that the statement reaches, partitions and children included.
+    """
+    reads = [need for need in needs if need.right == "r" and isinstance(bound.relation_by_id(need.oid), Table | View)]
+    if not reads:
+        return
+    calls = [need for need in needs if need.kind == "f" and need.role and _is_definer(bound, need.oid)]
+    try:
+        comparison = _Comparison(reader, bound, other, is_past=is_past)
+        comparison.require_same_parents({need.oid for need in reads}, tables)
+        try:
+            comparison.require_as_bound(reads, calls)
+        except QueryError:
+            if not comparison.has_own_rights(reads, calls):
+                raise
+    except QueryError as error:
+        error.hint = "Reading the past needs the privileges and the policies of both that time and the present."
+        raise
+
+
+def require_role(reader: Reader, catalog: CatalogSnapshot) -> Role:
+    """Return the user in a catalog. Raises 42501 unless it exists there, and the session user may become it."""
+    user = _role(catalog, reader.user)
+    if not may_become(catalog, _role(catalog, reader.session_user), user):
+        raise QueryError(f'permission denied to set role "{user.name}"', "42501")
+    return user
+
+
+def _role(catalog: CatalogSnapshot, oid: int) -> Role:
+    found = catalog.role_by_id(oid)
+    if found is None:
+        raise QueryError("permission denied: the role has been dropped, or did not exist yet", "42501")
+    return found
+
+
+def _is_definer(catalog: CatalogSnapshot, oid: int) -> bool:
+    known = catalog.routines.get(oid)
+    return known is not None and known.routine.security_definer
+
+
+class _Comparison:
+    """Compares what one reader may see under two catalogs. Its methods raise 42501."""
+
+    def __init__(self, reader: Reader, bound: CatalogSnapshot, other: CatalogSnapshot, *, is_past: bool) -> None:
+        self._reader = reader
+        self._bound = bound
+        self._other = other
+        self._is_past = is_past
+        session_user = bound.role_by_id(reader.session_user)
+        if is_past and session_user is not None and session_user.superuser:
+            reader = reader._replace(session_user=reader.user)
+        self._user = require_role(reader, other)
+
+    def require_same_parents(self, named: set[int], tables: Iterable[int]) -> None:
+        """A right on a parent covers only the tables that are its partitions or children in both catalogs."""
+        for oid in tables:
+            table, other = self._bound.table_by_id(oid), self._other.table_by_id(oid)
+            if table is None or other is None:
+                continue
+            if (_ancestors(self._bound, table) - _ancestors(self._other, other)) & named:
+                raise _differs(table, "It is a partition or child of another table at only one of the two times.")
+
+    def require_as_bound(self, reads: Sequence[Need], calls: Sequence[Need]) -> None:
+        """Each role must have the rights that the statement uses it for."""
+        self._require_definers()
+        for need in calls:
+            self._require_right(need, need.role)
+        for need in reads:
+            found = self._bound.relation_by_id(need.oid)
+            role = need.role or self._reader.acting
+            if isinstance(found, View):
+                self._require_view(found, need, role)
+            elif isinstance(found, Table) and (other := self._other_table(found)) is not None:
+                self._require_right(need, role)
+                self._require_policies(found, other, role)
+
+    def has_own_rights(self, reads: Sequence[Need], calls: Sequence[Need]) -> bool:
+        """Whether the user may read all rows of the tables directly, so that views and functions do not matter."""
+        try:
+            for need in calls:
+                self._require_right(need, self._user.id)
+            for need in reads:
+                table = self._bound.table_by_id(need.oid)
+                if table is not None and (other := self._other_table(table)) is not None:
+                    self._require_right(need._replace(role=0), self._user.id)
+                    if limited_by(self._other, other, self._user) is not None:
+                        return False
+        except QueryError:
+            return False
+        return True
+
+    def _other_table(self, table: Table) -> Table | None:
+        """The table in the other catalog. None if it is newer, so that the past has no rows of it."""
+        found = self._other.table_by_id(table.id)
+        if found is None and not self._is_past:
+            raise _differs(table, "It has been dropped.")
+        return found
+
+    def _require_right(self, need: Need, role: int) -> None:
+        access = access_of(self._other, _role(self._other, role))
+        if access is None:
+            return
+        access.check((need._replace(role=0),))
+        here, there = self._bound.relation_by_id(need.oid), self._other.relation_by_id(need.oid)
+        if not need.role and isinstance(here, Table | View) and isinstance(there, Table | View):
+            # A stored query needs no USAGE, so demand it only of a role that has it where the statement is bound.
+            schema, own = self._bound.schema_by_id(here.schema_id), access_of(self._bound, self._bound.role_by_id(role))
+            if schema is not None and (own is None or "U" in rights_of(schema, own.roles)):
+                access.check((Need("n", there.schema_id, "U"),))
+
+    def _require_view(self, view: View, need: Need, role: int) -> None:
+        other = self._other.relation_by_id(view.id)
+        if other is None and self._is_past and (view.owner == role or view.has_option("security_invoker")):
+            return  # it lends no rights, and no older policy can rely on it
+        if not isinstance(other, View) or _meaning(other) != _meaning(view):
+            raise _differs(view, "Its definition or its owner has changed.")
+        self._require_right(need, role)
+        self._require_same_context(view, view)
+
+    def _require_definers(self) -> None:
+        caller = self._reader.user
+        for routine in self._reader.definers:
+            known = self._other.routines.get(routine.id)
+            if known is None or _behavior(known.routine) != _behavior(routine):
+                raise _differs(routine, "Its definition or its owner has changed.")
+            own = access_of(self._bound, self._bound.role_by_id(caller))
+            if own is None or own.has(routine, "X"):  # a trigger or a view calls it without that right
+                self._require_right(Need("f", routine.id, "X"), caller)
+            self._require_same_routines(routine)
+            self._require_same_roles(routine, routine.source)
+            caller = routine.owner
+        if caller != self._reader.acting:  # such as REFRESH MATERIALIZED VIEW, which acts as the owner
+            raise QueryError("permission denied to read another time with the rights of an object's owner", "42501")
+
+    def _require_policies(self, table: Table, other: Table, role: int) -> None:
+        limited = limited_by(self._other, other, _role(self._other, role))
+        if limited is None:
+            return
+        applying = limited_by(self._bound, table, self._bound.role_by_id(role))
+        if applying is None:
+            raise _differs(table, "Row-level security applies at only one of the two times.")
+        allowed, applied = policies_for(other, limited, "r"), policies_for(table, applying, "r")
+        if not (
+            _are_among(applied.permissive, allowed.permissive) and _are_among(allowed.restrictive, applied.restrictive)
+        ):
+            raise _differs(table, "Its policies have changed.")
+        for policy in (*applied.permissive, *allowed.restrictive):
+            if policy.using is not None:
+                self._require_same_context(table, policy.using)
+
+    def _require_same_context(self, guarded: Table | View, query: View) -> None:
+        """A query that hides rows also depends on the functions that it calls, and on who the user is."""
+        texts = [query.query]
+        if query.depends_on_routines:
+            self._require_same_routines(guarded)
+            texts += [
+                known.routine.source for known in map(self._bound.routines.get, query.depends_on_routines) if known
+            ]
+        self._require_same_roles(guarded, " ".join(texts))
+
+    def _require_same_routines(self, guarded: Table | View | Routine) -> None:
+        """No routine may have been replaced: a body in PL/pgSQL does not record which ones it calls."""
+        old, new = (self._other, self._bound) if self._is_past else (self._bound, self._other)
+        for oid in new.routines.by_id.changed_keys(old.routines.by_id):
+            before, after = old.routines.get(oid), new.routines.get(oid)
+            schema = None if before is None else old.schema_by_id(before.routine.schema_id)
+            if before is None or (schema is not None and schema.temporary_session):
+                continue
+            if after is None or _behavior(after.routine) != _behavior(before.routine):
+                raise _differs(guarded, f"It may depend on function {before.routine.name}, which has changed.")
+
+    def _require_same_roles(self, guarded: Table | View | Routine, text: str) -> None:
+        here, there = self._bound.role_by_id(self._user.id), self._user
+        if here is None or here.name != there.name:
+            raise _differs(guarded, "It may depend on the name of the user, which has changed.")
+        if _ASKS_FOR_ROLES.search(text) and _groups(self._bound, here) != _groups(self._other, there):
+            raise _differs(guarded, "It depends on the memberships of the user, which have changed.")
+
+
+def _differs(found: Table | View | Routine, detail: str) -> QueryError:
+    error = denied(found)
+    error.detail = detail
+    return error
+
+
+def _ancestors(catalog: CatalogSnapshot, table: Table) -> set[int]:
+    found: set[int] = set()
+    waiting = [table]
+    while waiting:
+        one = waiting.pop()
+        parents = {*([one.bound.parent] if one.bound else ()), *(one.inheritance.parents if one.inheritance else ())}
+        waiting += filter(None, map(catalog.table_by_id, parents - found))
+        found |= parents
+    return found
+
+
+def _groups(catalog: CatalogSnapshot, role: Role) -> tuple[frozenset[int], ...]:
+    return memberships(catalog, role, inherited=True), memberships(catalog, role, inherited=False)
+
+
+def _meaning(view: View) -> tuple[object, ...]:
+    return view.query, view.bindings, view.owner, view.options
+
+
+def _behavior(routine: Routine) -> tuple[object, ...]:
+    code = routine.language, routine.source, routine.bindings, routine.parameters, routine.strict, routine.settings
+    return routine.name, routine.schema_id, code, routine.security_definer and routine.owner
+
+
+def _are_among(some: Sequence[Policy], others: Sequence[Policy]) -> bool:
+    """Whether the USING of each policy is also that of one of the others."""
+    known = [_condition(policy) for policy in others]
+    return all(_condition(policy) in known for policy in some)
+
+
+def _condition(policy: Policy) -> tuple[object, ...]:
+    return () if policy.using is None else (policy.using.query, policy.using.bindings)
