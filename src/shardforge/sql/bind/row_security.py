@@ -60,16 +60,10 @@ def new_rows(scope: Scope, table: Table, row: Visible, command: str, *, returned
     return tuple(tests)
 
 
-def existing_row(
-    scope: Scope, table: Table, row: Visible, commands: str = "wr", who: str = "new"
-) -> tuple[RowTest, ...]:
+def existing_row(scope: Scope, table: Table, row: Visible, command: str, who: str = "new") -> tuple[RowTest, ...]:
     """The tests for an existing row that ON CONFLICT DO UPDATE or MERGE is about to change."""
     access = limits(scope, table)
-    if access is None:
-        return ()
-    return tuple(
-        test for command in commands for test in _tests(scope, table, row, access, command, existing=True, who=who)
-    )
+    return () if access is None else tuple(_tests(scope, table, row, access, command, existing=True, who=who))
 
 
 @contextmanager

@@ -28,6 +28,8 @@ _BOUNDS = {
 
 _OTHERS: dict[type, str] = {
     tree.Join: "a lateral join",
+    # DuckDB moves expressions across filters and joins, so it cannot keep a barrier.
+    tree.AllowedRows: "row-level security or a security barrier",
     tree.VirtualScan: "a catalog table",
     tree.FunctionScan: "a function in FROM",
     tree.ProjectSet: "a function that returns rows",

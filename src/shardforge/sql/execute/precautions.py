@@ -102,7 +102,7 @@ def _of_change(change: nodes.Modification, *, locks: bool) -> tuple[bool, bool]:
         late += [tests.values.plan for tests in (change.tests, change.options) if tests is not None]
     if isinstance(change, nodes.Insert):
         late += [values.plan for values in (change.where, change.assigned) if values is not None]
-        late += [tests.values.plan for tests in (change.met, change.updated) if tests is not None]
+        late += [tests.values.plan for tests in (change.visible, change.met, change.updated) if tests is not None]
         needs_savepoint = locks and may_write(change.statement)
     else:
         needs_savepoint = may_write(change.source)  # functions of the condition run before the rows are locked

@@ -11,6 +11,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import costs, logical, nodes, steps
+from shardforge.sql.plan.barriers import cleared, leakproof_part, sorts_too_early
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.column_order import in_order_of_columns
 from shardforge.sql.plan.context import PlanContext
@@ -72,6 +73,8 @@ class Builder:
         """All parts of the statement as the rules have left them."""
         self._effort = _EFFORT_MIN
         """So many more parts may be planned before only the plain plan of each is made."""
+        self._barriers = 0
+        """The number of security barriers above the part that is being planned."""
 
     # ---- dispatch --------------------------------------------------------------------------------
 
@@ -81,7 +84,11 @@ class Builder:
         if self._effort <= 0:
             want = ALL
         if want.order:
-            return self._build(relation, want)
+            plan = self._build(relation, want)
+            # Below a barrier, an index may give any order, but a sort must not compute its keys for hidden rows.
+            if self._barriers and (safe := leakproof_part(want)) is not want and sorts_too_early(plan):
+                return self.build(relation, safe)
+            return plan
         known = self._built.get((id(relation), want.rows))
         if known is None:
             known = self._built[id(relation), want.rows] = relation, self._build(relation, want)
@@ -119,8 +126,8 @@ class Builder:
                 return steps.filtered(self.estimates, self.build(inner, more), conditions)
             case tree.Window():
                 return plan_window(context, relation, want)
-            case tree.AllowedRows(input=inner):
-                return self.build(inner, want)
+            case tree.AllowedRows():
+                return self._allowed(relation, want)
             case tree.Project():
                 return self._project(relation, want)
             case tree.ProjectSet():
@@ -148,6 +155,12 @@ class Builder:
             case tree.SetOperation() if (merged := merged_parts(context, relation, want)) is not None:
                 return merged
         return self._unordered(relation, want)
+
+    def _allowed(self, barrier: tree.AllowedRows, want: Want) -> Node:
+        self._barriers += 1
+        plan = self.build(barrier.input, want)
+        self._barriers -= 1
+        return cleared(plan, barrier.number)
 
     def _asked(self, relation: Relation, want: Want, keys: tuple[tree.SortKey, ...]) -> Node:
         """The plan of an input that can give only these first keys of the wanted order."""

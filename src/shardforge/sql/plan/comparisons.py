@@ -84,12 +84,12 @@ def is_discreet(condition: Any) -> bool:
         return not walk.is_volatile(condition)
     match condition:
         case tree.Call(proc=proc, args=args):
-            return _compares(proc) and all(map(is_discreet, args))
+            return compares(proc) and all(map(is_discreet, args))
         case tree.ScalarArrayOp(proc=proc, left=left, array=array):
-            return _compares(proc) and is_discreet(left) and is_discreet(array)
+            return compares(proc) and is_discreet(left) and is_discreet(array)
         case tree.RowCompare(left=lefts, right=rights, procs=procs):
-            return all(_compares(less) for less, _ in procs) and all(map(is_discreet, (*lefts, *rights)))
-        case tree.BoolOp(args=args) | tree.ArrayExpr(elements=args):
+            return all(compares(less) for less, _ in procs) and all(map(is_discreet, (*lefts, *rights)))
+        case tree.BoolOp(args=args) | tree.ArrayExpr(elements=args, nested=False):
             return all(map(is_discreet, args))
         case tree.Relabel(arg=arg) | tree.CollationKey(arg=arg) | tree.NullTest(arg=arg) | tree.BooleanTest(arg=arg):
             return is_discreet(arg)
@@ -100,11 +100,11 @@ def tells_equals_apart(condition: Expression, columns: Collection[ColumnId]) -> 
     """Whether a condition may hold for a value of one of `columns` and not for an equal one, as `n::text = '1.0'`."""
     parts: Sequence[Expression]
     match condition:
-        case tree.Call(proc=proc, args=args) if _compares(proc):
+        case tree.Call(proc=proc, args=args) if compares(proc):
             parts = args
         case (
             tree.ScalarArrayOp(proc=proc, left=left, array=right) | tree.DistinctTest(proc=proc, left=left, right=right)
-        ) if _compares(proc):
+        ) if compares(proc):
             parts = left, right
         case tree.BoolOp(args=args):
             parts = args
@@ -121,7 +121,8 @@ def _equals_are_alike(column: tree.ColumnRef) -> bool:
     return kind in _ALIKE or (kind in _PADDED and column.typmod >= 0)
 
 
-def _compares(proc: int) -> bool:
+def compares(proc: int) -> bool:
+    """Whether a function is one of PostgreSQL's own comparisons."""
     return strategy_of(proc) is not None or is_inequality(proc)
 
 
@@ -142,7 +143,7 @@ def as_comparison(condition: Any) -> Comparison | None:
 
 def is_infallible(node: Any) -> bool:
     """Whether a node raises no error for any values of its arguments."""
-    return isinstance(node, _INFALLIBLE) or (isinstance(node, tree.Call) and _compares(node.proc))
+    return isinstance(node, _INFALLIBLE) or (isinstance(node, tree.Call) and compares(node.proc))
 
 
 def without_relabel(expression: Expression) -> Expression:

@@ -52,12 +52,13 @@ def _scan(scan: nodes.TableScan, outer: frozenset[ColumnId]) -> Node:
     dependent: list[Expression] = []
     for condition in walk.conjuncts(scan.condition):
         (dependent if walk.references(condition) & outer else own).append(condition)
-    alone = replace(scan, condition=walk.conjunction(own))
+    alone = replace(scan, condition=walk.conjunction(own), cleared=())
     correlated = walk.conjunction(dependent)
     assert correlated is not None, "a scan that depends on the outer row has such a condition"
     if _changes_each_time(alone):
         return scan
-    return nodes.Filter(columns=scan.columns, input=_kept(alone), condition=correlated, **streaming(scan))
+    kept = _kept(alone)
+    return nodes.Filter(columns=scan.columns, input=kept, condition=correlated, cleared=scan.cleared, **streaming(scan))
 
 
 def _kept(node: Node) -> Node:

@@ -33,6 +33,8 @@ class Node:
     """The cost until its first row, in the unit of `costs`."""
     cost: float = 0.0
     """The cost of all rows."""
+    cleared: tuple[int, ...] = ()
+    """The numbers of the security barriers that its rows have passed (`barriers.cleared`)."""
 
 
 # ---------------------------------------------------------------- access to tables
@@ -501,8 +503,9 @@ class Insert(Node):
     """The condition and the values of ON CONFLICT DO UPDATE, over the existing row beside the proposed one."""
     tests: RowTests | None = None
     options: RowTests | None = None
+    visible: RowTests | None = None
     met: RowTests | None = None
-    """Of the row that ON CONFLICT DO UPDATE has met."""
+    """Of the row that ON CONFLICT DO UPDATE has met, before its condition and after it."""
     updated: RowTests | None = None
     """Of what it makes of that row."""
 

@@ -12,6 +12,8 @@ from shardforge.sql.bind.partition_maps import Kept
 from shardforge.sql.bind.tree import BoundStatement, OutputColumn
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import nodes
+from shardforge.sql.plan.barrier_check import check_barriers
+from shardforge.sql.plan.barriers import GUARDING_RULES, hides_rows, with_numbered_barriers
 from shardforge.sql.plan.build import Builder
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.constants import GivenConstants, with_constants
@@ -68,8 +70,13 @@ def plan(
     Only the plan of an outline may have scans that are still `spread`. `readings` then gets the places of these.
     """
     bound, failure, given = with_constants(bound)
-    builder = Builder(catalog, bound, ChangePlanner(catalog, replica=replica, changed=changed), switched_off(off))
+    has_barrier, unused = hides_rows(bound), switched_off(off)
+    if has_barrier:
+        bound, unused = with_numbered_barriers(bound, {}), unused - GUARDING_RULES
+    builder = Builder(catalog, bound, ChangePlanner(catalog, replica=replica, changed=changed), unused)
     root = builder.query(bound) if isinstance(bound, tree.Query) else builder.change(bound)
+    if has_barrier:
+        check_barriers(bound, root)
     builder.estimates.finish()
     if readings is not None:
         readings += readings_in(builder.relations)

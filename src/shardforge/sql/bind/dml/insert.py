@@ -118,10 +118,8 @@ def bind_insert(scope: Scope, node: Node, beside: Sequence[Visible] = ()) -> Ins
     with as_reader_of(scope, target.views):
         returned = names_columns(node.get("returningClause")) or "infer" in node.get("onConflictClause", ())
         tests = new_rows(scope, table, stored, "a", returned=returned)
-        if conflict is not None and conflict.assignments is not None:
-            updated = new_rows(scope, table, stored, "w", returned=True)
-            met = existing_row(scope, table, open_row(scope, table, alias, dict(conflict.existing)))
-            conflict = replace_fields(conflict, met=met, updated=updated)
+    if conflict is not None and conflict.assignments is not None:
+        conflict = _with_tests(scope, target, conflict, stored)
     return Insert(
         table,
         wrap_with(ctes, source),
@@ -410,6 +408,16 @@ def _with_old_row(
     old = target.shown(scope, open_row(scope, target.table, target.alias, ids | partition))
     present = NullTest(ColumnRef(ids[PRESENT], oids.BOOL), negated=True)
     return replace_fields(conflict, replaced=ids), optional_row(scope, old, present)
+
+
+def _with_tests(scope: Scope, target: ChangeTarget, conflict: ConflictClause, stored: Visible) -> ConflictClause:
+    """DO UPDATE with what policies and barrier views require of the row in the table, and of the updated one."""
+    table = target.table
+    existing = open_row(scope, table, target.alias, dict(conflict.existing))
+    with as_reader_of(scope, target.views):
+        updated = new_rows(scope, table, stored, "w", returned=True)
+        met, visible = existing_row(scope, table, existing, "w"), existing_row(scope, table, existing, "r")
+    return replace_fields(conflict, visible=target.visibility_tests(scope, existing, visible), met=met, updated=updated)
 
 
 def _bind_conflict(scope: Scope, target: ChangeTarget, node: Node) -> ConflictClause:

@@ -17,7 +17,7 @@ from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.inheritance import has_children, whole_table
 from shardforge.sql.bind.partitions import table_item
 from shardforge.sql.bind.query.from_clause import bind_item, check_names, cross, key_of, open_view
-from shardforge.sql.bind.query.from_items import RangeItem, TableItem
+from shardforge.sql.bind.query.from_items import JoinItem, RangeItem, TableItem
 from shardforge.sql.bind.query.with_clause import bind_with, wrap_with
 from shardforge.sql.bind.row_security import as_reader_of, names_columns, new_rows, visible_rows
 from shardforge.sql.bind.scope import Node, Scope, Visible
@@ -97,8 +97,15 @@ def _where(scope: Scope, node: Node) -> Expression | None:
 
 
 def _built(source: RangeItem, conditions: list[ViewCondition], where: Expression | None) -> Relation:
-    relation = shown_rows(source.build(), conditions)
+    relation = _joined(source, conditions)
     return relation if where is None else Filter(relation, where)
+
+
+def _joined(source: RangeItem, conditions: list[ViewCondition]) -> Relation:
+    """The target, which is the leftmost item, beside FROM or USING. Those stay outside the target's barriers."""
+    if isinstance(source, JoinItem):
+        return source.finish(_joined(source.left, conditions), source.right.build())
+    return shown_rows(source.build(), conditions)
 
 
 def bind_update(scope: Scope, node: Node) -> Update:

@@ -30,7 +30,8 @@ from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.known_columns import known_row, source_row
 from shardforge.sql.bind.scope import RangeColumn, Scope, Visible
 from shardforge.sql.bind.tables import with_identities
-from shardforge.sql.bind.tree import AllowedRows, Expression, Filter, Relation, RowTest
+from shardforge.sql.bind.tree import AllowedRows, BooleanTest, Expression, Filter, Relation, RowTest
+from shardforge.sql.bind.walk import conjunction
 from shardforge.sql.catalog.descriptors import Column, Table, View
 
 NOT_STORED: Final = 0
@@ -123,8 +124,22 @@ class ChangeTarget:
         for view, below in self._levels():
             row, condition = _through(scope, view, below, row)
             if condition is not None:
-                found.append(ViewCondition(condition, view.has_option("security_barrier")))
+                found.append(ViewCondition(condition, barrier=False))
+            if found and view.has_option("security_barrier"):  # without a WHERE, it still guards the views below
+                found[-1] = found[-1]._replace(barrier=True)
         return found
+
+    def visibility_tests(self, scope: Scope, row: Visible, policies: tuple[RowTest, ...]) -> tuple[RowTest, ...]:
+        """The tests that neither the table's `policies` nor a barrier view hides an existing row."""
+        barriers = [at for at, view in enumerate(self.views) if view.has_option("security_barrier")]
+        if not barriers:
+            return policies
+        guarded = replace_fields(self, views=self.views[: barriers[-1] + 1])
+        message = f'conflicting row is not visible through security barrier view "{guarded.views[-1].name}"'
+        # They make one test, because a view's condition must not see a row that has failed an earlier one.
+        conditions = [test.condition for test in policies] + [one.condition for one in guarded.conditions(scope, row)]
+        passed = conjunction([BooleanTest(condition, "true", negated=False) for condition in conditions])
+        return () if passed is None else (RowTest(message, passed),)
 
     def check_options(self, scope: Scope, row: Visible) -> tuple[RowTest, ...]:
         """The tests of WITH CHECK OPTION for a new row. A CASCADED option covers the views below too."""

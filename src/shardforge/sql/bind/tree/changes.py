@@ -40,8 +40,10 @@ class ConflictClause:
     assumed: Mapping[int, tuple[tuple[Param, Const], ...]] = field(default_factory=dict)
     """Index id -> what parameters have to be for it to be an arbiter: `WHERE kind = $1` names the index that is partial
     by `kind = 'a'` when $1 is 'a'."""
+    visible: tuple[RowTest, ...] = ()
+    """The tests that the statement may see the row in the table, over `existing`."""
     met: tuple[RowTest, ...] = ()
-    """The tests of the row in the table, over `existing`."""
+    """The tests that it may update that row."""
     updated: tuple[RowTest, ...] = ()
     """The tests of the row that DO UPDATE makes, over the statement's `row`."""
     replaced: Mapping[int, ColumnId] = field(default_factory=dict)

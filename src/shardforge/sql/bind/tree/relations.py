@@ -99,6 +99,8 @@ class AllowedRows:
     """The rows that row security or a barrier view lets through. No function from above sees any others."""
 
     input: Relation
+    number: int = 0
+    """Identifies the barrier in a plan. The planner assigns it."""
 
 
 @tree_node

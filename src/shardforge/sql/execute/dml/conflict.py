@@ -200,6 +200,7 @@ class Conflict:
         self._places = [position[attnum] for attnum, _ in clause.assignments or ()]
         self._where = None if node.where is None else RowValues(node.where, layout, compiler)
         self._values = None if node.assigned is None else RowValues(node.assigned, layout, compiler)
+        self._visible = tests_of(node.visible, layout, compiler, target.rules.shown)
         self._met = tests_of(node.met, layout, compiler, target.rules.shown)
         self.updater: Updater | None = None
         """The updater that carries out DO UPDATE; None for DO NOTHING."""
@@ -208,7 +209,8 @@ class Conflict:
             self.updater = Updater(target, frozenset(dict(clause.assignments)), Tests(policies, options))
             self.updater.may_move = False
         evaluated = [values for values in (node.where, node.assigned) if values is not None]
-        tests = present((Feature.ROW_TESTS, any(one is not None for one in (node.met, node.updated, options))))
+        has_tests = any(one is not None for one in (node.visible, node.met, node.updated, options))
+        tests = present((Feature.ROW_TESTS, has_tests))
         waits = any(values.plan is not None or may_wait(values.expressions) for values in evaluated)
         self.runs_through = not waits and not may_wait(rules_of(target.change))
         """Whether it waits for nothing but rows, so that it may hold locks before their turn."""
@@ -375,22 +377,16 @@ class Conflict:
             raise _affected_twice()
         old = arbiters.decode(held.value)
         combined = [(*old, *proposed, key)]
-        if self._where is not None and not await self._holds(self._where, combined, run):
-            return old, None
+        if self._visible is not None:
+            await self._visible.check(combined, run)
+        if self._where is not None:
+            [(holds,)] = await self._where.of(combined, run)
+            if holds is not True:
+                return old, None
         if self._met is not None:
             await self._met.check(combined, run)
         [assigned] = await self._values.of(combined, run)
         return old, await updater.one(Changed(key, old, self._assign(old, assigned)), run)
-
-    async def _holds(self, where: RowValues, combined: Sequence[Row], run: Run) -> bool:
-        """Whether the WHERE of DO UPDATE holds."""
-        try:
-            [(holds,)] = await where.of(combined, run)
-        except QueryError as error:
-            if self._met is not None and not error.sqlstate.startswith(_INTERRUPTIONS):
-                await self._met.check(combined, run)  # the error may quote a row that a policy hides
-            raise
-        return holds is True
 
 
 def _affected_twice() -> QueryError:

@@ -12,12 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.accesses import Access
+from shardforge.sql.plan.barriers import cleared
 from shardforge.sql.plan.comparisons import as_comparison, equal_pairs, is_discreet
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Want, cost_of_first
@@ -61,13 +62,14 @@ class Step:
     def _looked_up(self) -> LookUp | None:
         if self._table is None or self._kind == "full" or "join_lookups" in self._context.off:
             return None
-        scan, own, late = self._table
+        scan, own, barrier, late = self._table
         # Under row security, only comparisons may see the rows that the policy has not yet passed.
-        early = [c for c in self._conditions if late is None or is_discreet(c)]
+        early = [c for c in self._conditions if barrier is None or is_discreet(c)]
         found = look_up(self._context, scan, own, early)
         if found is None:
             return None
-        return LookUp(found.scan, [*found.rest, *(late or ()), *(c for c in self._conditions if c not in early)])
+        checked = found.scan if barrier is None else cleared(found.scan, barrier)
+        return LookUp(checked, [*found.rest, *late, *(c for c in self._conditions if c not in early)])
 
     def ways(self, left: Node, *, in_order: bool) -> Iterator[Node]:
         """The joins of a plan with the input. `in_order`: they must keep the plan's order."""
@@ -165,7 +167,7 @@ class Step:
         whole = self._whole
         if not set(columns) <= set(whole.columns):
             assert self._table is not None, "only a table is looked up"
-            scan = self._table[0]
+            scan = self._table.scan
             wider = replace(scan, passed=frozenset(columns))
             relation = walk.transformed(self._item.relation, lambda node: wider if node is scan else None)
             whole = self._context.build(relation, ALL)
@@ -176,7 +178,7 @@ class Step:
         whole = self._whole
         if self._table is None or self._look_up is not None or not isinstance(whole, nodes.TableScan) or whole.advice:
             return whole
-        scan, own, _ = self._table
+        scan, own = self._table.scan, self._table.own
         places = self._context.paths.places(scan)
         advice = advice_for(self._context, places, [*self._conditions, *own], ALL, whole.rows, left.rows)
         return replace(whole, advice=advice)
@@ -248,17 +250,26 @@ def _is_settled(condition: Expression, fixed: list[Expression]) -> bool:
     return comparison is not None and comparison.left in fixed and comparison.right in fixed
 
 
-def _as_table(relation: Relation) -> tuple[tree.Scan, list[Expression], list[Expression] | None] | None:
-    """A relation as a table, its conditions, and those that must come after its row security (None: it has none)."""
-    late: list[Expression] | None = None
+class _Table(NamedTuple):
+    """A table and its `own` conditions. Under a security barrier, the `late` conditions come after that."""
+
+    scan: tree.Scan
+    own: list[Expression]
+    barrier: int | None
+    late: list[Expression]
+
+
+def _as_table(relation: Relation) -> _Table | None:
+    barrier: int | None = None
+    late: list[Expression] = []
     if isinstance(relation, tree.Filter) and isinstance(relation.input, tree.AllowedRows):
         relation, late = relation.input, walk.conjuncts(relation.condition)
     if isinstance(relation, tree.AllowedRows):
-        relation, late = relation.input, late or []
+        relation, barrier = relation.input, relation.number
     own: list[Expression] = []
     if isinstance(relation, tree.Filter):
         relation, own = relation.input, walk.conjuncts(relation.condition)
-    return (relation, own, late) if isinstance(relation, tree.Scan) and not relation.part else None
+    return _Table(relation, own, barrier, late) if isinstance(relation, tree.Scan) and not relation.part else None
 
 
 def _narrowed(node: Node) -> tuple[Access, ...]:

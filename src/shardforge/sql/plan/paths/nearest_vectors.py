@@ -52,6 +52,13 @@ def is_vector_distance(key: Expression) -> bool:
     return _function(key) in DISTANCES.values()
 
 
+def is_leakproof_distance(call: tree.Call) -> bool:
+    """Whether it is a distance that fails for all rows or for none, because their vectors have declared dimensions."""
+    return is_vector_distance(call) and all(
+        arg.typmod > 0 if isinstance(arg, tree.ColumnRef) else not walk.references(arg) for arg in call.args
+    )
+
+
 def with_nearest_vectors(node: Node, distance: Expression, top: Top) -> Node:
     """The rows of `node` that may be the first ones by a distance, with its columns in any order."""
     assert isinstance(distance, tree.Call), "`is_vector_distance` has said so"

@@ -106,6 +106,15 @@ def _given_to_subqueries(expressions: tuple[Any, ...]) -> set[ColumnId]:
     return walk.references([leaf for leaf in _always_reached(expressions) if isinstance(leaf, tree.Subquery)])
 
 
+def _filters_outputs(relation: Relation) -> bool:
+    """Whether it is a barrier whose conditions stand over a select list, as over that of a table's virtual columns."""
+    if not isinstance(relation, tree.AllowedRows) or not isinstance(relation.input, tree.Filter):
+        return False
+    while isinstance(relation, tree.AllowedRows | tree.Filter):
+        relation = relation.input
+    return isinstance(relation, tree.Project)
+
+
 class _Raising:
     """Takes outputs from where they are made to where they are used, in one part of a statement."""
 
@@ -119,6 +128,8 @@ class _Raising:
         def change(node: Any) -> Any:
             if isinstance(node, tree.Change):  # it is planned as a statement of its own
                 return node
+            if _filters_outputs(node):
+                return self._behind_barrier(node)
             return self._over(node, nullable=False)[0] if isinstance(node, _COMPUTING) else None
 
         return walk.transformed(value, change)
@@ -131,6 +142,9 @@ class _Raising:
         match relation:
             case tree.Project():
                 return self._project(self._over(relation, nullable=False)[0], nullable=nullable)
+            case tree.AllowedRows() if _filters_outputs(relation):
+                raised = self._behind_barrier(relation)
+                return self._project(raised, nullable=nullable) if isinstance(raised, tree.Project) else (raised, {})
             case tree.Filter() | tree.Window():
                 return self._over(relation, nullable=nullable)
             case tree.Join(kind=kind):
@@ -143,6 +157,16 @@ class _Raising:
                     relation, left=left, right=right, condition=self._using(relation.condition, values)
                 ), values
         return self.everywhere(relation), {}
+
+    def _behind_barrier(self, barrier: tree.AllowedRows) -> Relation:
+        """Virtual columns are computed after the barrier's conditions, because an error could quote a hidden row."""
+        above, self.staying = self.staying, set()
+        self._uses.update(above - self._uses.keys())  # RETURNING is not counted among the uses
+        inner, values = self.taken(barrier.input, nullable=False)
+        self.staying = above
+        allowed = replace(barrier, input=inner)
+        used = tuple((column, value) for column, value in values.items() if self._uses[column])
+        return tree.Project(allowed, (*passing_on(columns_of(inner)), *used)) if used else allowed
 
     def _over(self, relation: Any, *, nullable: bool) -> tuple[Any, Outputs]:
         """A node that computes in its own expressions what has been taken out of its input."""

@@ -65,7 +65,7 @@ def _push(push: Push, relation: Relation, conditions: Conditions) -> Relation:
             telling = _computed_indiscreetly(inner) if conditions else set()
             down = [part for part in conditions if is_discreet(part) and telling.isdisjoint(walk.references(part))]
             return with_conditions(
-                tree.AllowedRows(push(inner, down)), [part for part in conditions if part not in down]
+                replace(relation, input=push(inner, down)), [part for part in conditions if part not in down]
             )
         case tree.Project(input=inner, outputs=outputs) | tree.ProjectSet(input=inner, outputs=outputs):
             down, up = _through(conditions, dict(outputs), set(dict(outputs)))

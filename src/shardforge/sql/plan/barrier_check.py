@@ -1,0 +1,270 @@
+"""Verifies on a finished plan that no expression from above a security barrier sees a row that the barrier hides.
+
+A row is *pending* for a barrier from the scan that reads it to the node that is marked as having cleared that barrier.
+An operation on pending rows must be leakproof, or be one that the bound statement has below that barrier. The check
+takes both facts from the statement as it was before the rules, and uses none of the planner's tests on expressions.
+
+It fails closed. An unknown kind of plan node is refused, and so is a plan that has lost a barrier. An unknown kind of
+expression is not leakproof, and a new field of a node is checked like any other.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NoReturn, TypeAlias
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.plan import nodes
+from shardforge.sql.plan.accesses import Access
+from shardforge.sql.plan.comparisons import compares
+from shardforge.sql.plan.counterpart import Counterpart
+from shardforge.sql.plan.lazy import LazyColumn
+from shardforge.sql.plan.logical import defined
+from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.paths.nearest_vectors import is_leakproof_distance
+from shardforge.sql.plan.paths.partitions import MayHold
+from shardforge.sql.plan.paths.prefixes import PrefixBound
+from shardforge.sql.plan.paths.shapes import Edge
+
+_Pending: TypeAlias = frozenset[int]
+"""The numbers of the barriers that some rows have yet to pass."""
+_NONE: Final[_Pending] = frozenset()
+
+_LEAKPROOF: Final = frozenset(
+    (
+        *(tree.Const, tree.Param, tree.ColumnRef, tree.Placeholder, LazyColumn, tree.Relabel, tree.CollationKey),
+        *(tree.BoolOp, tree.NullTest, tree.BooleanTest, tree.Case, tree.Coalesce, tree.MinMax),
+        *(tree.SortKey, tree.Frame, Access, Counterpart, Edge, MayHold, PrefixBound),
+    )
+)
+"""The parts of expressions that neither fail nor have an effect, whatever their arguments are."""
+_COMPARING: Final = (tree.Call, tree.ScalarArrayOp, tree.DistinctTest, tree.NullIf)
+
+_SOURCES: Final = (nodes.TableScan, nodes.VirtualTableScan, nodes.ValuesScan, nodes.FunctionScan)
+_INPUTS: Final[dict[type, tuple[str, ...]]] = {
+    **dict.fromkeys((*_SOURCES, nodes.GivenRows, nodes.CteScan), ()),
+    **dict.fromkeys((nodes.Filter, nodes.Project, nodes.ProjectSet, nodes.Materialize, nodes.KeptKeys), ("input",)),
+    **dict.fromkeys((nodes.Sort, nodes.TieSort, nodes.Distinct, nodes.Aggregate, nodes.Window), ("input",)),
+    **dict.fromkeys((nodes.Limit, nodes.LockRows, nodes.NearestVectors), ("input",)),
+    **dict.fromkeys((nodes.HashJoin, nodes.NestedLoop, nodes.SetOperation), ("left", "right")),
+    **dict.fromkeys((nodes.Choice, nodes.Lead), ("plans",)),
+    nodes.Apply: ("input", "plan"),
+    nodes.Parameter: ("input", "value"),
+    nodes.IndexJoin: ("left", "scan", "hashed"),
+    nodes.NearestScan: ("scan",),
+    nodes.VectorScan: ("scan", "race"),
+    nodes.Race: ("scan", "rivals"),
+    nodes.Branch: ("then", "otherwise"),
+    nodes.Append: ("inputs",),
+    nodes.With: ("ctes", "body"),
+}
+"""The known kinds of nodes that give rows, with the fields that hold their inputs."""
+_UNCHECKED: Final = frozenset(("top", "limit", "offset", "asked", "indexed", "counts", "within"))
+"""The fields that are not evaluated for a row, or that repeat a part of another node."""
+
+
+def check_barriers(statement: tree.BoundStatement, root: Node) -> None:
+    """Raises: XX000 if the plan could show a hidden row to an expression. The statement's barriers are numbered."""
+    _Check(statement).whole(root)
+
+
+def _refuse(reason: str) -> NoReturn:
+    raise QueryError(
+        "the plan of this statement does not respect a security barrier",
+        "XX000",
+        detail=reason,
+        hint="This is a bug in the planner. The statement was not run.",
+    )
+
+
+def _is_leakproof(part: Any) -> bool:
+    """Whether one operation reveals nothing of its arguments but by its result."""
+    if isinstance(part, _COMPARING):
+        return compares(part.proc) or (isinstance(part, tree.Call) and is_leakproof_distance(part))
+    if isinstance(part, tree.RowCompare):
+        return all(compares(proc) for pair in part.procs for proc in pair)
+    return type(part) in _LEAKPROOF or (isinstance(part, tree.ArrayExpr) and not part.nested)
+
+
+def _is_harmless(part: Any) -> bool:
+    """Whether an operation is leakproof, or does not depend on the row."""
+    return _is_leakproof(part) or not (walk.references(part) or walk.is_volatile(part))
+
+
+def _operation(part: Any) -> tuple[object, ...]:
+    """What identifies an operation after the rules have rewritten its arguments."""
+    return type(part), getattr(part, "proc", 0), getattr(part, "type", 0)
+
+
+def _fields(node: Any, without: Iterable[str] = ()) -> tuple[Any, ...]:
+    kind: Any = type(node)
+    return tuple(getattr(node, name) for name in walk.branches(kind) or () if name not in without)
+
+
+def _definitions(node: Any) -> Iterator[tuple[ColumnId, set[ColumnId]]]:
+    """The columns that a node of the bound tree computes, each with those that a rule may put in its place."""
+    match node:
+        case tree.Project(outputs=outputs) | tree.ProjectSet(outputs=outputs) | tree.Aggregate(keys=outputs):
+            yield from ((column, walk.references(value)) for column, value in outputs)
+        case tree.SetOperation():
+            sides = zip(node.columns, node.left_columns, node.right_columns, strict=True)
+            yield from ((column, {left, right}) for column, left, right in sides)
+        case tree.CteScan(columns=pairs):
+            yield from ((column, {source}) for column, source in pairs)
+
+
+class _Barrier:
+    """The operations that a statement has below one barrier, each with the columns that it may be applied to."""
+
+    def __init__(self, relation: tree.Relation) -> None:
+        parts = list(walk.nodes(relation))
+        self._sources: dict[ColumnId, set[ColumnId]] = defaultdict(set)
+        for part in parts:
+            for column, used in _definitions(part):
+                self._sources[column] |= used
+        outputs = [pair for part in parts if isinstance(part, tree.Project) for pair in part.outputs]
+        others = [
+            _fields(part, ("input", "left", "right"))
+            for part in parts
+            if isinstance(part, tree.Relation) and not isinstance(part, tree.Project | tree.With)
+        ]
+        deciding = self._closure(walk.references(others))
+        self._anywhere = self._operations((others, [value for column, value in outputs if column in deciding]))
+        self._as_output = self._operations(outputs)
+        """An output that only the query above uses belongs in a select list. As a sort key, it came from above."""
+
+    def _closure(self, columns: set[ColumnId]) -> set[ColumnId]:
+        waiting = list(columns)
+        while waiting:
+            new = self._sources.get(waiting.pop(), set()) - columns
+            columns |= new
+            waiting += new
+        return columns
+
+    def _operations(self, values: Any) -> dict[object, list[set[ColumnId]]]:
+        found: dict[object, list[set[ColumnId]]] = defaultdict(list)
+        for part in {id(part): part for part in walk.nodes(values)}.values():
+            if isinstance(part, walk.EXPRESSIONS) and not _is_leakproof(part):
+                found[_operation(part)].append(self._closure(walk.references(part)))
+        return found
+
+    def has(self, part: Any, columns: set[ColumnId], *, is_output: bool) -> bool:
+        """Whether an operation of the plan on these columns is the barrier's own."""
+        tables = (self._anywhere, self._as_output) if is_output else (self._anywhere,)
+        return any(columns <= own for table in tables for own in table.get(_operation(part), ()))
+
+
+class _Check:
+    """The check of one plan."""
+
+    def __init__(self, statement: tree.BoundStatement) -> None:
+        self._bound_columns = defined(statement)
+        self._barriers: dict[int, _Barrier] = {}
+        self._below: dict[ColumnId, set[int]] = defaultdict(set)
+        """The barriers below which each column is made."""
+        for part in walk.nodes(statement):
+            if isinstance(part, tree.AllowedRows) and part.number not in self._barriers:
+                self._barriers[part.number] = _Barrier(part.input)
+                for column in defined(part.input):
+                    self._below[column].add(part.number)
+        self._ctes: dict[int, _Pending] = {}
+        self._seen: dict[tuple[int, _Pending], _Pending] = {}
+        """The results by the identity of a node: alternative plans share their parts."""
+
+    def whole(self, node: Node) -> None:
+        """Check a plan whose rows go to the client or to a change."""
+        if self._rows(node, _NONE):
+            _refuse(f"The rows of {type(node).__name__} have not passed their barrier.")
+
+    def _rows(self, node: Node, outer: _Pending) -> _Pending:
+        """Check a node, and return what is pending for its rows. It may run for `outer` rows that are pending too."""
+        key = id(node), outer
+        if key not in self._seen:
+            yield_point()
+            self._seen[key] = self._node(node, outer).difference(node.cleared)
+        return self._seen[key]
+
+    def _node(self, node: Node, outer: _Pending) -> _Pending:
+        if type(node) in (nodes.Insert, nodes.Update, nodes.Delete, nodes.Merge):
+            self._change(node)
+            return _NONE
+        inputs = _INPUTS.get(type(node))
+        if inputs is None:
+            _refuse(f"The plan node {type(node).__name__} is unknown to the check.")
+        pending = self._inputs(node, inputs, outer)
+        if pending or outer:
+            self._expressions(node, _fields(node, (*inputs, *_UNCHECKED)), pending | outer)
+        return pending
+
+    def _inputs(self, node: Node, names: tuple[str, ...], outer: _Pending) -> _Pending:
+        """What is pending for the rows that a node's own expressions see."""
+        match node:
+            case _ if isinstance(node, _SOURCES):
+                return frozenset(number for column in node.columns for number in self._below.get(column, ()))
+            case nodes.CteScan(name=name):
+                return self._ctes[name]
+            case nodes.With(ctes=ctes, body=body):
+                for cte in ctes:
+                    self._cte(cte, outer)
+                return self._rows(body, outer)
+            case nodes.Parameter(input=inner, value=value):
+                self._rows(value, outer)  # the subquery of a policy is moved above its barrier, and gives no rows
+                return self._rows(inner, outer)
+            case nodes.Apply(input=first, plan=second) | nodes.NestedLoop(left=first, right=second):
+                pending = self._rows(first, outer)
+                return pending | self._rows(second, outer | pending)
+            case nodes.IndexJoin(left=left, scan=scan, hashed=hashed):
+                pending = self._rows(left, outer)
+                pending |= self._rows(scan, outer | pending)
+                if hashed is not None:
+                    pending |= self._rows(hashed.right, outer)
+                    self._expressions(node, [part for part in hashed if part is not hashed.right], pending | outer)
+                return pending
+            case nodes.VectorScan(scan=scan, race=race, condition=condition):
+                self._expressions(node, condition, self._inputs(scan, (), outer) | outer)
+                return self._rows(race or scan, outer)
+        plans = [one for name in names for one in _plans_in(getattr(node, name))]
+        return _NONE.union(*(self._rows(plan, outer) for plan in plans))
+
+    def _cte(self, cte: nodes.CtePlan, outer: _Pending) -> None:
+        self._ctes[cte.name] = self._rows(cte.plan, outer)
+        if cte.step is not None:
+            self._ctes[cte.name] |= self._rows(cte.step, outer)
+
+    def _change(self, node: Node) -> None:
+        """SET, RETURNING and the tests of new rows see only the rows of the source."""
+        if isinstance(node, nodes.Merge):
+            self.whole(node.merged.plan)
+            self._cte(node.merged, _NONE)
+        elif isinstance(node, nodes.Insert) and node.where is not None and node.visible is None:
+            clause = node.statement.conflict
+            if clause is not None and clause.visible and not all(map(_is_harmless, walk.nodes(clause.where))):
+                _refuse("The condition of ON CONFLICT would be evaluated on a hidden row.")
+        for value in _fields(node, ("merged",)):
+            for plan in _plans_in(value):
+                self.whole(plan)
+
+    def _expressions(self, node: Node, values: Any, pending: _Pending) -> None:
+        is_output = isinstance(node, nodes.Project | nodes.Apply)
+        for part in walk.nodes(values) if pending else ():
+            if _is_harmless(part):
+                continue
+            columns = walk.references(part) & self._bound_columns  # the rules add columns for subqueries
+            if not all(self._barriers[number].has(part, columns, is_output=is_output) for number in pending):
+                name = getattr(part, "name", "") or type(part).__name__
+                _refuse(f"{type(node).__name__} would evaluate {name} on hidden rows.")
+
+
+def _plans_in(value: Any) -> Iterator[Node]:
+    """The plans in a field of a node."""
+    if isinstance(value, Node):
+        yield value
+    elif isinstance(value, nodes.RowTests | nodes.RowValues):
+        yield from _plans_in(_fields(value))
+    elif isinstance(value, tuple):
+        for item in value:
+            yield from _plans_in(item)

@@ -1,0 +1,103 @@
+"""Planning under security barriers: which orders may be produced below one, and which nodes have passed it.
+
+Conditions are held back by `rules.pushdown`. `barrier_check` verifies the finished plan.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import takewhile
+from typing import Any, Final, TypeVar
+
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.plan import nodes
+from shardforge.sql.plan.comparisons import is_discreet
+from shardforge.sql.plan.costs import ALL, Want
+from shardforge.sql.plan.logical import defined
+from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.paths.nearest_vectors import is_leakproof_distance
+
+GUARDING_RULES: Final = frozenset(("inline_with", "push_conditions", "lift_projections", "limit_before_subqueries"))
+"""These keep a view's own outputs from being computed for rows that it drops, so its reader cannot switch them off."""
+
+_Plan = TypeVar("_Plan", bound=Node)
+
+_SAME_ROWS: Final[dict[type, tuple[str, ...]]] = {
+    nodes.Project: ("input",),
+    nodes.Apply: ("input",),
+    nodes.Parameter: ("input",),
+    nodes.Materialize: ("input",),
+    nodes.Sort: ("input",),
+    nodes.TieSort: ("input",),
+    nodes.With: ("body",),
+    nodes.Append: ("inputs",),
+    nodes.Lead: ("plans",),
+    nodes.Branch: ("then", "otherwise"),
+    nodes.Race: ("scan", "rivals"),
+}
+"""The nodes that drop no rows, with the fields that hold their inputs."""
+
+
+def hides_rows(statement: tree.BoundStatement) -> bool:
+    """Whether a policy or a barrier view applies to rows that the statement reads, or meets in ON CONFLICT."""
+    return any(
+        type(node) is tree.AllowedRows or (type(node) is tree.ConflictClause and node.visible)
+        for node in walk.nodes(statement)
+    )
+
+
+def cleared(plan: _Plan, barrier: int) -> _Plan:
+    """The plan of a barrier's input, marked as having passed it.
+
+    The mark extends down to the last node that drops rows, because later steps replace the nodes above that one.
+    """
+    inputs = {name: _cleared_field(getattr(plan, name), barrier) for name in _SAME_ROWS.get(type(plan), ())}
+    return replace(plan, cleared=(*plan.cleared, barrier), **inputs)
+
+
+def _cleared_field(value: Any, barrier: int) -> Any:
+    if isinstance(value, nodes.Rival):
+        return value._replace(plan=cleared(value.plan, barrier))
+    return cleared(value, barrier) if isinstance(value, Node) else tuple(_cleared_field(one, barrier) for one in value)
+
+
+def leakproof_part(want: Want) -> Want:
+    """The request without its first key that could reveal a row, and without the keys after that one."""
+    keys = tuple(takewhile(lambda key: _is_leakproof(key.expression), want.order))
+    if len(keys) == len(want.order):
+        return want
+    return Want(keys, want.rows) if keys and want.few else ALL
+
+
+def sorts_too_early(plan: Node, *, is_filtered: bool = False) -> bool:
+    """Whether a plan computes a sort key that is not leakproof for rows that it may drop afterwards."""
+    if is_filtered and not all(map(_is_leakproof, _order_keys(plan))):
+        return True
+    is_filtered = is_filtered or type(plan) not in _SAME_ROWS
+    inputs = (plan.input,) if isinstance(plan, nodes.Apply | nodes.Parameter) else nodes.children(plan)
+    return any(sorts_too_early(one, is_filtered=is_filtered) for one in inputs)
+
+
+def _order_keys(node: Node) -> list[tree.Expression]:
+    if isinstance(node, nodes.Sort | nodes.TieSort | nodes.Append):
+        return [key.expression for key in node.keys]
+    return list(node.presorted) if isinstance(node, nodes.Aggregate) else []
+
+
+def _is_leakproof(key: tree.Expression) -> bool:
+    if isinstance(key, tree.Call) and is_leakproof_distance(key):
+        return all(map(is_discreet, key.args))
+    return is_discreet(key)
+
+
+def with_numbered_barriers(value: Any, numbers: dict[object, int]) -> Any:
+    """A part of a statement with a number in each barrier. Copies of one subquery get the same numbers."""
+
+    def change(node: Any) -> Any:
+        if not isinstance(node, tree.AllowedRows):
+            return None
+        inner = with_numbered_barriers(node.input, numbers)
+        nested = sum(isinstance(part, tree.AllowedRows) for part in walk.nodes(inner))
+        return tree.AllowedRows(inner, numbers.setdefault((frozenset(defined(inner)), nested), len(numbers) + 1))
+
+    return walk.transformed(value, change)
