@@ -151,6 +151,10 @@ SEARCHES = {
         "tests.plans.compare --count 50000",
         "KEPT_PLAN_SEEDS=100 pytest -q -n auto tests/sim/test_kept_plans.py",
     ],
+    "barriers": [
+        "tests.plans.barriers.search --count 20000",
+        "tests.plans.barriers.search --first 20000 --count 3000 --large-ways remote",
+    ],
     "cliffs": ["tests.plans.cliffs.search --count 6000"],
     "fuzz": ["HYPOTHESIS_PROFILE=soak pytest -q -n auto tests/property tests/e2e/clients/test_wire_fuzz.py"],
 }

@@ -1,10 +1,15 @@
-"""Plans do not change the answers of random queries. `make soak SOAK=plans` runs many more."""
+"""Plans do not change the answers of random queries, and show no hidden row to their expressions.
+
+`make soak SOAK=plans` and `make soak SOAK=barriers` run many more.
+"""
 
 from __future__ import annotations
 
 import pytest
 
 from bench.servers import beside_postgres, postgres_folder
+from tests.e2e.servers import ServerProcess
+from tests.plans.barriers.search import search
 from tests.plans.compare import compare
 
 
@@ -16,3 +21,10 @@ def test_random_queries_answer_alike_with_every_plan_and_on_postgresql() -> None
     assert done.counts["differences"] == 0, "the output has a script for each"
     assert done.counts["with rows"] > 60
     assert len(done.unseen()) < len(done.kinds), "only the rare kinds of plans need the long run"
+
+
+def test_random_statements_of_a_restricted_role_touch_no_hidden_row(fresh: ServerProcess) -> None:
+    fresh.start()
+    counts = search(fresh.dsn, range(300, 350))
+    assert counts["faults"] == 0, "the output has a script for each"
+    assert counts["with rows"] > 25
