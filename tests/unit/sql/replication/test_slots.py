@@ -168,3 +168,16 @@ async def test_a_publication_forbids_what_its_subscribers_could_not_follow(both)
     assert {text: await sqlstate_of(client.execute(text)) for text in refused} == refused
     await client.execute("ALTER TABLE keyed DROP b CASCADE; DROP TABLE bare")
     assert await rows(client, "pg_publication_rel") == []
+
+
+async def test_rights_are_checked_when_a_stream_starts_as_in_postgresql(both):
+    client = await both.connect()
+    await client.execute("CREATE ROLE bob LOGIN REPLICATION; CREATE TABLE t (v text); CREATE PUBLICATION p FOR TABLE t")
+    await client.execute(CREATE)
+    with await replicating(both.port, "bob") as running, await replicating(both.port, "bob") as idle:
+        await running.rows(START)
+        await client.execute("ALTER ROLE bob NOREPLICATION")
+        assert await sqlstate_of(idle.rows(START)) == "42501"
+        await client.execute("INSERT INTO t VALUES ('later')")
+        while not any(b"later" in message for message in await running.receive(0.05)):
+            pass

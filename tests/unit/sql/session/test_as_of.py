@@ -167,3 +167,15 @@ async def test_the_first_commit_after_a_quiet_while_has_the_time_of_the_clock(mo
         assert await run(session, "SELECT id FROM t") == [(1,)]
         skipped_us += 3 * WINDOW_US
         assert await run(session, "SELECT id FROM t") == [(1,), (2,)]
+
+
+@pytest.mark.parametrize("change", ["DETACH PARTITION leaf", "ATTACH PARTITION t FOR VALUES FROM (0) TO (5)"])
+async def test_a_change_of_partitions_at_any_level_is_a_change_of_the_root(session: Session, change: str) -> None:
+    await run(session, "CREATE TABLE root (id int NOT NULL, v int) PARTITION BY RANGE (id)")
+    await run(session, "CREATE TABLE middle PARTITION OF root DEFAULT PARTITION BY RANGE (id)")
+    await run(session, "CREATE TABLE leaf PARTITION OF middle FOR VALUES FROM (5) TO (9)")
+    await run(session, "INSERT INTO root VALUES (6, 60)")
+    before = await now(session)
+    await run(session, f"ALTER TABLE middle {change}")
+    await run(session, f"SET shardforge.as_of_system_time = '{before}'")
+    assert (await refusal(session, "SELECT * FROM root"))[0] == "0A000"

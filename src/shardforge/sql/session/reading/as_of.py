@@ -14,6 +14,8 @@ from collections.abc import Callable
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.shard.timeline.timeline import Timeline
+from shardforge.sql.bind.partitions import with_partitions
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -50,9 +52,13 @@ def _since_1970(moment: int, text: str) -> int:
     return min(moment + UNIX_EPOCH_TO_2000_US, INFINITY - 1)
 
 
-def check_tables(catalog: CatalogStore, prepared: Prepared, timestamp: Timestamp) -> None:
+def check_tables(store: CatalogStore, catalog: CatalogSnapshot, prepared: Prepared, timestamp: Timestamp) -> None:
     """Raise 0A000 if a table of the statement had another definition at the timestamp, or did not exist."""
-    changed = catalog.redefined
-    for table, _, name in prepared.locks:
-        if changed.get(table, 0) > timestamp:
+    if store.changed <= timestamp:
+        return
+    for oid, _, name in prepared.locks:
+        table = catalog.table_by_id(oid)
+        # A statement does not lock the levels between a partitioned table and its leaves.
+        below = [] if table is None else [one.id for one in with_partitions(catalog, table) if one.partitioning]
+        if any(store.redefined.get(one, 0) > timestamp for one in (oid, *below)):
             raise unsupported(f'reading table "{name}" as of a time before its definition changed')

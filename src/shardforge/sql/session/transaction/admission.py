@@ -137,7 +137,8 @@ async def _admitted_to_past(
     past = None
     while True:
         if transaction.as_of:
-            as_of.check_tables(session.instance.catalog, prepared, await transaction.past_timestamp())
+            timestamp = await transaction.past_timestamp()
+            as_of.check_tables(session.instance.catalog, session.catalog, prepared, timestamp)
         if not prepared.locks:
             return prepared
         past = past or await session.past_catalog()
