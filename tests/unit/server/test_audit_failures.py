@@ -191,6 +191,21 @@ async def test_routines_wait_for_their_lines_wherever_they_are_called_and_get_ea
     assert await client.fetchval("SELECT b FROM u WHERE twice(a) = twice(6)") == 12
 
 
+async def test_a_routine_in_a_statement_without_lines_gets_its_own_once(audited):
+    client = audited.client
+    await client.execute(
+        "CREATE ROLE auditor; GRANT SELECT ON t TO auditor; CREATE TABLE u (a int PRIMARY KEY, b int);"
+        "CREATE FUNCTION look(k int) RETURNS int STABLE LANGUAGE sql AS 'SELECT b FROM t WHERE a = k';"
+        "INSERT INTO u VALUES (1, 1); SET pgaudit.role = auditor; SET pgaudit.log = none"
+    )
+    for function in ("peek", "look"):
+        for sql in ("SELECT {}($1)", "SELECT {}(b) FROM u WHERE a = $1", "UPDATE u SET b = {}(b) WHERE a = $1"):
+            before = len(audited.lines())
+            for _ in range(3):
+                await client.fetch(sql.format(function), 1)
+            assert audited.lines("object_name")[before:] == [("public.t",)] * 3, sql
+
+
 async def test_grpc_and_operators_commands_are_refused_too_but_the_node_may_stop(audited, tmp_path):
     async with connect_async(f"127.0.0.1:{audited.node.address[1]}") as client, audited.broken():
         for call in (lambda: client.execute("DELETE FROM t"), lambda: client.backup(tmp_path / "backup")):
