@@ -204,6 +204,12 @@ async def test_a_routine_in_a_statement_without_lines_gets_its_own_once(audited)
             for _ in range(3):
                 await client.fetch(sql.format(function), 1)
             assert audited.lines("object_name")[before:] == [("public.t",)] * 3, sql
+    await client.execute("CREATE DOMAIN known AS int CHECK (peek(VALUE) = 1)")
+    for sql in ("SELECT $1::known", "SELECT b::known FROM u WHERE a = $1"):
+        await client.fetch(sql, 1)
+        before = len(audited.lines())
+        await client.fetch(sql, 1)
+        assert audited.lines("object_name")[before:] == [("public.t",)], sql
 
 
 async def test_grpc_and_operators_commands_are_refused_too_but_the_node_may_stop(audited, tmp_path):

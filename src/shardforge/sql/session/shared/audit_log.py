@@ -18,7 +18,6 @@ from typing import Final
 from shardforge.errors import DatabaseError, StorageError
 from shardforge.ports import AuditFile
 from shardforge.scheduler.waiting import Signal
-from shardforge.scheduler.yielding import takes_long
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _HINT: Final = "Use another node. A superuser can repair logs/audit.log here, or turn monitoring.audit_required off."
@@ -55,11 +54,9 @@ class AuditLog:
             self.file.append(_line(now_us, gap))
 
     async def admit(self) -> None:
-        """Wait for room in the queue. Raises: 53000; DeclinedError, because `confirm` will have to wait."""
-        if self.file is not None:
-            takes_long()
-            if self.file.problem or self.file.is_full:
-                await self.confirm()
+        """Wait for room in the queue. Raises: 53000."""
+        if self.file is not None and (self.file.problem or self.file.is_full):
+            await self.confirm()
 
     async def confirm(self) -> None:
         """Wait until the queued lines are in the file. Without any, test that it can be written. Raises: 53000."""
