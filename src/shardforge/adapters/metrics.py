@@ -29,6 +29,7 @@ from shardforge.adapters import long_turns
 from shardforge.adapters.collector import collection_times
 from shardforge.scheduler import fast_paths
 from shardforge.telemetry.counters import COMPILED, LATENCY_BOUNDS, Histogram, Labelled, Telemetry
+from shardforge.telemetry.labels import exported
 
 StoreMetrics = Callable[[], Mapping[str, Any]]
 
@@ -47,7 +48,7 @@ def _buckets(histogram: Histogram) -> list[tuple[str, float]]:
 
 def _samples(value: Any) -> tuple[Sequence[str], Iterable[tuple[Sequence[str], float]]]:
     if isinstance(value, Labelled):
-        return value.labels, sorted(value.samples.items())
+        return value.labels, exported(value.labels, value.samples).items()
     if isinstance(value, Mapping):
         return ["shard"], [([str(shard)], number) for shard, number in sorted(value.items())]
     return [], [([], value)]

@@ -12,6 +12,7 @@ from shardforge.scheduler.yielding import run_to_end
 from shardforge.server.redaction import logged_message, redacted
 from shardforge.server.statement_texts import counted_as
 from shardforge.sql.catalog.tablelocks import TableLockMode
+from shardforge.sql.routines.conditions import standard_states
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.session import Session
 from shardforge.telemetry import ways
@@ -28,6 +29,7 @@ _MODIFYING: Final = ("insert", "update", "delete", "merge", "truncate")
 
 error_log = logging.getLogger("shardforge.error")
 query_log = logging.getLogger("shardforge.query")
+_STANDARD_STATES = standard_states()
 
 
 class StatementLog:
@@ -75,7 +77,7 @@ class StatementLog:
 
     def failed(self, session: Session, kind: str, error: DatabaseError) -> None:
         """Count a statement that failed, and write down why."""
-        self.telemetry.statement_failed(kind, error.sqlstate)
+        self.telemetry.statement_failed(kind, error.sqlstate, is_standard=error.sqlstate in _STANDARD_STATES)
         session.count_failure(error)
         session.take_keys_read()  # or the next statement would get them
         if session.state == "active":

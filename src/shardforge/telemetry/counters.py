@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from shardforge.telemetry.labels import OTHER, admitted
 from shardforge.telemetry.statement_tallies import StatementTable
 from shardforge.telemetry.usage import DatabaseCounts
 from shardforge.telemetry.ways import ALL, ORDINARY, WayCount
@@ -162,11 +163,13 @@ class Telemetry:
     def planned(self, reason: str, seconds: float) -> None:
         """A statement had to be planned."""
         self.plan_cache_misses_total += 1
+        reason = admitted(self.plans_made_for, reason, OTHER)
         self.plans_made_for[reason] = self.plans_made_for.get(reason, 0) + 1
         self.planning_seconds_for[reason] = self.planning_seconds_for.get(reason, 0.0) + seconds
 
     def columnar_refused(self, reason: str) -> None:
         """Rows answer a large query."""
+        reason = admitted(self.columnar_refused_for, reason, OTHER)
         self.columnar_refused_for[reason] = self.columnar_refused_for.get(reason, 0) + 1
 
     def committed(self, database: DatabaseCounts) -> None:
@@ -183,10 +186,10 @@ class Telemetry:
         """A statement of `kind` succeeded."""
         histogram = self.statement_seconds.get(kind)
         if histogram is None:
-            histogram = self.statement_seconds[kind] = Histogram()
+            histogram = self.statement_seconds.setdefault(admitted(self.statement_seconds, kind, OTHER), Histogram())
         histogram.observe(seconds)
 
-    def statement_failed(self, kind: str, sqlstate: str) -> None:
-        """A statement of `kind` failed."""
-        key = (kind, sqlstate)
+    def statement_failed(self, kind: str, sqlstate: str, *, is_standard: bool) -> None:
+        """A statement of `kind` failed. Invented SQLSTATEs cannot crowd out the standard ones, which are few."""
+        key = admitted(self.statement_errors, (kind, sqlstate), (OTHER, sqlstate) if is_standard else (kind, OTHER))
         self.statement_errors[key] = self.statement_errors.get(key, 0) + 1

@@ -24,6 +24,11 @@ def _states() -> dict[str, tuple[str, ...]]:
     return found
 
 
+def standard_states() -> frozenset[str]:
+    """The SQLSTATEs that have names."""
+    return frozenset(state for states in _states().values() for state in states)
+
+
 def states_of(name: str) -> tuple[str, ...]:
     """The SQLSTATEs that a name stands for. Raises: 42704."""
     states = _states().get(name)
