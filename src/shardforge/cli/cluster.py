@@ -7,7 +7,7 @@ import os
 import select
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -18,15 +18,15 @@ import msgspec
 import typer
 from rich.console import Console, Group
 from rich.live import Live
-from rich.progress import Progress, TaskID, track
+from rich.progress import Progress, TaskID
 from rich.table import Table
 
 from shardforge.cli import cluster_tables as tables
+from shardforge.cli.comparison import compare_replicas
 from shardforge.cli.integrity import check_constraints
 from shardforge.cli.output import fail
 from shardforge.cli.remote import Remote, config_before_command, with_remote, with_tls
 from shardforge.errors import DatabaseError, StorageError
-from shardforge.rpc.calls import PATIENT_SECONDS
 
 app = typer.Typer(
     help="Look at a cluster, and take nodes out of it.",
@@ -126,33 +126,28 @@ def verify(
 
     Exit code 1 when replicas differ or something is broken, 3 when something could not be checked.
     """
-    found = list(_verify(remote, quiet=json_))
+    found = compare_replicas(remote, quiet=json_)
     equal = all(shard["equal"] for shard in found)
     complete = all(shard["complete"] for shard in found)
+    cut = {at: key for shard in found for at, key in shard.get("cut", {}).items()}  # release 0.6.0 reports none
     document: dict[str, Any] = {"equal": equal, "complete": complete, "shards": found}
     if not json_:
         Console().print(tables.replicas(found))
         for shard, replica in ((s, r) for s in found for r in s["replicas"] if r["error"]):
             typer.echo(f"shard {shard['id']}, node {replica['node']}: {replica['error']}", err=True)
+        for at, key in cut.items():
+            typer.echo(f"broken: the shard boundary {at} continues the key {key}, whose row can be lost")
+            typer.echo("  Save that row first, then merge the two shards, and write the row again.")
     states = set()
     if constraints:
         document["constraints"] = check_constraints(remote, quiet=json_)
         states = {finding["state"] for finding in document["constraints"]["findings"]}
     if json_:
         typer.echo(json.dumps(document, indent=2))
-    if not equal or "broken" in states:
+    if not equal or cut or "broken" in states:
         raise typer.Exit(EXIT_DIFFERENT)
     if not complete or "unchecked" in states:
         raise typer.Exit(EXIT_INCOMPLETE)
-
-
-def _verify(remote: Remote, *, quiet: bool) -> Iterator[dict[str, Any]]:
-    """How each shard's replicas compare, with a bar meanwhile."""
-    shards = [shard["id"] for shard in ask_status(remote)["shards"]]
-    console = Console(stderr=True)
-    for shard in track(shards, "shards compared", console=console, disable=quiet or not console.is_terminal):
-        answer = remote.ask("verify", msgspec.msgpack.encode(shard), PATIENT_SECONDS)
-        yield msgspec.msgpack.decode(answer)
 
 
 @app.command()

@@ -27,7 +27,7 @@ def split(
     shard: Annotated[int, typer.Option(help="The shard's id, as in `cluster shards`.")],
     at: Annotated[
         str,
-        typer.Option(help="Where the new shard begins: a key in hex; by default where it balances."),
+        typer.Option(help="Where the new shard begins: a key or its prefix, in hex; by default where it balances."),
     ] = "",
 ) -> None:
     """Split a shard in two while it serves; only `shard merge` undoes it."""

@@ -107,7 +107,8 @@ def before_filling(marks: Sequence[tuple[bytes, int]], start: bytes, end: bytes,
     for (below, _), (above, size) in pairwise(marks):
         if not below < above < end:
             break
-        inside.append(Candidate(boundary(below, above), size))
+        if not above.startswith(below):  # the marks come from a client, and no boundary may continue a key
+            inside.append(Candidate(boundary(below, above), size))
     if not inside or inside[-1].below <= FULL_SHARE * limit:
         return None
     return choose(inside, int(2 * AHEAD_SHARE * limit), start, end)

@@ -20,6 +20,7 @@ from shardforge.cluster.status import Known, NodeStatus, ShardStatus, copies_wan
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.agent import NodeAgent
+from shardforge.node.controller.boundaries import check_boundary
 from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.controller.splits import SPLIT_SECONDS
@@ -191,7 +192,12 @@ class Operations:
         await self._require().decommission(node)
 
     async def _on_split(self, asked: tuple[ShardId, bytes]) -> ShardId:
-        return await self._require().splitting.split(asked[0], asked[1] or None)
+        (shard, at), controller, instance = asked, self._require(), self._instance()
+        controller.map.check_divisible(shard)
+        if instance is None:
+            raise self._not_serving()
+        await check_boundary(instance.catalog, at)
+        return await controller.splitting.split(shard, at or None)
 
     async def _on_merge(self, shard: ShardId) -> ShardId:
         return await self._require().merging.merge(shard)
@@ -208,8 +214,11 @@ class Operations:
     def _require(self) -> ClusterController:
         controller = self._lifecycle.controller
         if controller is None:
-            raise ConsensusError(f"node {self._host.node} does not serve at present", hint="Try again in a moment.")
+            raise self._not_serving()
         return controller
+
+    def _not_serving(self) -> ConsensusError:
+        return ConsensusError(f"node {self._host.node} does not serve at present", hint="Try again in a moment.")
 
     # ---- the document ----------------------------------------------------------------------------
 

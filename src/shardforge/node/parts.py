@@ -154,13 +154,7 @@ class Parts:
         self.safety = Safety(
             local.machine or local.id, live, peering, clock, operations.status, lambda: sessions.stopping
         )
-        Verification(
-            host,
-            local.blocking,
-            peering.calls,
-            operations.leader_of,
-            lambda: None if sessions.instance is None else sessions.instance.workers,
-        )
+        Verification(host, local.blocking, peering.calls, operations.leader_of, lambda: sessions.instance)
         IntegrityChecks(local.id, peering.calls, clock, self._instance)
         self._metrics = NodeMetrics(host, peering, local.network, operations)
         local.network.serve_strangers(STATUS.name, operations.status_for_stranger)

@@ -22,6 +22,7 @@ of an engine's (or snapshot's) bytes: they know nothing of locks, marks or who m
 
 Requires: no user key is a proper prefix of another (see `keys`), and none is empty. A span's start and
 end may be a key, a prefix, `prefix_end` of one, or key + b"\\0" (just after that key).
+A shard's boundary must not continue a key (`node.controller.boundaries`).
 Cost: the newest version is one seek, 4 us (memtable) to 6 us (SST) through RocksDB; a scan under 1 us a
 row. `NewestCache` makes the newest version of a hot key a dictionary look-up.
 PURE.

@@ -23,6 +23,7 @@ from shardforge import unpatched
 from shardforge.cluster.goal import nodes_of
 from shardforge.errors import ConsensusError, DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
+from shardforge.node.controller.boundaries import cut_keys
 from shardforge.node.controller.digests import begin_in_worker, digest_of, flush_ahead
 from shardforge.ports import Blocking
 from shardforge.rpc.calls import NOTHING, PATIENT_SECONDS, Calls, Method, R
@@ -30,8 +31,9 @@ from shardforge.shard.host.host import Host
 from shardforge.shard.replica.replica import Replica
 from shardforge.sql.bulk.choice import Chooser
 from shardforge.sql.bulk.workers import Workers
+from shardforge.sql.session.instance import Instance
 from shardforge.storage.digest import Summary
-from shardforge.storage.engine import Snapshot
+from shardforge.storage.engine import Outline, Snapshot
 
 TAKE_SECONDS = 240.0
 """A digest may take this long for each gigabyte that is begun."""
@@ -96,14 +98,14 @@ class Verification:
         blocking: Blocking,
         calls: Calls,
         leader: Callable[[ShardId], NodeId | None],
-        workers: Callable[[], Workers | None],
+        instance: Callable[[], Instance | None],
     ) -> None:
         """`leader`: who leads a shard, as the controller knows. Raises QueryError: there is no such shard."""
         self._host = host
         self._blocking = blocking
         self._calls = calls
         self._leader = leader
-        self._workers = workers
+        self._instance = instance
         self._kept: dict[ShardId, _Kept] = {}
         self._turns: defaultdict[ShardId, asyncio.Lock] = defaultdict(asyncio.Lock)
         calls.serve(VERIFY, self._on_verify)
@@ -111,6 +113,10 @@ class Verification:
         calls.answer(PREPARE, self._prepare)
         calls.answer(WATCH, self._watch)
         calls.answer(TAKE, self._take)
+
+    def _workers(self) -> Workers | None:
+        instance = self._instance()
+        return None if instance is None else instance.workers
 
     # ---- asked of this node ----------------------------------------------------------------------
 
@@ -125,11 +131,13 @@ class Verification:
         return await self._calls.to(leader, COMPARE, shard)
 
     async def _led(self, shard: ShardId) -> dict[str, Any]:
-        """How the replicas of a shard compare that is led here."""
+        """How the replicas of a shard compare that is led here, and the keys that its boundaries cut."""
         replica = self._host.find(shard)
         if replica is None or not replica.led_term:
             raise ConsensusError(f"shard {shard} is not led by this node", hint="Try again.")
-        found = await self._compare(replica)
+        instance, engine = self._instance(), Outline(replica.machine.engine)
+        cut = cut_keys(None if instance is None else instance.catalog, engine, replica.descriptor.span)
+        found = await self._compare(replica) | {"cut": {at.hex(): key.hex() for at, key in cut.items()}}
         if not found["equal"]:
             log.error("replicas of shard %d differ at entry %d: %s", shard, found["index"], found)
         return found

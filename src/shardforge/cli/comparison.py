@@ -1,0 +1,62 @@
+"""`shardforge cluster verify`: has the replicas of each shard compared, while shards merge and change their leaders."""
+
+from __future__ import annotations
+
+import json
+import time
+from typing import Any, Final
+
+import msgspec
+from rich.console import Console
+from rich.progress import Progress
+
+from shardforge.cli.remote import Remote
+from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.rpc.calls import PATIENT_SECONDS
+
+ATTEMPTS_MAX: Final = 40
+RETRY_SECONDS: Final = 0.25
+_RETRIED: Final = (ConsensusError.default_sqlstate, "42704")
+"""The shard has no leader or a new one, or it was merged."""
+
+
+def compare_replicas(remote: Remote, *, quiet: bool) -> list[dict[str, Any]]:
+    """The comparison of each shard, with a progress bar meanwhile. Raises DatabaseError."""
+    console, shards, failures = Console(stderr=True), _shards(remote), 0
+    found: dict[int, dict[str, Any]] = {}
+    with Progress(console=console, disable=quiet or not console.is_terminal) as progress:
+        bar = progress.add_task("shards compared")
+        while (shard := next((one for one in shards if one not in found), None)) is not None:
+            progress.update(bar, completed=len(found), total=len(shards))
+            try:
+                answer = remote.ask("verify", msgspec.msgpack.encode(shard), PATIENT_SECONDS)
+            except DatabaseError as error:
+                failures += 1
+                if error.sqlstate not in _RETRIED or failures == ATTEMPTS_MAX:
+                    raise
+                time.sleep(RETRY_SECONDS)
+            else:
+                found[shard], failures = msgspec.msgpack.decode(answer), 0
+                if found[shard]["complete"]:
+                    continue
+            before, shards = shards, _shards(remote)
+            for heir in _heirs(before, shards, {one for one, compared in found.items() if compared["complete"]}):
+                found.pop(heir, None)
+        progress.update(bar, completed=len(shards), total=len(shards))
+    return [found[shard] for shard in shards]
+
+
+def _shards(remote: Remote) -> list[int]:
+    """The shards in key order."""
+    return [shard["id"] for shard in json.loads(remote.ask("status"))["shards"]]
+
+
+def _heirs(before: list[int], now: list[int], compared: set[int]) -> set[int]:
+    """The shards that have absorbed one which was not compared yet. A shard absorbs the next one."""
+    heirs, survivor = set(), before[0]
+    for shard in before:
+        if shard in now:
+            survivor = shard
+        elif shard not in compared:
+            heirs.add(survivor)
+    return heirs

@@ -1,0 +1,69 @@
+"""How long a key must be, judged by its first bytes and the columns of its index. PURE."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from shardforge.encoding.keys import KeyColumn
+from shardforge.encoding.storedtypes import kind_of
+
+_HEADER_BYTES: Final = {b"r": 9, b"h": 11}
+"""Up to the end of the index's number."""
+_SHORTEST: Final = {**_HEADER_BYTES, b"g": 12}
+"""A colocated key has at least a hash, a marker, and the numbers of its table and index."""
+_WIDTHS: Final = {
+    "bool": 1,
+    **dict.fromkeys(("int2", "int4", "int8", "oid", "float4", "float8", "enum", "date", "time", "timestamp"), 8),
+    "uuid": 16,
+}
+_TERMINATED: Final = frozenset(("text", "bpchar", "citext", "bytea"))
+_VALUE: Final = b"\x02"
+
+
+class Layout(NamedTuple):
+    """The columns of an index's keys."""
+
+    columns: Sequence[KeyColumn]
+    is_complete: bool
+    """Whether every key ends with the last of them."""
+
+
+class Length(NamedTuple):
+    """A lower bound on the length of a key."""
+
+    least: int
+    is_exact: bool = False
+
+
+def key_length(start: bytes, layout_of: Callable[[int, int], Layout | None]) -> Length:
+    """The length of the keys that begin with `start`, or of the one that is a prefix of it.
+
+    `layout_of` takes the numbers of a table and an index, and returns None if they are unknown.
+    """
+    header = _HEADER_BYTES.get(start[:1], 0)
+    layout = layout_of(*struct.unpack_from(">II", start, header - 8)) if 0 < header <= len(start) else None
+    if layout is None:
+        return Length(_SHORTEST.get(start[:1], min(_SHORTEST.values())))
+    at = header
+    for oid, descending, _ in layout.columns:
+        kind, has_value, at = kind_of(oid), start[at : at + 1] == _VALUE, at + 1
+        if not has_value:
+            continue
+        if kind in _WIDTHS:
+            at += _WIDTHS[kind]
+        elif kind in _TERMINATED:
+            at = _behind_terminator(start, at, b"\xff" if descending else b"\x00")
+        else:
+            return Length(at)
+    return Length(at, is_exact=layout.is_complete and at <= len(start))
+
+
+def _behind_terminator(start: bytes, at: int, zero: bytes) -> int:
+    """A text ends with two zero bytes. A zero byte inside it is followed by another byte."""
+    while 0 <= (at := start.find(zero, at)) < len(start) - 1:
+        at += 2
+        if start[at - 1 : at] == zero:
+            return at
+    return len(start) + 1

@@ -1,0 +1,74 @@
+"""Checks that a shard boundary does not continue a key.
+
+A key's versions are stored under the key and a suffix. A boundary that begins with a whole key, and has more bytes,
+would leave the key in one shard and its versions in the next, so its row would be lost. This holds for keys that are
+inserted later too. Boundaries that nodes choose are prefixes of real keys (`cluster.splitpoint`), and no key is a
+prefix of another. One from an operator has to pass `check_boundary`.
+"""
+
+from __future__ import annotations
+
+from contextlib import aclosing
+from functools import partial
+
+from shardforge.encoding.key_lengths import Layout, key_length
+from shardforge.encoding.keys import prefix_end
+from shardforge.errors import QueryError
+from shardforge.shard.state.descriptor import Span
+from shardforge.sql.catalog.keyspace import key_columns, storage_number
+from shardforge.sql.catalog.store import CatalogStore
+from shardforge.storage import mvcc
+from shardforge.storage.engine import Outline
+from shardforge.txn.coordinator import Transaction
+from shardforge.txn.internal import transact
+
+
+async def check_boundary(catalog: CatalogStore, at: bytes) -> None:
+    """Raise QueryError 22023 unless the columns of its index, or a stored key, prove that a boundary is safe."""
+    least = key_length(at, partial(_layout, catalog)).least
+    if len(at) <= least or await transact(catalog.coordinator, partial(_is_within_stored_key, at)):
+        return
+    hint = f"Split at {at[:least].hex()}, or at the key of a row."
+    if (key := _whole_key(catalog, at)) is not None:
+        hint = f"Split at {key.hex()} to begin with that key, or at {prefix_end(key).hex()} to begin after it."
+    raise QueryError("a shard boundary must not continue a key", "22023", hint=hint)
+
+
+async def _is_within_stored_key(at: bytes, reader: Transaction) -> bool:
+    """Whether a stored key continues all but the last byte. Then no key is a proper prefix of the boundary."""
+    head = at[:-1]
+    async with aclosing(reader.scan(head, prefix_end(head), limit=1)) as chunks:
+        return any([key.startswith(head) and key != head async for chunk in chunks for key, _ in chunk])
+
+
+def cut_keys(catalog: CatalogStore | None, engine: Outline, span: Span) -> dict[bytes, bytes]:
+    """The keys that a shard's boundaries continue, by the boundary. Releases up to 0.6.0 accepted such boundaries."""
+    found: dict[bytes, bytes] = {}
+    for at in span.bounds:
+        version = engine.first(*mvcc.versions_of(at, b"\xff"))
+        key = None if version is None else mvcc.key_of(version[0])
+        if key is None or key == at or not at.startswith(key):
+            key = None if catalog is None else _whole_key(catalog, at)
+        if key is not None:
+            found[at] = key
+    return found
+
+
+def _whole_key(catalog: CatalogStore, at: bytes) -> bytes | None:
+    """The key that a boundary continues, if the columns of its index show one."""
+    least, is_exact = key_length(at, partial(_layout, catalog))
+    return at[:least] if is_exact and least < len(at) else None
+
+
+def _layout(catalog: CatalogStore, table: int, index: int) -> Layout | None:
+    tables = (one for database in catalog.databases() for one in catalog.current(database.name).tables())
+    found = next((one for one in tables if storage_number(one) == table), None)
+    known = None if found is None else next((one for one in found.indexes if one.number == index), None)
+    if found is None or known is None:
+        return None
+    columns, rows = key_columns(found, known), found.indexes[0]
+    if known is rows:
+        return Layout(columns, is_complete=True)
+    if known.unique:  # only some of its entries end with the primary key
+        return Layout(columns, is_complete=False)
+    return Layout(columns + key_columns(found, rows), is_complete=True)
