@@ -82,7 +82,7 @@ class Locks(LockWaits):
             owner = self.owners[txn]
             owner.transaction = txn
             if not self.tables.try_acquire(owner, number, mode):
-                self.table_waiters.append(waiter := Waiter(owner, number, mode))
+                self.table_waiters.append(waiter := Waiter(owner, number, mode, owner.began_us))
                 self.withdrawals[txn] = partial(self.tables.dequeue, waiter)
                 self.tables.enqueue(waiter)
         elif not self.keyed[kind].acquire(key := bytes(number), txn, mode):

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Final
 
 from shardforge.errors import ConsensusError
-from shardforge.ids import INCARNATIONS_MAX, NodeId, Timestamp
+from shardforge.ids import INCARNATIONS_MAX, INFINITY, NodeId, Timestamp
 from shardforge.ports import Clock
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Signal, settle
@@ -297,14 +297,23 @@ class Authority:
         version = max(before.version + 1, state.timestamps.last)  # it grows also where a salvage has lost the roster
         roster = Roster(version, members, max(new, default=before.last_incarnation))
         state.enrolling = True
-        state.meta.propose(Enrol(before.version, roster), partial(self._enrolled, state, outcome))
+        state.meta.propose(
+            Enrol(before.version, roster),
+            partial(self._enrolled, state, bool(before.members.keys() - members), outcome),
+        )
         if await outcome is not Outcome.APPLIED:
             raise ConsensusError("the roster could not be changed", hint="Try again in a moment.")
         for incarnation in gone:
             state.readers.pop(incarnation, None)
 
-    def _enrolled(self, state: ControllerState, waiter: asyncio.Future[Outcome], outcome: Outcome) -> None:
+    def _enrolled(
+        self, state: ControllerState, removes: bool, waiter: asyncio.Future[Outcome], outcome: Outcome
+    ) -> None:
         if outcome is Outcome.APPLIED:
+            if removes:
+                # The new roster releases the dead process's locks. It may have committed a load at a reserved
+                # timestamp, which the next holder of these locks has to see (rule R8).
+                state.timestamps.reach(INFINITY, state.time.steady_us())
             self.on_roster(state.meta.machine.ledger.roster)  # before this process allocates another timestamp
         settle(waiter, outcome)
         state.enrolling = False

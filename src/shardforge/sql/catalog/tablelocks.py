@@ -66,10 +66,14 @@ _ALL: Final = 1 << TableLockMode.ACCESS_EXCLUSIVE
 STRONG: Final = _CONFLICT_BITS[TableLockMode.SHARE_UPDATE_EXCLUSIVE]
 """The modes that every process has to grant."""
 _AGAINST_WRITERS: Final = _CONFLICT_BITS[TableLockMode.ROW_EXCLUSIVE]
+_OF_WRITERS: Final = _bits(mode for mode in TableLockMode if mode >= TableLockMode.ROW_EXCLUSIVE)
 CATALOG: Final = 0
 """No object has this oid. A commit of definitions locks it in SHARE mode, to mark the catalog (rule R9)."""
 ANSWER_MS: Final = 100
 """A shorter lock timeout leaves the other processes so long to grant a lock that is free in this one."""
+
+OPTIONAL_BEGAN_US: Final = 1 << 62
+"""The age of an optional request. The youngest wait of a deadlock is its victim, and no transaction is this young."""
 
 Ticket: TypeAlias = tuple[int, int]
 """A request's place in the queues of all processes: a rank, below 0 if it goes ahead, and a timestamp."""
@@ -101,6 +105,10 @@ class LockOwner:
         self.releasing: asyncio.Task[None] | None = None
         """The task that makes them drop what it has given up."""
 
+    def may_write(self, table: int) -> bool:
+        """Whether it holds a lock on the table that keeps out all DDL which changes how rows are written."""
+        return self.held.get(table, 0) & _OF_WRITERS != 0
+
 
 def _nothing() -> None:
     """No other process has the request in its queue."""
@@ -110,9 +118,18 @@ class Waiter:
     """A request in a table's queue. One with a ticket stays there when its turn has come, until `TableLocks.take`."""
 
     def __init__(
-        self, owner: LockOwner, table: int, mode: TableLockMode, ticket: Ticket | None = None, *, outlasts: bool = False
+        self,
+        owner: LockOwner,
+        table: int,
+        mode: TableLockMode,
+        began_us: int,
+        ticket: Ticket | None = None,
+        *,
+        outlasts: bool = False,
     ) -> None:
         self.owner = owner
+        self.began_us = began_us
+        """Its age in a deadlock: the start of its transaction, or `OPTIONAL_BEGAN_US`."""
         self.table = table
         self.mode = mode
         self.ticket = ticket
@@ -140,7 +157,13 @@ class Everywhere(Protocol):
     """The way to the table locks of all processes."""
 
     async def acquire(
-        self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int, refusal: Exception | None
+        self,
+        owner: LockOwner,
+        table: int,
+        mode: TableLockMode,
+        timeout_ms: int,
+        refusal: Exception | None,
+        began_us: int,
     ) -> None:
         """As `TableLocks.acquire_here`. The catalog then has all that earlier holders have committed."""
         ...
@@ -244,25 +267,34 @@ class TableLocks:
         nowait: bool = False,
         name: str = "",
         private: bool = False,
+        optional: bool = False,
     ) -> None:
         """Take the lock, waiting for conflicting owners. `private`: no session of another process can use the object.
 
+        An `optional` request is one that the caller can do without. It is the victim of any deadlock that it is in.
         Raises: 55P03 with `nowait` or after `timeout_ms` (0: no limit); 40P01 when waiting would never end.
         """
         refusal = QueryError(f'could not obtain lock on relation "{name}"', "55P03") if nowait else None
+        began_us = OPTIONAL_BEGAN_US if optional else owner.began_us
         if self.everywhere is None or private or not 1 << mode & STRONG or self.holds(owner, table, mode):
-            await self.acquire_here(owner, table, mode, timeout_ms, refusal)
+            await self.acquire_here(owner, table, mode, timeout_ms, refusal, began_us)
         else:
-            await self.everywhere.acquire(owner, table, mode, timeout_ms, refusal)
+            await self.everywhere.acquire(owner, table, mode, timeout_ms, refusal, began_us)
 
     async def acquire_here(
-        self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int, refusal: Exception | None
+        self,
+        owner: LockOwner,
+        table: int,
+        mode: TableLockMode,
+        timeout_ms: int,
+        refusal: Exception | None,
+        began_us: int,
     ) -> None:
         """As `acquire`, in this process alone. A `refusal` is raised instead of waiting."""
         if not self.try_acquire(owner, table, mode):
             if refusal is not None:
                 raise refusal
-            await self.wait(Waiter(owner, table, mode), timeout_ms)
+            await self.wait(Waiter(owner, table, mode, began_us), timeout_ms)
 
     async def outlast(
         self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int, *, private: bool = False
@@ -272,7 +304,7 @@ class TableLocks:
         Nobody waits behind this. Raises: as `acquire`.
         """
         if self.everywhere is None or private:
-            await self.wait(Waiter(owner, table, mode, outlasts=True), timeout_ms)
+            await self.wait(Waiter(owner, table, mode, owner.began_us, outlasts=True), timeout_ms)
         else:
             await self.everywhere.outlast(owner, table, mode, timeout_ms)
 
@@ -301,7 +333,8 @@ class TableLocks:
                 state.hold(holder, _ALL)
         request = Request(state, owner, waiter.mode.value, partial(self._on_turn, waiter))
         overtake = partial(self._overtake, waiter)
-        wait = Wait(_transaction_of(owner), owner.began_us, "relation", request, waiter.fail, overtake, _transaction_of)
+        txn = _transaction_of(owner)
+        wait = Wait(txn, waiter.began_us, "relation", request, waiter.fail, overtake, _transaction_of)
         waiter.wait, owner.waiting_for = wait, waiter
         self._place(waiter, state.first_waiting_for(owner))
         if waiter.outlasts:

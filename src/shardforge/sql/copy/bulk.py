@@ -3,8 +3,9 @@
 The first bytes are kept until it is clear that many follow. Into a table without rows, keys to other tables and
 conditions the rows go as files: into new storage, which nobody can name. At the end the table gets it, as after a
 TRUNCATE; where others can name the table, that takes a lock, which this transaction must not keep: so only outside of a
-block. Rows of other tables are encoded by the worker, and locked and written by this transaction (`copy.encoded`).
-Where that leaves them to the worker, the transaction commits with the COPY, as nothing may read them before.
+block or script. Rows of other tables are encoded by the worker, and locked and written by this transaction
+(`copy.encoded`). Where that leaves them to the worker, the transaction commits with the COPY, as nothing may read them
+before.
 
 Whatever a worker is not sure of is read by `CopyIn`, row by row; of two rows with one key just these two. So every
 error is the one that `CopyIn` finds.
@@ -55,6 +56,7 @@ from shardforge.sql.ddl.tables.truncate import is_as_truncated
 from shardforge.sql.execute.fastpath.features import features_of_change, features_of_table
 from shardforge.sql.execute.fastpath.shortcuts import COPY_AS_FILES, COPY_BY_WORKER, COPY_UNREAD, Shortcut
 from shardforge.sql.execute.rows import has_effects
+from shardforge.sql.execute.write_guard import check_write
 from shardforge.sql.plan import nodes
 from shardforge.sql.session.ddl.context import SessionDdl
 from shardforge.sql.session.state import SessionState
@@ -353,6 +355,7 @@ class _Load:
             return True
         if not _is_private(ddl, self._old) and not await self._alone():
             return False
+        check_write(ddl.ctx.execution.session, self._old)
         if self._new.indexes[0].columns[-1].column_id == ROWID_COLUMN:
             await ddl.store.row_numbers.continue_rowids_after(self._new.storage_id, rows)
         await self._writer.finish()
@@ -365,12 +368,10 @@ class _Load:
 
     async def _alone(self) -> bool:
         """Whether the table is locked now, and still the one without rows that it was."""
-        ddl, old = self._ddl, self._old
+        ddl, old, mode = self._ddl, self._old, TableLockMode.ACCESS_EXCLUSIVE
         try:
-            await ddl.store.locks.acquire(
-                ddl.ctx.lock_owner, old.id, TableLockMode.ACCESS_EXCLUSIVE, timeout_ms=LOCK_MS, name=old.name
-            )
-        except TransactionError:  # it took too long, or would take for ever
+            await ddl.store.locks.acquire(ddl.ctx.lock_owner, old.id, mode, timeout_ms=LOCK_MS, optional=True)
+        except TransactionError:  # a timeout or a deadlock
             return False
         ddl.ctx.catalog = ddl.store.refresh(ddl.ctx.catalog)
         return ddl.catalog.table_by_id(old.id) == old and not await has_rows(ddl, old)
@@ -408,7 +409,7 @@ async def _takes_files(session: SessionState, into: Insertion) -> bool:
     return (
         _allows(session, COPY_AS_FILES, into)
         and ddl.transaction.isolation is Isolation.READ_COMMITTED
-        and (not session.in_block or _is_private(ddl, into.table) or await _was_truncated(ddl, into.table))
+        and (not session.shares_transaction or _is_private(ddl, into.table) or await _was_truncated(ddl, into.table))
         and not await has_rows(ddl, into.table)
     )
 

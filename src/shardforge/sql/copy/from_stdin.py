@@ -59,7 +59,7 @@ class CopyIn:
         self.columns = len(columns)
         self.binary = form.binary
         self._context = context
-        self.copied = CopiedRows(executable, context)
+        self.copied = CopiedRows(executable, context, table)
         self._table = table.name
         self._names = [column.name for column in columns]
         self._columns = columns

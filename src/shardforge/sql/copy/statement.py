@@ -16,6 +16,7 @@ from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.policies import limited_by
 from shardforge.sql.catalog.progress import CopyProgress
 from shardforge.sql.catalog.snapshot import Relation
+from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.copy import bulk, changefeed
 from shardforge.sql.copy import files as copy_files
 from shardforge.sql.copy.binary import HEADER, TRAILER, tuple_writer
@@ -32,6 +33,7 @@ from shardforge.sql.copy.format import (
 from shardforge.sql.copy.from_stdin import CopyIn, Insertion
 from shardforge.sql.copy.options import column_list, copy_format, with_columns
 from shardforge.sql.copy.skipping import SkippedRows
+from shardforge.sql.ddl.names import range_var
 from shardforge.sql.parse import Node
 from shardforge.sql.parse.statements import with_outer_into
 from shardforge.sql.session.plan_cache.prepared import Prepared
@@ -41,7 +43,7 @@ from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import read_only
 from shardforge.sql.session.transaction.admission import made_ready
-from shardforge.sql.session.transaction.table_locks import prepare_locked
+from shardforge.sql.session.transaction.table_locks import lock_relation, lock_tables, prepare_locked, try_lock_tables
 from shardforge.sql.types.encodings import encode
 from shardforge.sql.types.registry import (
     output_function,
@@ -82,7 +84,7 @@ async def _copy_to(session: SessionState, node: Node, prepared: Prepared, params
             raise unsupported(f"a change feed in the format {form.columns}")
         outcome = await changefeed.open_feed(session, node, feed)
         return _copy_out(session.settings, outcome, changefeed.COLUMNS, form)
-    form, query, relation, known = _what_to_copy(session, node)
+    form, query, relation, known = await _what_to_copy(session, node)
     part = str(query) if relation else "query"  # the query of a table follows from the catalog, not from the text
     lifts = not form.columns  # the digits of a literal decide the type of a column of Arrow
     inner = await prepare_locked(session, replace(prepared.statement, node=query), part=part, lifts=lifts)
@@ -109,15 +111,15 @@ def _copy_out(settings: Settings, outcome: Outcome, columns: Sequence[OutputColu
     return Outcome(copy_out=(BinaryOut if form.binary else _TextOut)(settings, outcome, columns, form))
 
 
-def _what_to_copy(session: SessionState, node: Node) -> tuple[CopyFormat, Node, str, Collection[str]]:
-    """Return the format and the query of a COPY TO, and the name and columns of its relation, if it has one."""
+async def _what_to_copy(session: SessionState, node: Node) -> tuple[CopyFormat, Node, str, Collection[str]]:
+    """Return the format and the query of a COPY TO, and the name and columns of its relation, which it locks."""
     query = node.get("query")
     if query is not None:
         if "intoClause" in with_outer_into(query).get("SelectStmt", ()):
             raise QueryError("COPY (SELECT INTO) is not supported", "0A000")
         return copy_format(node, session.settings.show("client_encoding")), query, "", ()
     relation = node["relation"]
-    found = session.catalog.relation(relation.get("schemaname"), relation["relname"], session.search_path)
+    found = await lock_relation(session, relation.get("schemaname"), relation["relname"], TableLockMode.ACCESS_SHARE)
     names = column_list(node.get("attlist", []))
     known: Collection[str] = ()
     _refuse_others(found, "from", "Try the COPY (SELECT ...) TO variant.")
@@ -265,7 +267,10 @@ def _rows_in(session: SessionState, node: Node, prepared: Prepared, into: Insert
         return CopyIn(into, None if wanted is None else SkippedRows(wanted, partial(session.notice, "NOTICE", "00000")))
 
     async def again() -> Insertion:
-        return (await _insertion(session, node, prepared))._replace(form=into.form)
+        table = session.catalog.table_by_id(into.table.id)
+        assert table is not None, "it is locked"
+        pinned = {**node, "relation": range_var(session.catalog, table)}  # its schema may have been renamed
+        return (await _insertion(session, pinned, prepared))._replace(form=into.form)
 
     return bulk.BulkCopyIn(session, into, again)
 
@@ -304,22 +309,51 @@ class _Watched:
 
 
 async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> Insertion:
-    """Prepare the INSERT that takes the rows of a COPY FROM, and lock its tables."""
-    relation = node["relation"]
-    found = session.catalog.relation(relation.get("schemaname"), relation["relname"], session.search_path)
+    """Lock the tables of a COPY FROM, and prepare the INSERT that takes its rows (rule R12)."""
+    schema, name = node["relation"].get("schemaname"), node["relation"]["relname"]
+    locks, held = session.instance.catalog.locks, dict(session.lock_owner.held)
+    while True:
+        found = await lock_relation(session, schema, name, TableLockMode.ROW_EXCLUSIVE)
+        table = _table_to_fill(session, found, schema, name)
+        form = copy_format(node, session.settings.show("client_encoding"))
+        names, by_name = _columns_to_copy(table, column_list(node.get("attlist", [])))
+        form, columns = with_columns(form, node, names, table.name, by_name), [by_name[one] for one in names]
+        inner = _insert_of(session, node, prepared, columns, form)
+        if not try_lock_tables(session, inner.locks):
+            locks.release_since(session.lock_owner, held)  # DDL takes its tables in any order
+            await lock_tables(session, inner.locks)
+            continue
+        context = session.statement_context()
+        context.transaction = session.transaction()
+        context.transaction.begin_statement()
+        inner = await made_ready(session, inner, context.transaction)
+        if session.catalog.relation(schema, name, session.search_path) == found:  # a snapshot may take a wait too
+            break
+    assert inner.executable is not None, "an INSERT is planned"
+    await session.audit_use(inner.kind, inner.needs)
+    return Insertion(context, inner.executable, table, columns, form, prepared.text == session.query)
+
+
+def _table_to_fill(session: SessionState, found: Relation | None, schema: str | None, name: str) -> Table:
+    """Return the table that takes the rows, or the stand-in of a view. Raises: 42P01, 42809, 42501, 0A000."""
     if isinstance(found, View) and found.fires_instead("i"):
         table = found.as_table()
     else:
         _refuse_others(found, "to", "To enable copying to a view, provide an INSTEAD OF INSERT trigger.")
-        table = session.catalog.table(relation.get("schemaname"), relation["relname"], session.search_path)
+        table = session.catalog.table(schema, name, session.search_path)
     if limited_by(session.catalog, table, session.settings.acting_role(session.catalog)) is not None:
         if session.settings.get("row_security") == "off":
             raise QueryError(f'query would be affected by row-level security policy for table "{table.name}"', "42501")
         message, hint = "COPY FROM not supported with row-level security", "Use INSERT statements instead."
         raise QueryError(message, "0A000", hint=hint)
-    form = copy_format(node, session.settings.show("client_encoding"))
-    names, by_name = _columns_to_copy(table, column_list(node.get("attlist", [])))
-    form = with_columns(form, node, names, table.name, by_name)
+    return table
+
+
+def _insert_of(
+    session: SessionState, node: Node, prepared: Prepared, columns: Sequence[Column], form: CopyFormat
+) -> Prepared:
+    """Prepare an INSERT with a parameter for each column. Raises: 42501."""
+    relation, names = node["relation"], [column.name for column in columns]
     parameters = [{"ParamRef": {"number": number + 1}} for number in range(len(names))]
     insert: Node = {
         "relation": {**relation, "unruled": True},
@@ -331,16 +365,8 @@ async def _insertion(session: SessionState, node: Node, prepared: Prepared) -> I
         insert["copyCondition"] = node["whereClause"]
     if form.default is not None:
         insert["copyDefaults"] = True
-    types = [by_name[name].type_oid for name in names]
-    statement = replace(prepared.statement, node={"InsertStmt": insert})
-    inner = session.runner.prepare_part(statement, types, part=str(names), lifts=False)
+    statement, part = replace(prepared.statement, node={"InsertStmt": insert}), str([relation.get("schemaname"), names])
+    inner = session.runner.prepare_part(statement, [column.type_oid for column in columns], part=part, lifts=False)
     prepared.take_miss(inner)
     session.check_privileges(inner)
-    context = session.statement_context()
-    context.transaction = session.transaction()
-    context.transaction.begin_statement()
-    inner = await made_ready(session, inner, context.transaction)
-    assert inner.executable is not None, "an INSERT is planned"
-    await session.audit_use(inner.kind, inner.needs)
-    columns = [by_name[name] for name in names]
-    return Insertion(context, inner.executable, table, columns, form, prepared.text == session.query)
+    return inner

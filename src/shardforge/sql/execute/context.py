@@ -14,6 +14,7 @@ from shardforge import limits
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind.tree import ColumnId, Query, Scan
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.constraints.deferral import Deferral
@@ -22,11 +23,13 @@ from shardforge.sql.execute.host import ExecHost
 from shardforge.sql.execute.spilling.accounts import Account as Account
 from shardforge.sql.execute.spilling.accounts import Allowance
 from shardforge.sql.execute.spilling.spools import KeySet, Spools
+from shardforge.sql.execute.write_guard import check_write
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.host import SESSIONLESS
 from shardforge.sql.plan.nodes import Node
 from shardforge.storage.spill import CountedSpace, Spill, SpillSpace
 from shardforge.telemetry.usage import Usage
+from shardforge.txn.bulk.loaded import Source
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
 from shardforge.txn.newest import Newest
 from shardforge.txn.reader import Reader
@@ -343,25 +346,30 @@ class Run:
                 self.after = WorkQueue(self.spools)
             self.after.add(task, items, alone=alone)
 
-    def put(self, key: bytes, value: bytes) -> None:
-        """Write a key that is locked."""
-        if self.written is not None:
-            self.written.add(key)
-        self.transaction.put(key, value)
+    def put_rows(self, table: Table, rows: Iterable[tuple[bytes, bytes]]) -> None:
+        """Write locked rows, which were encoded for this descriptor."""
+        check_write(self.exec.session, table)
+        for key, value in rows:
+            if self.written is not None:
+                self.written.add(key)
+            self.transaction.put(key, value)
 
-    def put_all(self, writes: Sequence[tuple[bytes, bytes | None]], unique: Sequence[bytes]) -> None:
-        """Write or delete keys, of which the `unique` ones are locked. It yields: a row may have many entries."""
+    def put_all(self, table: Table, writes: Sequence[tuple[bytes, bytes | None]], unique: Sequence[bytes]) -> None:
+        """Write or delete keys, which were encoded for this descriptor. The `unique` ones are locked.
+
+        It yields: a row may have many entries.
+        """
+        check_write(self.exec.session, table)
         for some in parts(writes):
             if self.written is not None:
                 self.written.update([key for key, _ in some])
             self.transaction.put_all(some, unique)
             unique = ()
 
-    def delete(self, key: bytes) -> None:
-        """Delete a key that is locked."""
-        if self.written is not None:
-            self.written.add(key)
-        self.transaction.delete(key)
+    async def load(self, table: Table, keys: Sequence[bytes], unique: Sequence[bytes], source: Source) -> None:
+        """Add new rows that `source` has encoded for this descriptor, and keeps until COMMIT (`Transaction.load`)."""
+        check_write(self.exec.session, table)
+        await self.transaction.load(keys, unique, source)
 
     async def finish(self) -> None:
         """The end of the statement: its writes can be seen, and what waits for that is done until nothing is left."""

@@ -16,6 +16,7 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
+from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.execute.vector_search import VectorSearch
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.storage.spill import SpillSpace
@@ -29,6 +30,7 @@ class ExecHost(Protocol):
     """A session, as the executor sees it (`Session`)."""
 
     counts: DatabaseCounts
+    lock_owner: LockOwner
     overlay: CatalogSnapshot | None
     sequences: SequenceState
 

@@ -16,9 +16,11 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.replication import positions
 from shardforge.sql.catalog.replication.descriptors import Subscription
+from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.replication import pgoutput
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.session import Session
+from shardforge.sql.session.transaction.table_locks import lock_relation
 from shardforge.sql.subscriptions.moves import tables_without_deletes
 from shardforge.sql.subscriptions.source import Name, Source, local_table
 from shardforge.sql.subscriptions.targets import Target, truncate
@@ -67,8 +69,9 @@ class Applier:
         self._stored = positions.Applied()
         self._relations: dict[int, pgoutput.Relation] = {}
         self._targets: dict[int, Target] = {}
+        self._locked: set[int] = set()
+        """The source's relations whose tables the open transaction has locked. Only their targets are valid."""
         self._without_deletes: set[Name] = set()
-        self._catalog = session.catalog
         self._inside = False
         """Whether a transaction of the source has begun and not ended."""
         self._last_end = 0, 0
@@ -137,6 +140,8 @@ class Applier:
             return False
         yield_point()
         change = pgoutput.read_change(message)
+        if change.relation not in self._locked:
+            return False
         target = self._target(change.relation)
         self._changes += 1
         self._bytes += len(message)
@@ -157,17 +162,33 @@ class Applier:
                 self._note_received(message)
                 await self._commit()
         elif kind in pgoutput.OF_ROWS:
+            change = pgoutput.read_change(message)
+            if change.relation not in self._locked:
+                await self._lock(change.relation)
+                if self._gather(message):
+                    return
             await self._flush()
             if not self._gather(message):
-                await self._apply_alone(pgoutput.read_change(message))
+                await self._apply_alone(change)
         elif kind == pgoutput.RELATION:
             relation = pgoutput.read_relation(message)
             if self._relations.get(relation.oid) != relation:
                 await self._flush()
                 self._relations[relation.oid] = relation
                 self._targets.pop(relation.oid, None)
+                self._locked.discard(relation.oid)
         elif kind == pgoutput.TRUNCATE:
             await self._truncate(*pgoutput.read_truncate(message))
+
+    async def _lock(self, oid: int) -> None:
+        """Lock a relation's table before its definition is read, and drop a target that DDL has outdated (rule R12)."""
+        session, relation, target = self._session, self._relations[oid], self._targets.get(oid)
+        table = None
+        if session.catalog.schema_by_name(relation.schema):  # a transaction that is skipped needs no table
+            table = await lock_relation(session, relation.schema, relation.name, TableLockMode.ROW_EXCLUSIVE)
+        if target is not None and not (table is target.table and target.is_current(session.catalog)):
+            del self._targets[oid]
+        self._locked.add(oid)
 
     def _target(self, oid: int) -> Target | None:
         """Return the table to apply a change to, or None if its first copy has the change or it is not wanted."""
@@ -200,6 +221,8 @@ class Applier:
 
     async def _truncate(self, oids: list[int], restart: bool) -> None:
         await self._flush()
+        for oid in oids:
+            await self._lock(oid)
         if targets := [target for target in map(self._target, oids) if target is not None]:
             await truncate(self._session, targets, restart=restart)
 
@@ -224,10 +247,7 @@ class Applier:
         if (await self._lock_position()).position != self._stored.position:
             raise serialization_failure("Another worker has applied changes of the subscription.")
         self._opened_ns = self._clock.monotonic_ns()
-        catalog = self._session.catalog
-        if catalog is not self._catalog:
-            self._catalog = catalog
-            self._targets = {oid: target for oid, target in self._targets.items() if target.is_current(catalog)}
+        self._locked.clear()
 
     async def _flush(self) -> None:
         self._flushed |= self._changes >= GATHERED_CHANGES or self._bytes >= GATHERED_BYTES

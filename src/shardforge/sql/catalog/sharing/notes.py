@@ -43,6 +43,7 @@ class Holder(msgspec.Struct, frozen=True, array_like=True):
     process_id: int | None
     transaction: TxnId | None
     began_us: int
+    """The age of its request in a deadlock (`Waiter.began_us`)."""
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
@@ -89,7 +90,7 @@ class _Note:
         self.number = 0
         """The number of the last message that was obeyed."""
         self.owner = LockOwner(holder.process_id)
-        self.owner.transaction, self.owner.began_us, self.owner.noted = holder.transaction, holder.began_us, True
+        self.owner.transaction, self.owner.noted = holder.transaction, True
 
 
 class _Sender:
@@ -160,7 +161,8 @@ class Notes:
         if owner.waiting_for is not None:
             self._locks.advance(owner.waiting_for, request.ticket)
             return
-        waiter = Waiter(owner, request.table, request.mode, request.ticket, outlasts=request.step is Step.OUTLAST)
+        began_us, outlasts = request.holder.began_us, request.step is Step.OUTLAST
+        waiter = Waiter(owner, request.table, request.mode, began_us, request.ticket, outlasts=outlasts)
         waiter.on_advance = partial(self._report, incarnation, request.holder, waiter, None)
         waiter.future.add_done_callback(partial(self._ended, incarnation, request.holder, waiter))
         self._locks.enqueue(waiter)

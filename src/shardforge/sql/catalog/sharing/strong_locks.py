@@ -12,6 +12,8 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import TxnId
 from shardforge.rpc.peers import PeerGroup
@@ -61,14 +63,20 @@ class StrongLocks:
         peers.membership.calls.answer(VERDICT, self._on_verdict)
 
     async def acquire(
-        self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int, refusal: Exception | None
+        self,
+        owner: LockOwner,
+        table: int,
+        mode: TableLockMode,
+        timeout_ms: int,
+        refusal: Exception | None,
+        began_us: int,
     ) -> None:
         """Lock a table in all processes. The catalog then has all that earlier holders have committed."""
         if not self._peers.others:
             before = owner.held.get(table, 0)
             granted = False
             try:
-                await self._locks.acquire_here(owner, table, mode, timeout_ms, refusal)
+                await self._locks.acquire_here(owner, table, mode, timeout_ms, refusal, began_us)
                 granted = not self._peers.others  # a process may have joined during the wait
             finally:
                 if not granted:
@@ -81,12 +89,12 @@ class StrongLocks:
         timestamp = await self._catalog.coordinator.oracle.next()
         # Behind a waiter that waits for this owner, the owner would wait for itself.
         ticket = -self._locks.is_awaited(owner, table), timestamp
-        await self._wait(Waiter(owner, table, mode, ticket), timeout_ms, refusal)
+        await self._wait(Waiter(owner, table, mode, began_us, ticket), timeout_ms, refusal)
 
     async def outlast(self, owner: LockOwner, table: int, mode: TableLockMode, timeout_ms: int) -> None:
         """Return when the present holders in all processes that conflict with `mode` have given the table up."""
         ticket = 0, await self._catalog.coordinator.oracle.next()
-        await self._wait(Waiter(owner, table, mode, ticket, outlasts=True), timeout_ms, None)
+        await self._wait(Waiter(owner, table, mode, owner.began_us, ticket, outlasts=True), timeout_ms, None)
         self.released(owner)
 
     def _holding(self, owner: LockOwner, table: int) -> _Holding:
@@ -154,7 +162,8 @@ class StrongLocks:
     async def _round(self, holding: _Holding, waiter: Waiter, step: Step) -> dict[int, bool]:
         assert waiter.ticket is not None, "it was allocated first"
         number, position = next(self._numbers), self._catalog.position
-        request = Request(number, position, holding.holder, waiter.table, waiter.mode, waiter.ticket, step)
+        holder = replace(holding.holder, began_us=waiter.began_us)
+        request = Request(number, position, holder, waiter.table, waiter.mode, waiter.ticket, step)
         return await self._peers.ask(REQUEST, request)
 
     def released(self, owner: LockOwner) -> None:

@@ -10,11 +10,14 @@ from typing import Any, TypeAlias
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.execute.context import ExecContext, Row, Run, Running, portions
 from shardforge.sql.execute.dml.encoded import EncodedInsert, Portion
 from shardforge.sql.execute.dml.insert import Insert
 from shardforge.sql.execute.dml.instead import InsertThroughTriggers
 from shardforge.sql.execute.executable import Executable
+from shardforge.sql.execute.write_guard import check_encoding
+from shardforge.sql.plan import nodes
 from shardforge.txn.bulk.loaded import Source
 
 Blame: TypeAlias = Callable[[int, DatabaseError], None]
@@ -24,8 +27,11 @@ Blame: TypeAlias = Callable[[int, DatabaseError], None]
 class CopiedRows:
     """The INSERT behind one COPY."""
 
-    def __init__(self, executable: Executable, context: ExecContext) -> None:
+    def __init__(self, executable: Executable, context: ExecContext, table: Table) -> None:
+        """`table` is the descriptor by which the COPY and its worker read and encode values."""
         assert isinstance(executable.root, (Insert, InsertThroughTriggers)), "COPY goes into an INSERT"
+        assert isinstance(executable.plan.root, nodes.Insert), "so says its plan"
+        check_encoding(table, executable.plan.root.change.table)
         self._insert = executable.root
         self._plan = executable.plan.root
         self._context = context

@@ -77,8 +77,8 @@ class EncodedInsert:
             new.writes += zip(keys, portion.rows, strict=True)
         else:
             loaded = keys + [key for entries in plain for key, _ in entries]
-            await run.transaction.load(loaded, new.unique, self._source)
-        run.put_all(new.writes, new.unique)
+            await run.load(target.table, loaded, new.unique, self._source)
+        run.put_all(target.table, new.writes, new.unique)
         run.exec.usage.of(target.table.id).inserted += len(keys)
         if self._has_after_work:
             await target.queue_after(

@@ -123,7 +123,7 @@ class Target:
         await self.claim(new, rows, run)
         if self.journal is not None:
             self.journal.insert(keys, map(self.writer.encode, rows), run)
-        run.put_all(new.writes, new.unique)
+        run.put_all(self.table, new.writes, new.unique)
         if self.has_after_work:
             await self.queue_after(INSERT, [Changed(key, None, row) for key, row in zip(keys, rows, strict=True)], run)
         return keys
@@ -341,19 +341,23 @@ class Target:
     async def _take_away(self, leaving: Sequence[_Leaving], run: Run) -> None:
         removed: list[Entry] = Pile(entry for gone in each(leaving) for entry in gone.entries)
         for some in portions(removed):
-            run.put_all([(entry.key, None) for entry in some], [entry.key for entry in some if entry.unique])
+            run.put_all(
+                self.table, [(entry.key, None) for entry in some], [entry.key for entry in some if entry.unique]
+            )
             await run.changed()
 
     async def _bring(self, changes: Sequence[Changed], arriving: Sequence[_Arriving], run: Run) -> None:
         """Write the new rows, and their new entries."""
         added: list[tuple[Entry, bytes]] = Pile((entry, key) for key, entries in each(arriving) for entry in entries)
         for some in portions(added):
-            run.put_all([(entry.key, key) for entry, key in some], [entry.key for entry, _ in some if entry.unique])
+            run.put_all(
+                self.table, [(entry.key, key) for entry, key in some], [entry.key for entry, _ in some if entry.unique]
+            )
             await run.changed()
         encode = self.writer.encode
         for portion, places in zip(portions(changes), portions(arriving), strict=True):
-            for change, (key, _) in zip(portion, places, strict=True):
-                run.put(key, encode(change.new or ()))
+            rows = zip(portion, places, strict=True)
+            run.put_rows(self.table, ((key, encode(change.new or ())) for change, (key, _) in rows))
             await run.changed()
 
     # ---- deleting --------------------------------------------------------------------------------
@@ -395,7 +399,7 @@ class Target:
                 await run.transaction.lock(gone.unique, LockStrength.UPDATE, WaitPolicy.LEAVING)
             if self.journal is not None:
                 self.journal.delete(portion, run)
-            run.put_all(gone.writes, [change.key for change in portion] + gone.unique)
+            run.put_all(self.table, gone.writes, [change.key for change in portion] + gone.unique)
             await run.changed()
 
     # ---- triggers and foreign keys -----------------------------------------------------------------

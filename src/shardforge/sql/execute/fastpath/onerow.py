@@ -16,6 +16,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.constraints.basic import RowRules
 from shardforge.sql.execute.context import ExecContext, Row
@@ -41,10 +42,11 @@ INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
 class OneRow(ABC):
     """A change of one row."""
 
-    __slots__ = ("_indexes", "_published", "is_self_contained")
+    __slots__ = ("_indexes", "_published", "is_self_contained", "table")
 
     def __init__(self, target: Target, indexes: Sequence[IndexWriter]) -> None:
         """`indexes` are those whose entries may change."""
+        self.table: Table = target.table
         self._indexes = list(indexes)
         self._published = target.journal is not None
         self.is_self_contained = not may_wait(rules_of(target.change))
@@ -100,13 +102,12 @@ def rules_of(change: TableChange) -> list[object]:
 class ChangeByKey(OneRow):
     """The row that a condition on the whole primary key finds, locked."""
 
-    __slots__ = ("_filter", "_reader", "_table", "_used", "access", "strength")
+    __slots__ = ("_filter", "_reader", "_used", "access", "strength")
 
     def __init__(
         self, scan: TableScanOperator, target: Target, strength: LockStrength, indexes: Sequence[IndexWriter]
     ) -> None:
         super().__init__(target, indexes)
-        self._table = scan.node.table.id
         self._used = scan.access.used
         self.access: AccessReader = scan.access
         self._reader: RowReader = scan.reader
@@ -149,7 +150,7 @@ class ChangeByKey(OneRow):
         lookups.scans += 1
         lookups.rows_read += is_found
         if is_changed:
-            self._count(usage.of(self._table))
+            self._count(usage.of(self.table.id))
 
     @abstractmethod
     def _change(self, store: RowStore, key: bytes, value: bytes, ctx: Parameters) -> Row | None:
@@ -214,7 +215,7 @@ class DeleteByKey(ChangeByKey):
 class InsertOne(OneRow):
     """INSERT of one row of VALUES."""
 
-    __slots__ = ("_encode", "_hashed", "_insert", "_returning", "_row_key", "_rules", "_storage_id", "_table")
+    __slots__ = ("_encode", "_hashed", "_insert", "_returning", "_row_key", "_rules", "_storage_id")
 
     def __init__(self, insert: Generated, numbered: int | None, target: Target, returning: Function | None) -> None:
         """`insert` is the plan's `insert_function`. `returning` takes the stored row followed by that of VALUES.
@@ -226,7 +227,6 @@ class InsertOne(OneRow):
         self._returning = returning
         self._storage_id = numbered
         self._hashed = target.table.sharding.kind == "hash"
-        self._table = target.table.id
         self._rules: RowRules = target.rules
         self._row_key: Callable[[Row], bytes] = target.writer.row_key
         self._encode: Callable[[Row], bytes] = target.writer.encode
@@ -251,4 +251,4 @@ class InsertOne(OneRow):
         return [returned]
 
     def count(self, usage: Usage, is_found: bool, is_changed: bool) -> None:
-        usage.of(self._table).inserted += is_changed
+        usage.of(self.table.id).inserted += is_changed

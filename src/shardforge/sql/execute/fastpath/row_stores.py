@@ -7,7 +7,10 @@ from typing import TypeAlias
 
 from shardforge.scheduler.yielding import DeclinedError
 from shardforge.shard.leader.local import Draft
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.execute.dml.rowwriter import RowWrites
+from shardforge.sql.execute.host import ExecHost
+from shardforge.sql.execute.write_guard import check_write
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 
@@ -53,7 +56,9 @@ class RowStore(ABC):
 class InTransaction(RowStore):
     """The session's open transaction."""
 
-    def __init__(self, transaction: Transaction) -> None:
+    def __init__(self, session: ExecHost, transaction: Transaction, table: Table) -> None:
+        """`table` is the descriptor by which the change encodes its row."""
+        check_write(session, table)
         super().__init__(transaction)
         self._open = transaction
 

@@ -128,7 +128,7 @@ def _try_change(
     context, transaction = try_begin_in_transaction(session, prepared), session.open_transaction
     if context is None or transaction is None or transaction.writes.large:
         return None
-    store = InTransaction(transaction)
+    store = InTransaction(context.session, transaction, change.table)
     rows = change.try_change(store, context, Parameters(context, prepared.arguments(params)))
     if isinstance(rows, MissingRow):
         assert isinstance(change, ChangeByKey), "an INSERT asks for no row"

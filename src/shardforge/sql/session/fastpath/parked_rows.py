@@ -111,7 +111,8 @@ class ParkedChange(_ParkedForRow):
         """Change the row. If it was deleted meanwhile, its lock has to be free again first."""
         if self._transaction.row_locks.returning is not None:
             return None
-        missing, store = self._missing, InTransaction(self._transaction)
+        missing = self._missing
+        store = InTransaction(missing.context.session, self._transaction, self._change.table)
         rows = self._change.change_locked(store, missing.ctx, missing.key, self._value)
         if rows is not None:
             self._change.count(missing.context.usage, store.is_found, bool(rows))

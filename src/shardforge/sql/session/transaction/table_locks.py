@@ -6,6 +6,9 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from shardforge.sql.bind.environment import Variables
+from shardforge.sql.catalog.descriptors import Table, View
+from shardforge.sql.catalog.snapshot import Relation
+from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.parse import Statement
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.tables_used import TableUse
@@ -54,6 +57,25 @@ async def lock_tables(session: SessionState, uses: Sequence[TableUse]) -> None:
     for table, mode, name in uses:
         if not locks.try_acquire(owner, table, mode):
             await locks.acquire(owner, table, mode, timeout_ms=timeout_ms, name=name)
+
+
+async def lock_relation(session: SessionState, schema: str | None, name: str, mode: TableLockMode) -> Relation | None:
+    """Lock the table or view that has this name once the wait is over, and return its definition as of then.
+
+    Whoever keeps a part of a definition outside a plan has to read it here, because only plans are made again after a
+    wait (rule R12). Other kinds of relation are returned without a lock. Raises: 3F000, 55P03, 40P01.
+    """
+    session.transaction()  # the lock ends with it
+    locks, owner = session.instance.catalog.locks, session.lock_owner
+    found = session.catalog.relation(schema, name, session.search_path)
+    while isinstance(found, Table | View):
+        oid, before = found.id, owner.held.get(found.id, 0)
+        await lock_tables(session, [TableUse(oid, mode, found.name)])
+        found = session.catalog.relation(schema, name, session.search_path)
+        if isinstance(found, Table | View) and found.id == oid:
+            break
+        locks.release(owner, oid, before)
+    return found
 
 
 async def prepare_locked(

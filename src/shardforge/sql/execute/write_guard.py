@@ -1,0 +1,57 @@
+"""Refuses rows that were encoded by another definition of their table than the locked one (rule R12).
+
+Whoever hands rows or files to a transaction names the descriptor that it has used. The check comes then, and not at
+COMMIT: the lock keeps other sessions' DDL away until the end, but the transaction's own DDL may change the table later.
+"""
+
+from __future__ import annotations
+
+from shardforge.errors import QueryError
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.execute.host import ExecHost
+
+
+def check_write(session: ExecHost, encoded_for: Table) -> None:
+    """Raise XX000 unless the session's transaction may write rows that were encoded for this descriptor."""
+    catalog = session.catalog
+    current = catalog.table_by_id(encoded_for.id)
+    if current is not encoded_for:
+        check_encoding(encoded_for, current)
+    if not session.lock_owner.may_write(encoded_for.id) and _is_committed(session, encoded_for):
+        raise _refusal(encoded_for, "The transaction has not locked the table.")
+
+
+def check_encoding(encoded_for: Table, current: Table | None) -> None:
+    """Raise XX000 unless rows that were encoded for the first descriptor are valid rows of the second."""
+    if current is None or _row_format(encoded_for) != _row_format(current) or not _maintains(encoded_for, current):
+        raise _refusal(encoded_for, "They were encoded for another version of the table.")
+
+
+def _row_format(table: Table) -> tuple[object, ...]:
+    """The parts of a definition that decide a row's key and value. Names, grants and comments change beside writers."""
+    columns = [(one.id, one.type_oid, one.typmod, one.domain, one.not_null, one.dropped) for one in table.columns]
+    return table.id, table.storage_id, table.sharding, table.layouts, columns
+
+
+def _maintains(writer: Table, current: Table) -> bool:
+    """Whether a writer keeps all indexes and constraints of the current definition.
+
+    A concurrent index build waits for the writers of one state before it enters the next, so only public indexes count.
+    """
+    written = {index.number for index in writer.indexes if index.state != "delete_only"}
+    needed = {index.number for index in current.indexes if index.state == "public"}
+    return needed <= written and _constraints(current) <= _constraints(writer)
+
+
+def _constraints(table: Table) -> set[int]:
+    return {check.oid for check in table.checks} | {key.oid for key in table.foreign_keys}
+
+
+def _is_committed(session: ExecHost, table: Table) -> bool:
+    """Whether other sessions know the table. One that the transaction has created needs no lock."""
+    committed = session.instance.catalog.snapshot_of(session.catalog.database.id)
+    return committed is not None and committed.table_by_id(table.id) is not None
+
+
+def _refusal(table: Table, detail: str) -> QueryError:
+    return QueryError(f'rows of table "{table.name}" were refused', "XX000", detail=detail)
