@@ -279,7 +279,7 @@ class _Run:
     async def _whole(self, sql: str, values: Sequence[pb.Value], budget: Budget, *, own: bool) -> list[bytes]:
         session, begun = self._session, perf_counter()
         given = parameters_of(values, session.catalog_functions().regtype_in)
-        prepared = session.prepare(sql, given.types)
+        prepared = session.prepare_for_values(sql, given.types)
         if prepared is None:
             return []
         if prepared.kind == "transactionstmt":

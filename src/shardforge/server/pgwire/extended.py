@@ -158,7 +158,7 @@ class Extended:
         if session.status == "E":
             for statement in parse(message.query):
                 check_failed_block(session, statement.node)
-        prepared = session.prepare(message.query, message.parameter_types)
+        prepared = session.prepare_for_values(message.query, message.parameter_types)
         if prepared is None:
             self.empty.add(name)
         else:

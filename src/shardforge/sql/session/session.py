@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 from shardforge.errors import DatabaseError, QueryError, too_deep
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.cleanup import followed_by, undone_by
-from shardforge.scheduler.yielding import preemptible, takes_long
+from shardforge.scheduler.yielding import preemptible, takes_long, wait_here
 from shardforge.sql.bind.environment import BindEnvironment, Variables
 from shardforge.sql.catalog.passwords import system_identifier
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -57,6 +57,7 @@ from shardforge.sql.session.transaction.control import TransactionControl, check
 from shardforge.sql.session.transaction.numbers import SessionNumbers
 from shardforge.sql.session.transaction.read_only import refusal
 from shardforge.sql.session.transaction.repetition import repeated
+from shardforge.sql.session.transaction.table_locks import lock_tables, would_wait
 
 CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
 
@@ -105,6 +106,27 @@ class Session(TransactionControl):
             raise QueryError("cannot insert multiple commands into a prepared statement", "42601")
         return prepare_sent(self, Request(text, tuple(declared_types)), statements[0])
 
+    def prepare_for_values(self, text: str, declared_types: Sequence[int] = ()) -> Prepared | None:
+        """As `prepare`, for a caller that reads the client's values by the types of the parameters (rule R12).
+
+        A type that is inferred from a column stays for the statement's life, so this waits for DDL that is under way.
+        """
+        while True:
+            prepared = self.prepare(text, declared_types)
+            if prepared is None or prepared.parameter_types == prepared.declared_types:
+                return prepared
+            if not would_wait(self, prepared.locks):
+                return prepared
+            takes_long()
+            wait_here(self._await_ddl(prepared))
+
+    async def _await_ddl(self, prepared: Prepared) -> None:
+        is_first = self.status == "I" and not self.has_implicit_transaction
+        self.transaction()  # the search for deadlocks follows transactions
+        await lock_tables(self, prepared.locks)
+        if is_first:  # the statement may be retried, and may commit by itself, only if it is its whole transaction
+            await self.finish_implicit()
+
     def cached(self, text: str, declared_types: Sequence[int] = ()) -> Prepared | None:
         """Look a statement up in the plan cache, by its exact text or by its text without the literals."""
         return find(self, Request(text, tuple(declared_types)))
@@ -128,11 +150,19 @@ class Session(TransactionControl):
         return prepare_shared(self, request, lambda: statement)
 
     def prepare_again(self, prepared: Prepared) -> Prepared:
-        """Plan a statement again after DDL. It may be under way, so its literals do not become parameters."""
+        """Plan a statement again after DDL. It may be under way, so its literals do not become parameters.
+
+        Its parameters keep their types, as in PostgreSQL: values may have been read or sent by them already.
+        """
+        again = self._prepare_with(prepared, prepared.declared_types)  # other sessions share this plan
+        if prepared.constants is None and again.parameter_types != prepared.parameter_types:
+            return self._prepare_with(prepared, prepared.described_types)
+        return again
+
+    def _prepare_with(self, prepared: Prepared, types: tuple[int, ...]) -> Prepared:
         if prepared.part is None:
-            return self.prepare_parsed(prepared.parsed(), prepared.declared_types, variables=prepared.variables)
-        request = Request(prepared.text, prepared.declared_types, prepared.part, lifts=False)
-        return prepare_shared(self, request, prepared.parsed)
+            return self.prepare_parsed(prepared.parsed(), types, variables=prepared.variables)
+        return prepare_shared(self, Request(prepared.text, types, prepared.part, lifts=False), prepared.parsed)
 
     def prepare_parsed(
         self,
@@ -318,7 +348,7 @@ class Session(TransactionControl):
     async def _execute_once(self, text: str, params: Sequence[Any]) -> tuple[list[Row], str]:
         result: tuple[list[Row], str] = [], ""
         try:
-            prepared = self.prepare(text)
+            prepared = self.prepare_for_values(text)
             if prepared is not None:
                 result = await self.fetch_all(await run_undescribed(partial(self.run, is_last=True), prepared, params))
         except RecursionError:

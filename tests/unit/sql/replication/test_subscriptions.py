@@ -138,3 +138,15 @@ async def test_a_row_that_is_named_by_all_its_values_is_found_by_any_index(index
             assert "Seq Scan" not in str(await both.copy.fetch(f"EXPLAIN {text}", *parameters)), text
         await both.source.execute("UPDATE t SET word = word || 'x', on_ = NOT on_ WHERE n IN (4, 950)")
         await both.same("t")
+
+
+async def test_a_change_that_has_waited_for_ddl_is_read_by_the_new_type():
+    async with mirror() as both:
+        await both.source.execute("CREATE TABLE t (id int PRIMARY KEY, n float8)")
+        await both.copy.execute("CREATE TABLE t (id int PRIMARY KEY, n float4)")
+        await both.subscribe()
+        await both.copy.execute("BEGIN; ALTER TABLE t ALTER n TYPE float8")
+        await both.source.execute("INSERT INTO t VALUES (1, 1.23456789012)")
+        await eventually(lambda: both.copy.fetchval("SELECT count(*) FROM pg_locks WHERE NOT granted"), 1)
+        await both.copy.execute("COMMIT")
+        await both.same("t")

@@ -247,10 +247,8 @@ class Target:
 
     def _overwrite(self, changes: Sequence[Changed], run: Run) -> None:
         """Rows that stay where they are, in the table and in every index."""
-        encode, put = self.writer.encode, run.put
-        for change in changes:
-            assert change.new is not None, "an update has a new row"
-            put(change.key, encode(change.new))
+        encode = self.writer.encode
+        run.put_rows(self.table, ((change.key, encode(change.new or ())) for change in changes))
 
     async def _move(self, changes: Sequence[Changed], touched: Sequence[IndexWriter], run: Run) -> None:
         """Rows whose key or index entries may change: everything old goes before anything new comes."""

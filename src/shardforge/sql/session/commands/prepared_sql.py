@@ -37,7 +37,9 @@ async def prepare(session: SessionState, node: Node, prepared: Prepared, params:
     environment = _environment(session, prepared.text)
     types = [resolve_type_name(item["TypeName"], environment)[0] for item in node.get("argtypes", [])]
     inner = replace(prepared.statement, node=node["query"])
-    session.prepared[name] = replace(session.runner.prepare_part(inner, types, part="query", lifts=False), by_sql=True)
+    session.prepared[name] = replace(
+        await prepare_locked(session, inner, types, part="query", lifts=False), by_sql=True
+    )
     return Outcome("PREPARE")
 
 

@@ -28,6 +28,15 @@ def _first_blocked(session: SessionState, uses: Sequence[TableUse]) -> TableUse 
     return None
 
 
+def would_wait(session: SessionState, uses: Sequence[TableUse]) -> bool:
+    """Whether any of these locks would have to be awaited."""
+    locks, owner = session.instance.catalog.locks, session.lock_owner
+    for table, mode, _ in uses:  # noqa: SIM110 - a generator costs too much on this path
+        if locks.would_wait(owner, table, mode):
+            return True
+    return False
+
+
 def try_lock_tables(session: SessionState, uses: Sequence[TableUse]) -> bool:
     """Lock all that the statement uses, or nothing if that would take waiting."""
     if _first_blocked(session, uses) is not None:
