@@ -5,17 +5,64 @@ This is also the last guard of a plan: whatever has made it, a restored object i
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
-from shardforge.backup.surroundings import is_built_in
+from shardforge.backup.surroundings import is_built_in, meaning_of
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.sql.catalog.descriptors import PUBLIC_SCHEMA
+from shardforge.sql.catalog.descriptors import PUBLIC_SCHEMA, Domain, RowType, fields_of
 from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Change, Descriptor, IndexRelation
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
+from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.ddl.object_locks import lock_key
 from shardforge.sql.stored.references import ROLES, Kind, Reference, references
+
+
+class LentType(NamedTuple):
+    """A living domain or row type whose values the restored rows hold."""
+
+    database: int
+    oid: int
+    meaning: str
+
+
+def lent_types(inside: CatalogSnapshot, lent: Iterable[int]) -> tuple[LentType, ...]:
+    """The types among lent objects that DDL can change, with those that they are made of."""
+    found: dict[int, LentType] = {}
+    waiting = list(lent)
+    while waiting:
+        oid = waiting.pop()
+        if oid not in found and (known := _changeable_type(inside, oid)) is not None:
+            found[oid] = LentType(inside.database.id, oid, repr(meaning_of(known)))
+            waiting += [below for used in _types_in(known) for below in type_below(used)]
+    return tuple(found.values())
+
+
+def _types_in(found: Domain | RowType) -> list[int]:
+    if isinstance(found, Domain):
+        return [found.type_oid, found.parent]
+    return [oid for column in fields_of(found) for oid in (column.type_oid, column.domain)]
+
+
+def _changeable_type(inside: CatalogSnapshot, oid: int) -> Domain | RowType | None:
+    found = inside.type_by_id(oid)
+    return found if isinstance(found, Domain) else inside.row_type(oid)
+
+
+async def hold_lent_types(catalog: CatalogStore, owner: LockOwner, types: Iterable[LentType]) -> None:
+    """Lock the types, and raise 42704 if one has changed since the plan was made (rule R12).
+
+    Until the restore commits, DDL does not know of its rows, and so neither checks nor converts them.
+    """
+    for database, oid, meaning in types:
+        await _hold(catalog, owner, database, oid)
+        inside = catalog.snapshot_of(database)
+        found = None if inside is None else _changeable_type(inside, oid)
+        if found is None or repr(meaning_of(found)) != meaning:
+            message = "a type that the restored rows need was changed or dropped meanwhile"
+            raise QueryError(message, "42704", hint="Restore it again.")
 
 
 async def hold_borrowed(catalog: CatalogStore, owner: LockOwner, changes: Sequence[Change]) -> None:
@@ -24,12 +71,16 @@ async def hold_borrowed(catalog: CatalogStore, owner: LockOwner, changes: Sequen
     Raises: QueryError 42704 or 3D000 when one was dropped since the plan was made, 0A000 for a link to one.
     """
     for (database, oid), user in (await run_preemptible(_borrowed, changes)).items():
-        found = _living(catalog, database, oid)
-        if found is not None:
-            key = lock_key(KIND_OF[type(found)], found.id, database)
-            await catalog.locks.acquire(owner, key, TableLockMode.ACCESS_SHARE, name=found.name)
+        await _hold(catalog, owner, database, oid)
         if _living(catalog, database, oid) is None:
             raise QueryError(f'an object that "{user}" needs was dropped meanwhile', "42704", hint="Restore it again.")
+
+
+async def _hold(catalog: CatalogStore, owner: LockOwner, database: int, oid: int) -> None:
+    found = _living(catalog, database, oid)
+    if found is not None:
+        key = lock_key(KIND_OF[type(found)], found.id, database)
+        await catalog.locks.acquire(owner, key, TableLockMode.ACCESS_SHARE, name=found.name)
 
 
 def _borrowed(changes: Sequence[Change]) -> dict[tuple[int, int], str]:

@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from shardforge import limits
-from shardforge.backup.borrowing import hold_borrowed
+from shardforge.backup.borrowing import hold_borrowed, hold_lent_types
 from shardforge.backup.by_workers import FileLanding, FilePages
 from shardforge.backup.cluster import (
     NO_TIMESTAMP,
@@ -292,6 +292,7 @@ class LocalCluster:
             writes[codec.descriptor_key(change.kind, database, found.id)] = row
             names.update(dict.fromkeys(names_of(database, found), change))
         await hold_borrowed(self._catalog, owner, changes)
+        await hold_lent_types(self._catalog, owner, plan.lent_types)
         writes |= {key: codec.encode(change.id) for key, change in names.items()}
         for lock in await transaction.lock(sorted(names), LockStrength.UPDATE, WaitPolicy.BLOCK):
             change = names[lock.key]

@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from shardforge.backup.borrowing import LentType, lent_types
 from shardforge.backup.names import Object, cut, password_notices, unquoted
 from shardforge.backup.table_copy import table_copy
 from shardforge.encoding.keys import meta_key, prefix_end
@@ -77,6 +78,8 @@ class Plan(msgspec.Struct, frozen=True):
     """The new oids that stored rows may hold, by their old ones: those of types, and those of roles."""
     cluster: ClusterState | None = None
     """None: the objects are copies with new oids."""
+    lent_types: tuple[LentType, ...] = ()
+    """The living types for which the rows are written, as they were when the plan was made."""
 
     def position_rows(self) -> dict[bytes, bytes | None]:
         """The positions by their keys."""
@@ -146,6 +149,7 @@ class Planner:
         self._tables: list[tuple[Table, Table]] = []
         self._positions: dict[int, bytes] = {}
         self._types: dict[int, int] = {}
+        self._lent_types: tuple[LentType, ...] = ()
         self._notices: dict[str, None] = {}
 
     async def plan(self, wanted: Selection) -> Plan:
@@ -162,7 +166,8 @@ class Planner:
             for database in self._contents.databases.values():
                 await self._database(database)
         in_rows = self._types | self._roles
-        return Plan(tuple(self._rows), tuple(self._tables), self._positions, tuple(self._notices), in_rows)
+        rows, tables, notices = tuple(self._rows), tuple(self._tables), tuple(self._notices)
+        return Plan(rows, tables, self._positions, notices, in_rows, lent_types=self._lent_types)
 
     async def plan_with_same_oids(self) -> Plan:
         """Plan all objects as they were, but for their storage numbers."""
@@ -274,6 +279,7 @@ class Planner:
         inside = self._catalog.current(database.name)
         copy = table_copy(lasting(self._contents.objects.get(database.id, [])), inside, wanted.table, wanted.name)
         oids = self._roles | copy.lent | {database.id: inside.database.id}
+        self._lent_types = lent_types(inside, copy.lent.values())
         for found in copy.made:
             if found.id < FIRST_USER_OID:  # the schema `public`, whose oid a renamed one may have
                 oids[found.id] = await self._catalog.new_oid()

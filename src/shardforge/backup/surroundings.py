@@ -258,9 +258,9 @@ def _is_alike(old: InSchema, known: object) -> bool:
     if isinstance(old, RangeType) and isinstance(known, RangeType):
         return old.subtype == known.subtype
     if isinstance(old, Domain) and isinstance(known, Domain):
-        return _rules(old) == _rules(known)
+        return meaning_of(old) == meaning_of(known)
     if isinstance(old, Table | View | CompositeType) and isinstance(known, Table | View | CompositeType):
-        return _fields(old) == _fields(known)
+        return meaning_of(old) == meaning_of(known)
     if isinstance(old, Routine) and isinstance(known, Routine) and old.bindings and old.bindings != known.bindings:
         return False
     fields = _OF_ROUTINE if isinstance(old, Routine) else set(old.__struct_fields__) - _WITHOUT_MEANING
@@ -272,14 +272,13 @@ def _members(family: OperatorFamily) -> tuple[FamilyMember, ...]:
     return tuple(one for one in family.members if one.kind == "function" or 0 < one.target < FIRST_USER_OID)
 
 
-def _rules(domain: Domain) -> tuple[object, ...]:
-    checks = {check.expression for check in domain.checks}
-    return domain.type_oid, domain.typmod, domain.parent, domain.not_null, domain.collation, checks
+def meaning_of(found: Domain | RowType) -> list[object]:
+    """The parts of a type's definition that decide which stored values are its own, and what they mean."""
+    if isinstance(found, Domain):
+        checks = sorted({check.expression for check in found.checks})
+        return [found.type_oid, found.typmod, found.parent, found.not_null, found.collation, checks]
+    return [(one.name, one.type_oid, one.typmod, one.domain, one.collation) for one in fields_of(found)]
 
 
 def _column(column: Column) -> tuple[object, ...]:
     return column.id, column.name, column.type_oid
-
-
-def _fields(row: RowType) -> list[tuple[object, ...]]:
-    return [(one.name, one.type_oid, one.typmod, one.domain, one.collation) for one in fields_of(row)]

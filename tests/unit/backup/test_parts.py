@@ -298,3 +298,26 @@ async def test_names_may_stand_in_quotes() -> None:
         for table in ("x.y", '"x.y', '""'):
             with pytest.raises(DatabaseError, match="no table"):
                 await site.restore(table, "copy")
+
+
+@pytest.mark.parametrize(
+    ("column", "change", "kept"),
+    [
+        ("7::small", "ALTER DOMAIN small ADD CHECK (VALUE < 5)", "7"),
+        ("ARRAY[ROW(7)::pair]", "ALTER DOMAIN small ADD CHECK (VALUE < 5)", "{(7)}"),
+        ("ROW(7)::pair", "ALTER TYPE pair ALTER ATTRIBUTE a TYPE date", "(7)"),
+    ],
+)
+async def test_rows_are_not_restored_for_a_type_that_has_changed_meanwhile(column: str, change: str, kept: str) -> None:
+    declared = column.split("::")[1].replace("]", "[]")
+    made = f"CREATE DOMAIN small AS int; CREATE TYPE pair AS (a small); CREATE TABLE t (v {declared})"
+    async with backed_up(f"{made}; INSERT INTO t VALUES ({column})", "DROP TABLE t") as site:
+        await run_script(site.session, f"BEGIN; {change}")
+        restoring = asyncio.ensure_future(site.restore("t"))
+        locks = site.session.instance.catalog.locks
+        await until(lambda: restoring.done() or not all(granted for *_, granted in locks.held()))
+        await run(site.session, "COMMIT")
+        with pytest.raises(DatabaseError, match="changed or dropped meanwhile"):
+            await restoring
+        assert any("has changed" in notice for notice in await site.restore("t"))
+        assert await site.value("SELECT v::text FROM t") == kept
