@@ -30,7 +30,7 @@ from tests.interleavings.witnesses import History, Witness
 
 CONFLICT, DEADLOCK, NO_PARENT = Answer("40001"), Answer("40P01"), Answer("23503")
 KEY_EXISTS = (Answer("23505"), Answer("23P01"), Answer("INSERT 0 0"))
-CHANGES = ("INSERT", "UPDATE", "DELETE", "MERGE")
+CHANGES = ("INSERT", "UPDATE", "DELETE", "MERGE", "COPY")
 DDL = ("CREATE", "ALTER", "DROP", "TRUNCATE")
 
 
@@ -219,7 +219,9 @@ class Judge:
         statements = [one for one in own if one <= step and self._steps[one].sql not in CONTROL.values()]
         minded = DDL if all(_only_reads(self._steps[one].sql) for one in statements) else DDL + CHANGES
         return bool(statements) and any(
-            ours.answers[one].status.startswith(minded) and not ours.answers[one].status.endswith(" 0")
+            ours.answers[one].status.startswith(minded)
+            and not ours.answers[one].status.endswith(" 0")
+            and not _only_reads(self._steps[one].sql)
             for other in self._history.committed
             if ours.sent[statements[0]] <= ours.ended[other[-1]] <= ours.ended[step]
             for one in other
@@ -227,4 +229,4 @@ class Judge:
 
 
 def _only_reads(sql: str) -> bool:
-    return sql.startswith("SELECT") and " FOR " not in sql
+    return " TO STDOUT" in sql or (sql.startswith("SELECT") and " FOR " not in sql)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from tests.interleavings.scenes import LEVELS, Step
-from tests.interleavings.schemas import Schema
+from tests.interleavings.schemas import FEED_OPTIONS, Schema
 
 KEEPER = "K1"
 """The client that fills the tables, and reads them afterwards."""
@@ -25,6 +26,17 @@ class Answer(NamedTuple):
     @classmethod
     def of(cls, tag: str, rows: Iterable[Iterable[object]]) -> Answer:
         return cls(tag, ", ".join(sorted(f"({', '.join(map(_literal, row))})" for row in rows)))
+
+    @classmethod
+    def of_copy(cls, sql: str, tag: str, data: bytes) -> Answer:
+        """The answer of a COPY TO. Of a feed, only the rows of its initial scan count."""
+        rows = [
+            [None if field == "\\N" else field for field in line.split("\t")] for line in data.decode().splitlines()
+        ]
+        if not sql.endswith(FEED_OPTIONS):
+            return cls.of(tag, rows)
+        scanned = [json.loads(after, parse_float=str).values() for _, event, _, after in rows if event == "initial"]
+        return cls.of(f"COPY {len(scanned)}", scanned)
 
     @property
     def failed(self) -> bool:
@@ -59,13 +71,16 @@ class Stage(ABC):
 
     def __init__(self) -> None:
         self._plays: Counter[str] = Counter()
-        self._levels: dict[str, str] = {}
+        self._settings: dict[str, str] = {}
         self._entries: dict[tuple[str, ...], str] = {}
         """What an index must have, by the query that says so and the rows of the tables."""
 
     @abstractmethod
     async def send(self, client: str, sql: str) -> None:
-        """Begin a statement. A client is a session's letter and a node's number, and connects at its first use."""
+        """Begin a statement. A client is a session's letter and a node's number, and connects at its first use.
+
+        What follows the first line of `sql` is the data of a COPY FROM.
+        """
 
     @abstractmethod
     async def settle(self) -> dict[str, Answer]:
@@ -85,10 +100,13 @@ class Stage(ABC):
             await self.run(KEEPER, schema.creation())
         self._plays[schema.name] += 1
         clients = [step.session + nodes[ord(step.session) - ord("A")] for step in steps]
+        settings = (
+            f"SET default_transaction_isolation = '{LEVELS[level]}'; SET shardforge.bulk_work = {schema.bulk_work}"
+        )
         for client in clients:
-            if self._levels.get(client) != level:
-                await self.run(client, f"SET default_transaction_isolation = '{LEVELS[level]}'")
-                self._levels[client] = level
+            if self._settings.get(client) != settings:
+                await self.run(client, settings)
+                self._settings[client] = settings
         for client in sorted(set(clients)) if schema.warm_up else ():
             await self.run(client, f"BEGIN; {schema.warm_up}; ROLLBACK")
         outcome = await self._interleave(steps, clients)

@@ -13,7 +13,7 @@ from pathlib import Path
 from bench.servers import start_postgres
 from tests.interleavings.playing import KEEPER, Answer, Outcome
 from tests.interleavings.scenes import Step
-from tests.interleavings.schemas import Schema
+from tests.interleavings.schemas import FEED_OPTIONS, Schema
 from tests.interleavings.servers import Servers
 
 SETTINGS = (
@@ -71,6 +71,9 @@ class Recording(Recorded):
 
 
 class _Postgres(Servers):
+    async def send(self, client: str, sql: str) -> None:
+        await super().send(client, sql.removesuffix(FEED_OPTIONS))
+
     async def check_indexes(self, schema: Schema, tables: list[str]) -> None:
         """PostgreSQL's indexes are trusted."""
 

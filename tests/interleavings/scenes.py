@@ -7,7 +7,7 @@ from itertools import product
 from random import Random
 from typing import NamedTuple
 
-from tests.interleavings.schemas import SCHEMAS, Schema
+from tests.interleavings.schemas import FEED_OPTIONS, SCHEMAS, Schema
 
 SESSIONS = "ABC"
 LEVELS = {"committed": "read committed", "repeatable": "repeatable read", "serializable": "serializable"}
@@ -50,7 +50,18 @@ class Scene(NamedTuple):
     @property
     def steps(self) -> list[Step]:
         statements = CONTROL | self.schema.statements
-        return [Step(word[0], statements[word[2:]]) for word in self.words.split()]
+        steps = [Step(word[0], statements[word[2:]]) for word in self.words.split()]
+        return [step if self._may_follow(steps[:at], step) else _without_feed(step) for at, step in enumerate(steps)]
+
+    def _may_follow(self, before: list[Step], step: Step) -> bool:
+        """Whether a feed would show what a COPY TO does. It reads neither a snapshot nor its own transaction's rows."""
+        own = [sql for session, sql in before if session == step.session]
+        is_in_block = own.count("BEGIN") > own.count("COMMIT") + own.count("ROLLBACK")
+        return self.level == "committed" and (not is_in_block or own[-1] == "BEGIN")
+
+
+def _without_feed(step: Step) -> Step:
+    return Step(step.session, step.sql.removesuffix(f" {FEED_OPTIONS}"))
 
 
 def scenes_of_two(seed: int, level: str = "committed") -> Iterator[Scene]:

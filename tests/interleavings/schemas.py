@@ -29,6 +29,8 @@ class Schema(NamedTuple):
     """The names of statements of which all triples are played."""
     warm_up: str = ""
     """A statement that takes more locks in PostgreSQL when a session runs it for the first time."""
+    bulk_work: str = "auto"
+    """With "workers", a COPY of two lines takes the path of a large one."""
 
     def creation(self) -> str:
         """Statements that replace the tables, and fill them."""
@@ -290,4 +292,48 @@ DDL = Schema(
     ("insert read unique rewrite truncate", "add delete_shelf check foreign_key"),
 )
 
-SCHEMAS = {one.name: one for one in (PLAIN, UNIQUE, PARTIAL, *FOREIGN, DEFERRABLE, EXCLUSION, PARTITIONS, DDL)}
+FEED_OPTIONS = "(CHANGEFEED, INITIAL_SCAN, UNTIL 1)"
+"""A feed that ends after its initial scan. PostgreSQL plays a plain COPY TO in its place."""
+
+
+def _copies(name: str, bulk_work: str, rows: str) -> Schema:
+    """COPY in both directions and feeds, beside each kind of DDL. The lines of a COPY FROM follow its first line."""
+    table, spare = f"{name}_crate", f"{name}_spare"
+    columns, indexed = "(id int PRIMARY KEY, code int, price numeric(9, 4))", ("code > 0",)
+    return Schema(
+        name,
+        f"CREATE TABLE {table} {columns}; CREATE TABLE {spare} (id int PRIMARY KEY, price numeric(9, 1), code int)",
+        (Table(spare, "id, price, code", ""), Table(table, "id, code, price", rows, indexed)),
+        {
+            "copy": f"COPY {table} (id, code, price) FROM STDIN\n11\t5\t1.2345\n12\t5\t\\N\n",
+            "copy_other": f"COPY {table} FROM STDIN\n21\t6\t7\n22\t8\t9\n",
+            "copy_out": f"COPY {table} TO STDOUT",
+            "feed": f"COPY {table} TO STDOUT {FEED_OPTIONS}",
+            "insert": f"INSERT INTO {table} (id, code, price) VALUES (11, 7, 3)",
+            "read": f"SELECT id, code, price FROM {table}",
+            "truncate": f"TRUNCATE {table}",
+            "rewrite": f"ALTER TABLE {table} ALTER code TYPE int USING code + 1",
+            "round": f"ALTER TABLE {table} ALTER price TYPE numeric(9, 2)",
+            "index": f"CREATE INDEX IF NOT EXISTS {table}_code ON {table} (code)",
+            "unique": f"ALTER TABLE {table} ADD UNIQUE (code)",
+            "not_null": f"ALTER TABLE {table} ALTER price SET NOT NULL",
+            "check": f"ALTER TABLE {table} ADD CHECK (id <> 22)",
+            "foreign_key": f"ALTER TABLE {table} ADD FOREIGN KEY (id) REFERENCES {spare} NOT VALID",
+            "add_column": f"ALTER TABLE {table} ADD extra int DEFAULT 7",
+            "new_column": f"ALTER TABLE {table} DROP price, ADD price numeric(9, 3)",
+            "recreate": f"DROP TABLE {table}; CREATE TABLE {table} {columns}",
+            "swap": f"ALTER TABLE {table} RENAME TO {name}; ALTER TABLE {spare} RENAME TO {table}; "
+            f"ALTER TABLE {name} RENAME TO {spare}",
+        },
+        ("copy copy_other read truncate", "copy_out feed add_column swap"),
+        bulk_work=bulk_work,
+    )
+
+
+COPIES = (
+    _copies("by_rows", "auto", "(1, 1, 1), (2, 2, 2)"),
+    _copies("by_workers", "workers", "(1, 1, 1), (2, 2, 2)"),
+    _copies("into_empty", "workers", ""),
+)
+
+SCHEMAS = {one.name: one for one in (PLAIN, UNIQUE, PARTIAL, *FOREIGN, DEFERRABLE, EXCLUSION, PARTITIONS, DDL, *COPIES)}

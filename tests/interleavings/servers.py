@@ -24,6 +24,7 @@ class Servers(Stage):
         self._connections: dict[str, pq.PGconn] = {}
         self._running: dict[str, Answer] = {}
         """The last result so far of each client that has sent something."""
+        self._sent: dict[str, str] = {}
 
     def close(self) -> None:
         for connection in self._connections.values():
@@ -38,7 +39,8 @@ class Servers(Stage):
         return self._connections[client]
 
     async def send(self, client: str, sql: str) -> None:
-        self._connection(client).send_query(sql.encode())
+        self._connection(client).send_query(sql.partition("\n")[0].encode())
+        self._sent[client] = sql
         self._running[client] = Answer("")
 
     async def settle(self) -> dict[str, Answer]:
@@ -56,13 +58,19 @@ class Servers(Stage):
         return answers
 
     def _ends(self, client: str) -> bool:
-        connection = self._connections[client]
+        connection, sql = self._connections[client], self._sent[client]
         connection.consume_input()
         while not connection.is_busy():
             if (result := connection.get_result()) is None:
                 return True
-            state = result.error_field(pq.DiagnosticField.SQLSTATE)
-            self._running[client] = Answer.of((state or result.command_status).decode(), _rows(result))
+            if result.status == pq.ExecStatus.COPY_IN:
+                connection.put_copy_data(sql.partition("\n")[2].encode())
+                connection.put_copy_end()
+            elif result.status == pq.ExecStatus.COPY_OUT:
+                data = b"".join(iter(lambda: bytes(connection.get_copy_data(0)[1]), b""))
+                self._running[client] = Answer.of_copy(sql, _status(connection.get_result()), data)
+            else:
+                self._running[client] = Answer.of(_status(result), _rows(result))
         return False
 
     def _all_wait(self) -> bool:
@@ -76,6 +84,10 @@ class Servers(Stage):
         for _ in pids:
             still |= {pid for pid, others in blockers.items() if others and others <= still}
         return still.issuperset(pids)
+
+
+def _status(result: pq.PGresult) -> str:
+    return (result.error_field(pq.DiagnosticField.SQLSTATE) or result.command_status).decode()
 
 
 def _rows(result: pq.PGresult) -> list[list[str | None]]:

@@ -48,7 +48,13 @@ class Simulated(Stage):
 
 
 async def _answer(driver: Driver, sql: str) -> Answer:
+    command, _, lines = sql.partition("\n")
     try:
+        if lines:
+            return Answer(await driver.copy_in(command, [lines.encode()]))
+        if command.startswith("COPY"):
+            data, tag = await driver.copy_out(command)
+            return Answer.of_copy(command, tag, data)
         rows, tag = await (driver.execute_script(sql) if ";" in sql else driver.execute(sql))
     except DatabaseError as error:
         return Answer(error.sqlstate)

@@ -50,7 +50,7 @@ def has_lease(replica: Replica) -> bool:
 async def test_sleeping_groups_send_nothing_and_only_a_write_wakes_one(cluster: Cluster) -> None:
     client = await at_rest(cluster)
     parcels: list[Parcel] = []
-    cluster.world.watch = parcels.append
+    cluster.world.watchers.append(parcels.append)
     for _ in range(30):
         await asyncio.sleep(0.033)
         assert all(map(has_lease, replicas(cluster, 1)))
@@ -69,7 +69,7 @@ async def test_rounds_are_left_out_at_rest_until_something_changes(cluster: Clus
     await asyncio.sleep(6)
     controller, calls = cluster[1].controller, []
     since = controller.lull.since
-    cluster.world.watch = lambda parcel: calls.append(isinstance(parcel.call, Close) and not parcel.is_answer)
+    cluster.world.watchers.append(lambda parcel: calls.append(isinstance(parcel.call, Close) and not parcel.is_answer))
     await asyncio.sleep(4)
     assert controller.lull.since == since is not None
     assert sum(calls) <= 4 * (MANY + 1)
@@ -100,7 +100,7 @@ async def test_still_nodes_send_five_beats_a_second_and_do_no_work_for_each_shar
     await asyncio.sleep(10)
     await still(cluster, *nodes)
     parcels: list[Parcel] = []
-    cluster.world.watch = parcels.append
+    cluster.world.watchers.append(parcels.append)
     with patch.object(Orphans, "tick") as tick:
         await asyncio.sleep(3)
     assert all(one.group.asleep for one in replicas(cluster, *nodes))

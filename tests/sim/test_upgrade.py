@@ -201,7 +201,9 @@ def test_the_next_controller_finds_a_version_that_nobody_was_told() -> None:
 async def test_the_book_goes_only_to_a_node_that_lacks_it(cluster: Cluster) -> None:
     await asyncio.sleep(ROUNDS_SECONDS)
     polls: list[Parcel] = []
-    cluster.world.watch = lambda one: polls.append(one) if one.method == REPORT.name and not one.is_answer else None
+    cluster.world.watchers.append(
+        lambda one: polls.append(one) if one.method == REPORT.name and not one.is_answer else None
+    )
     await cluster.restart(3)
     await asyncio.sleep(ROUNDS_SECONDS)
     assert {one.to for one in polls} == {2, 3}

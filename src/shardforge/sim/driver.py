@@ -80,14 +80,20 @@ class Driver(asyncio.Transport):
         """The rows of all statements of a text, and the last tag, by the simple protocol."""
         return await self._answer(message(b"Q", text.encode() + b"\0"))
 
-    async def copy_in(self, command: str, pieces: list[bytes]) -> None:
-        """Run a COPY FROM STDIN."""
+    async def copy_in(self, command: str, pieces: list[bytes]) -> str:
+        """Run a COPY FROM STDIN, and return its tag."""
         await self.execute_script(command)
         for piece in pieces:
             if not self._closing:
                 self._connection.data_received(message(b"d", piece))
             await asyncio.sleep(PIECE_SECONDS)
-        await self._answer(message(b"c", b""))
+        return (await self._answer(message(b"c", b"")))[1]
+
+    async def copy_out(self, command: str) -> tuple[bytes, str]:
+        """Run a COPY TO STDOUT, and return its data and its tag."""
+        await self.execute_script(command)
+        pieces, tag = await self._answer(b"")
+        return b"".join(piece for (piece,) in pieces), tag
 
     async def _answer(self, asked: bytes) -> tuple[list[Row], str]:
         self.idle = False
@@ -102,6 +108,8 @@ class Driver(asyncio.Transport):
                 readers = _readers(body)
             elif kind == b"D":
                 rows.append(_row(body, readers))
+            elif kind == b"d":
+                rows.append((body,))
             elif kind == b"C":
                 tag = body[:-1].decode()
             elif kind == b"E":

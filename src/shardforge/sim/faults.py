@@ -26,6 +26,7 @@ from shardforge.sim.cluster import DOWN_AFTER_SECONDS, FACTOR, SimNode, end_all
 from shardforge.sim.cuts import cut_link
 from shardforge.sim.disk_faults import bit_rot, crash_amid_step, flaky_disk
 from shardforge.sim.files import Operation
+from shardforge.sim.loader_crash import crash_loader
 from shardforge.sim.world import Weather, World
 from shardforge.storage.memory import MemoryEngine
 
@@ -407,6 +408,7 @@ KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
     "flaky-disk": lambda faults, node, seconds: flaky_disk(faults._world, node, seconds),
     "torn-step": lambda faults, node, seconds: crash_amid_step(faults._world, node, seconds),
     "bit-rot": lambda faults, node, seconds: bit_rot(faults._world, node, seconds),
+    "loader": lambda faults, _node, seconds: crash_loader(faults._world, faults._nodes, seconds),
     "damage": Faults.damage,
     "clone": Faults.clone,
     "clock": Faults.clock,

@@ -222,7 +222,8 @@ class SimNetwork(Endpoint):
             network._when_awake(partial(network._receive, called, wire.Frame(0, answers=[(number, None)])))
 
     def _passes(self, parcel: Parcel) -> bool:
-        self._world.watch(parcel)
+        for watch in self._world.watchers:
+            watch(parcel)
         return not self._world.intercept(parcel)
 
     def _post(self, parcel: Parcel, late_seconds: float = 0.0) -> None:

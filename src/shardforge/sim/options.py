@@ -11,7 +11,7 @@ from shardforge.sim.workloads.basic import ALL_WORKLOADS, clash
 
 SHAPES = ((1, 1, 0), *[(3, 1, 0)] * 4, (4, 1, 0), (4, 1, 1), (5, 1, 0), *[(6, 2, 0)] * 2)
 """Nodes, processes on each machine, and observers."""
-BULK = ("imports", "imports", "loads", "rewrites")
+BULK = ("imports", "imports", "loads", "rewrites", "shipments")
 BACKUPS = ("backup", "scheduled", "", "standby", "recovery", "standby", "scheduled")
 """Seeds take these in turn, so that a short search has them all."""
 SMALL_TOGETHER = ("backup,txn.feeds", "sql.bulk,sql.copy,sql.ddl", "storage")
@@ -68,6 +68,8 @@ def chosen_options(seed: int) -> Options:
             names.insert(-1, name)
     nodes, processes, observers = random.choice(SHAPES)
     faults = [*random.sample(list(KINDS), random.choice((1, 3, 6, 12))), random.choice(list(OPERATIONS))]
+    if "shipments" in names and "loader" not in faults:
+        faults.append("loader")
     alarm = random.random() < 0.15
     minutes = random.choice((0.3, 0.4) if "scheduled" in names else (0.1, 0.15, 0.2))  # a schedule has long intervals
     return Options(

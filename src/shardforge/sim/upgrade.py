@@ -63,7 +63,7 @@ class Upgrade:
         self._nodes = nodes
         for node in nodes:
             node.agent = PreviousAgent
-        world.watch = self._check
+        world.watchers.append(self._check)
 
     async def run(self, seconds: float) -> None:
         """Upgrade every node. One goes back and forth on the way, and another tries that at the end."""

@@ -66,8 +66,8 @@ class World:
         """Pairs of addresses between which nothing passes."""
         self.intercept: Callable[[Parcel], bool] = lambda _parcel: False
         """Sees every message. True takes it out of the network, for a scripted scene to deliver."""
-        self.watch: Callable[[Parcel], None] = lambda _parcel: None
-        """Sees every message before that, and changes nothing."""
+        self.watchers: list[Callable[[Parcel], None]] = []
+        """Each sees every message before that, and changes nothing."""
         self.cut: set[tuple[NodeId, NodeId]] = set()
         """(from, to): what is lost on its way."""
         self.blocked: set[tuple[NodeId, NodeId]] = set()

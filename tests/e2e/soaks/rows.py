@@ -121,7 +121,7 @@ WORKLOADS = {
     "backups": Soak(workloads=(Backups,)),
     **{
         name: Soak(workloads=(Histories,), histories=(name,), settings=_BULK)
-        for name in ("loads", "imports", "rewrites")
+        for name in ("loads", "imports", "rewrites", "shipments")
     },
     **{name: Soak(workloads=(Histories,), histories=(name,)) for name in _CHAOS.histories},
 }

@@ -98,7 +98,7 @@ async def a_lost_call_is_given_up(s: Stage) -> None:
 async def a_large_row_is_written_and_read(s: Stage) -> None:
     await s.other.run("CREATE TABLE large (id int PRIMARY KEY, body text)")
     seen: list[Parcel] = []
-    s.cluster.world.watch = seen.append
+    s.cluster.world.watchers.append(seen.append)
     await s.client.rows(f"INSERT INTO large VALUES ({s.a}, repeat('x', {ROOM_BYTES}))")
     assert await s.client.value(f"SELECT body FROM large WHERE id = {s.a}") == "x" * ROOM_BYTES
     assert max(len(one.answer or one.body) for one in seen if one.framed) < ROOM_BYTES

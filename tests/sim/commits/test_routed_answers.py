@@ -85,7 +85,7 @@ class Comparison:
     def __init__(self, stage: Stage) -> None:
         self.client, self.other = stage.client, stage.other
         self._routed = 0
-        stage.cluster.world.watch = self._watch
+        stage.cluster.world.watchers.append(self._watch)
 
     def _watch(self, parcel: Parcel) -> None:
         if parcel.answer and parcel.method == wire.METHOD:

@@ -38,7 +38,7 @@ def calls_of(s: Stage) -> list[type]:
         if parcel.sender == CLIENT and not parcel.is_answer and parcel.call is not None:
             kinds.append(type(parcel.call))
 
-    s.cluster.world.watch = note
+    s.cluster.world.watchers.append(note)
     return kinds
 
 

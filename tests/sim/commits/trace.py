@@ -68,7 +68,7 @@ class Trace:
         self._speaker = 0
         self._beats: defaultdict[int, asyncio.Event] = defaultdict(asyncio.Event)
         world = stage.cluster.world
-        world.delay, world.weather.disk_seconds, world.watch = self._delay, 0.0, self._watch
+        world.delay, world.weather.disk_seconds, world.watchers = self._delay, 0.0, [self._watch]
 
     # ---- the script ------------------------------------------------------------------------------
 

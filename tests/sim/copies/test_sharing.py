@@ -42,7 +42,7 @@ def count_reading_calls(s: Stage) -> Counter[tuple[str, int]]:
         if not parcel.is_answer and isinstance(parcel.call, kinds):
             counts[type(parcel.call).__name__, parcel.sender] += 1
 
-    s.cluster.world.watch = watch
+    s.cluster.world.watchers.append(watch)
     return counts
 
 

@@ -31,6 +31,7 @@ from shardforge.sim.workloads.recovery import Recovery
 from shardforge.sim.workloads.replicated import SlotReader, Subscriber
 from shardforge.sim.workloads.scheduled import Scheduled
 from shardforge.sim.workloads.seats import Seats
+from shardforge.sim.workloads.shipments import Shipments
 from shardforge.sim.workloads.standby import Standby
 from shardforge.sim.workloads.tickets import Tickets
 from shardforge.sim.workloads.triggers import Triggers
@@ -490,6 +491,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
 ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {
     **WORKLOADS,
     "imports": Imports,
+    "shipments": Shipments,
     "rewrites": lambda: DdlBesideDml((*REWRITES, *CHECKS)),
     "operator": Operator,
     "standby": Standby,
@@ -499,7 +501,8 @@ ALL_WORKLOADS: dict[str, Callable[[], Workload]] = {
 """The workloads by the names that --workload takes. The others need the newest version, and synchronous commits."""
 _BACKUPS = ("backup", "scheduled", "standby", "recovery")
 _DIRECT = ("operator", "fed-bank", "followed", "moments", "slot", "subscriber", *_BACKUPS)
-WIRED = dict.fromkeys(ALL_WORKLOADS, 0.5) | dict.fromkeys(_DIRECT, 0.0) | {"loads": 1.0, "imports": 1.0}
+_COPYING = ("loads", "imports", "shipments")
+WIRED = dict.fromkeys(ALL_WORKLOADS, 0.5) | dict.fromkeys(_DIRECT, 0.0) | dict.fromkeys(_COPYING, 1.0)
 """How often clients use a connection. A COPY needs one, and some workloads need the session itself."""
 _RIVALS = (
     {"bank", "fed-bank"},
