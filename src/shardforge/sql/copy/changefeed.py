@@ -31,11 +31,10 @@ from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions
 from shardforge.sql.functions.json.build import json_writer
 from shardforge.sql.parse import Node
 from shardforge.sql.parse.options import flag
-from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.sql.session.results.outcome import Outcome, Row, typed_columns
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
-from shardforge.sql.session.transaction.table_locks import lock_tables
+from shardforge.sql.session.transaction.table_locks import lock_relation
 from shardforge.sql.types import oids
 from shardforge.txn.feeds.feed import COALESCE_SECONDS, Feed, changes, rows_at
 
@@ -119,7 +118,9 @@ async def open_feed(session: SessionState, node: Node, options: Options) -> Outc
         raise unsupported("a change feed of anything but a whole table")
     if session.instance.is_stale:
         raise unsupported("a change feed on a node that no majority leads")
-    table = await _locked_table(session, relation)
+    await lock_relation(session, relation.get("schemaname"), relation["relname"], TableLockMode.ACCESS_SHARE)
+    table = followed_table(session, relation)
+    session.statement_context()  # values are written with the present labels of enums
     if options.cursor is not None:
         await session.coordinator.past(options.cursor, await session.coordinator.oracle.next())
         if session.instance.catalog.redefined.get(table.id, 0) > options.cursor:
@@ -128,21 +129,6 @@ async def open_feed(session: SessionState, node: Node, options: Options) -> Outc
     batches = _rows(session, relation, table, options)
     await anext(batches)
     return Outcome("SELECT", COLUMNS, batches=batches)
-
-
-async def _locked_table(session: SessionState, relation: Node) -> Table:
-    """Lock the table that a name means once the lock is held, and return it as it is then."""
-    session.transaction()  # the lock ends with it
-    locks, owner = session.instance.catalog.locks, session.lock_owner
-    table = followed_table(session, relation)  # a user without rights must not queue for the lock
-    while True:
-        locked, before = table.id, owner.held.get(table.id, 0)
-        await lock_tables(session, [TableUse(locked, TableLockMode.ACCESS_SHARE, table.name)])
-        table = followed_table(session, relation)
-        if table.id == locked:
-            session.statement_context()  # values are written with the present labels of enums
-            return table
-        locks.release(owner, locked, before)
 
 
 async def _rows(session: SessionState, relation: Node, table: Table, options: Options) -> AsyncIterator[list[Row]]:

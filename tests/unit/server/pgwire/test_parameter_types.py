@@ -75,5 +75,5 @@ async def test_a_timeout_ends_the_wait_of_a_parse(setting, sqlstate):
             await asyncio.wait_for(user.execute(INSERT, 7), 20)
         assert raised.value.sqlstate == sqlstate
         await holder.execute("COMMIT")
-        assert await user.fetchval("SELECT count(*) FROM pg_locks WHERE relation = 't'::regclass") == 0
+        assert await holder.fetchval("SELECT count(*) FROM pg_locks WHERE relation = 't'::regclass") == 0
         await asyncio.gather(holder.close(), user.close())
