@@ -30,14 +30,15 @@ async def served(config: Config = MEMORY, **options: Any) -> AsyncIterator[tuple
     async with running_node(config) as node:
         async with connect_async(f"127.0.0.1:{node.address[1]}", **options) as client:
             yield node, client
-        folder = gateway_of(node)._folder
         gateway = gateway_of(node)
+        folders = list(gateway._servers)
         await until(lambda: not node.sessions.clients)  # a cancelled call ends in the loop's next turns
         assert node.instance is not None
         assert not node.instance.sessions
         gc.collect()  # errors of gRPC keep their connections alive
-        await until(lambda: not gateway._clients and not gateway._pipes)
-    assert folder is None or not folder.exists()
+        await until(lambda: not gateway.unhandled and not gateway._pipes)
+        await until(lambda: not node.sessions.budget.messages)
+    assert not any(folder.exists() for folder in folders)
 
 
 Body = Callable[[Node, AsyncClient], Coroutine[Any, Any, None]]

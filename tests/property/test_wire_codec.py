@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shardforge.errors import DatabaseError, NetworkError
+from shardforge.server.formats import LARGE_BYTES
 from shardforge.server.pgwire import backend, frontend
 
 READERS = (
@@ -116,7 +117,7 @@ def test_error_fields_never_break_the_message() -> None:
 
 
 @given(
-    size=st.integers(frontend.LARGE_BYTES + 1, frontend.LARGE_BYTES + 9),
+    size=st.integers(LARGE_BYTES + 1, LARGE_BYTES + 9),
     others=st.lists(st.binary(max_size=9), max_size=3),
     piece=st.sampled_from((1 << 16, 1 << 20, 1 << 21)),
 )
@@ -129,7 +130,9 @@ def test_a_large_message_is_given_in_pieces(size: int, others: list[bytes], piec
     found = []
     for start in range(0, len(stream), piece):
         found += reader.feed(stream[start : start + piece])
-    if reader.has_large:
-        found += reader.take_large(b"".join(reader.large_body()))
+        if reader.has_long:
+            found.append((reader.long_kind, b"".join(reader.long_body())))
+            reader.end_long()
+            found += reader.feed(b"")
     assert found == messages
     assert reader.pending_bytes == 0

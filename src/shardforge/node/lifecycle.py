@@ -34,7 +34,6 @@ from shardforge.node.environment import Environment
 from shardforge.node.incarnation import Incarnation
 from shardforge.node.keyring import Keyring
 from shardforge.node.leadership import hand_over
-from shardforge.node.memory import budget_of
 from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.node.stale_reads import StaleReads
 from shardforge.scheduler.cleanup import outlast
@@ -77,7 +76,7 @@ class Lifecycle:
         self.services = services
         self.incarnation: Incarnation | None = None
         """The present incarnation; None while this node joins."""
-        self.budget = budget_of(live.now)
+        self.budget = sessions.budget
         self.budget.users["mirrors"] = lambda: services.copies.memory
         self.stale_reads = StaleReads(
             live,

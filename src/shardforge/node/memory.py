@@ -5,6 +5,7 @@ from __future__ import annotations
 from shardforge.config import Config
 from shardforge.config.memory import apportioned, overhead_of
 from shardforge.scheduler.budget import Budget
+from shardforge.server.lobby import Lobby
 from shardforge.telemetry.counters import Labelled
 
 
@@ -24,7 +25,14 @@ def is_busy(budget: Budget) -> bool:
     return usage["statements"] + usage.get("transactions", 0) > 0
 
 
-def memory_metrics(budget: Budget) -> dict[str, int | Labelled]:
+def memory_metrics(budget: Budget, lobby: Lobby) -> dict[str, int | Labelled]:
     """Metrics for monitoring."""
     used: dict[tuple[str, ...], float] = {(user,): size for user, size in budget.usage().items()}
-    return {"memory_limit_bytes": budget.limit, "memory_bytes": Labelled(("user",), used)}
+    return {
+        "memory_limit_bytes": budget.limit,
+        "memory_bytes": Labelled(("user",), used),
+        "logins_pending": len(lobby),
+        "logins_queued": lobby.queued,
+        "logins_evicted_total": lobby.evicted_total,
+        "messages_refused_total": budget.messages_refused_total,
+    }

@@ -26,6 +26,7 @@ from shardforge.node.membership.arrival import Arrival
 from shardforge.node.membership.identity import Founding, LocalIdentity
 from shardforge.node.membership.own_address import OwnAddress
 from shardforge.node.membership.record import SupersededError
+from shardforge.node.memory import budget_of
 from shardforge.node.metrics import MetricValues
 from shardforge.node.monitoring import Monitoring
 from shardforge.node.parts import Parts
@@ -74,7 +75,7 @@ class Node:
         self.jobs = Runner(self.clock)
         self.machine = machine
         self.telemetry = Telemetry()
-        self.sessions = Sessions(self.live, self.telemetry, self.clock, environment.siblings)
+        self.sessions = Sessions(self.live, self.telemetry, self.clock, budget_of(config), environment.siblings)
         self.parts: Parts | None = None
         """None until the node knows its id, and after it has stopped."""
         self._logs = NodeLogs(self.live, self.sessions.audit.log, self.clock, self.jobs)

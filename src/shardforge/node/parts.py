@@ -213,7 +213,7 @@ class Parts:
         lifecycle, incarnation = self.lifecycle, self.lifecycle.incarnation
         return {
             **self._metrics.read(),
-            **memory_metrics(lifecycle.budget),
+            **memory_metrics(lifecycle.budget, self._sessions.lobby),
             **lifecycle.stale_reads.metrics(),
             **({} if incarnation is None else incarnation.store.metrics()),
             **backup_metrics(lifecycle.backup_status()),

@@ -29,6 +29,11 @@ class Budget:
 
     def __init__(self, limit: int = sys.maxsize) -> None:
         self.limit = limit
+        self.messages = 0
+        """The bytes that are reserved for clients' messages and their copies (`server/reservation.py`)."""
+        self.arriving = 0
+        """The part of `messages` that the process is yet to allocate."""
+        self.messages_refused_total = 0
         self.users: dict[str, Callable[[], int]] = {}
         """The bytes that each of the other users holds or has reserved, by its name in the metrics."""
         self.statements = 0
@@ -60,8 +65,12 @@ class Budget:
     @property
     def room_for_columns(self) -> int:
         """The bytes that the lasting users and the statements' eighth leave."""
-        lasting = sum([self.users[name]() for name in LASTING if name in self.users])
-        return self.limit - self.limit // LEAST_PART - lasting
+        return self.room_for_messages - self.limit // LEAST_PART
+
+    @property
+    def room_for_messages(self) -> int:
+        """The bytes that the lasting users leave. It is useless to wait for more."""
+        return self.limit - sum([self.users[name]() for name in LASTING if name in self.users])
 
     def refusal(self) -> QueryError:
         """The error of a statement for which there is no room."""

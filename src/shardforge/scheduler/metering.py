@@ -75,7 +75,7 @@ class Meter:
         self._least = min(self._least, resident)
         self._settled = min(self._settled, resident) if resident > limit else 0
         ceiling = self._settled + limit // LEAST_PART if self._settled else limit - limit // MARGIN_PART
-        self.budget.measured_room = ceiling - resident - self.promised
+        self.budget.measured_room = ceiling - resident - self.promised - self.budget.arriving
         return self.budget.measured_room
 
     def settle(self) -> None:
@@ -197,6 +197,15 @@ def use(meter: Meter | None) -> None:
     """Set the meter of this process."""
     global _meter  # functions of values have no context by which they could find it
     _meter = meter
+
+
+def measured_room() -> int:
+    """The bytes that the process can really take now; unlimited without a meter."""
+    meter = _meter
+    if meter is None:
+        return sys.maxsize
+    budget = meter.budget
+    return budget.limit - budget.limit // MARGIN_PART - meter.resident() - meter.promised
 
 
 def metered(statement: Awaitable[T]) -> Awaitable[T]:

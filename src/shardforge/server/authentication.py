@@ -21,6 +21,7 @@ from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ports import Blocking, Clock
 from shardforge.server.audit import AccessAudit
 from shardforge.server.failed_logins import FailedLogins
+from shardforge.server.lobby import NO_TICKET, PATIENCE_SECONDS_MIN, Ticket
 from shardforge.server.statement_log import StatementLog
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import ITERATIONS, SALT_BYTES, Verifier, derive, usable_verifier
@@ -131,15 +132,17 @@ class Logins:
             await read_settings(instance)
         return needs_password(instance.config.security, attempt, instance.catalog.groups_of(attempt.user))
 
-    async def judged(self, attempt: Attempt, judge: Callable[[], T]) -> T:
+    async def judged(self, attempt: Attempt, judge: Callable[[], T], ticket: Ticket = NO_TICKET) -> T:
         """The outcome of a proof, which raises 28P01 if it is wrong. After failures it has to wait for its turn.
 
         A right proof waits too, or a guesser could give up on every attempt that is not answered at once. No attempt is
         refused for the failures of others: one that has had no turn after `WAIT_SECONDS_MAX` is judged anyway.
+        So is one whose place in the lobby is needed: newcomers wait in its queue instead.
         """
         who = attempt.origin.host, attempt.user
         if self._waiting < WAITING_MAX:
-            await self._wait_for_turn(*who)
+            with ticket.delayed():
+                await self._wait_for_turn(*who, ticket)
         try:
             outcome = judge()
         except NetworkError:
@@ -148,22 +151,27 @@ class Logins:
         self._failures.succeed(*who)
         return outcome
 
-    async def _wait_for_turn(self, host: str, user: str) -> None:
+    async def _wait_for_turn(self, host: str, user: str, ticket: Ticket) -> None:
         deadline = self._now() + WAIT_SECONDS_MAX
         self._waiting += 1
         try:
             while (pause := min(self._failures.pause(host, user, self._now()), deadline - self._now())) > 0:
-                await self._clock.sleep(max(pause, _SLEEP_SECONDS_MIN))
+                if ticket.reprieves:
+                    return
+                await self._clock.sleep(min(max(pause, _SLEEP_SECONDS_MIN), PATIENCE_SECONDS_MIN / 2))
         finally:
             self._waiting -= 1
 
-    async def by_password(self, instance: Instance, attempt: Attempt, password: str | None, blocking: Blocking) -> Role:
+    async def by_password(
+        self, instance: Instance, attempt: Attempt, password: str | None, blocking: Blocking, ticket: Ticket
+    ) -> Role:
         """The role of a client that gives its password as it is. Raises NetworkError."""
         role = instance.catalog.role_named(attempt.user)
         try:
             if await self.needs_password(instance, attempt):
                 verifier = usable_verifier(role, instance.clock.wall_us())
-                await self._check_password(attempt, verifier, password, blocking)
+                with ticket.delayed():
+                    await self._check_password(attempt, verifier, password, blocking, ticket)
             if role is None or not role.login:
                 raise NetworkError(f'role "{attempt.user}" does not exist or may not log in', "28000")
         except NetworkError as error:
@@ -172,23 +180,25 @@ class Logins:
         return role
 
     async def _check_password(
-        self, attempt: Attempt, verifier: Verifier | None, password: str | None, blocking: Blocking
+        self, attempt: Attempt, verifier: Verifier | None, password: str | None, blocking: Blocking, ticket: Ticket
     ) -> None:
         """Every gRPC call carries the password, so a connection whose last one was right need not wait again."""
         connection = attempt.origin.host, attempt.origin.port, attempt.user
         was_proven = self._proven.pop(connection, False)
-        right = await self._is_right(verifier, password or "", blocking) and password is not None
+        right = password is not None and await self._is_right(verifier, password, blocking, ticket)
         if not (right and was_proven):
-            await self.judged(attempt, partial(_require, right, attempt.user))
+            await self.judged(attempt, partial(_require, right, attempt.user), ticket)
         self._proven[connection] = True
         if len(self._proven) > REMEMBERED_MAX:
             del self._proven[next(iter(self._proven))]
 
-    async def _is_right(self, verifier: Verifier | None, password: str, blocking: Blocking) -> bool:
+    async def _is_right(self, verifier: Verifier | None, password: str, blocking: Blocking, ticket: Ticket) -> bool:
         digest = hashlib.blake2b(password.encode(), key=self._key).digest()
-        if verifier is not None and hmac.compare_digest(self._right.get(verifier, b""), digest):
+        if self._was_right(verifier, digest):
             return True
-        async with self._derivations:
+        async with ticket.hashing(), self._derivations:
+            if self._was_right(verifier, digest):  # another call has proved it meanwhile
+                return True
             matches = await blocking.run(partial(_matches, verifier, password))
         if not matches or verifier is None:
             return False
@@ -196,6 +206,9 @@ class Logins:
             self._right.clear()
         self._right[verifier] = digest
         return True
+
+    def _was_right(self, verifier: Verifier | None, digest: bytes) -> bool:
+        return verifier is not None and hmac.compare_digest(self._right.get(verifier, b""), digest)
 
     def refused(self, error: DatabaseError, attempt: Attempt | None) -> None:
         """Count and write down a login that has failed."""

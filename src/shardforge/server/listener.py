@@ -8,6 +8,8 @@ the beginning:
     S       "SFPEER1", the nodes' magic                                      another node
     0x16    TLS at once; ALPN says for whom: "postgresql" or "h2"            PostgreSQL or gRPC, decrypted here
     other   nobody we know; PostgreSQL's side says so                        PostgreSQL
+
+Every connection has a ticket of the process's `Lobby`, and gets its protocol only when that has room for it.
 """
 
 from __future__ import annotations
@@ -22,11 +24,12 @@ import ssl
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Protocol, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 from shardforge import unpatched
 from shardforge.errors import NetworkError
 from shardforge.scheduler.waiting import Tasks
+from shardforge.server.lobby import GRPC_BYTES, PLAIN_BYTES, TICK_SECONDS, TLS_BYTES, Kind, Lobby, Ticket
 
 BACKLOG = 1024
 RESERVED_MAX = 1000
@@ -37,6 +40,8 @@ EXHAUSTED_SECONDS = 1.0
 """How long no connection is accepted once the process has no file descriptor left."""
 HELD_SECONDS = 5.0
 """How long a client waits at most for the other processes of a machine that starts."""
+CROWD_MIN = 4
+"""With fewer connections in the lobby, it is logged-in clients that have used up the descriptors."""
 ALPN = ("postgresql", "h2")
 GREETING_BYTES = 4096
 """The bytes that are read of TLS's first message: more than it has as a rule."""
@@ -46,15 +51,22 @@ _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 log = logging.getLogger("shardforge.listener")
 
 
-Choice = tuple[Callable[[], asyncio.Protocol] | None, ssl.SSLContext | None]
-"""The protocol for a connection, None to close it, and the TLS that comes first."""
+class Choice(NamedTuple):
+    """How a new connection is served."""
+
+    kind: Kind
+    protocol: Callable[[Ticket], asyncio.Protocol]
+    size: int
+    """The bytes that are reserved for it until its login."""
+    tls: ssl.SSLContext | None = None
+    """The TLS that comes first."""
 
 
 class Protocols(Protocol):
     """Those who are served at one address."""
 
-    def for_first_byte(self, first: bytes) -> Choice:
-        """Who gets a connection that begins so."""
+    def choose(self, said: bytes) -> Choice | None:
+        """Who gets a connection that begins so; None closes it."""
         ...
 
 
@@ -62,43 +74,45 @@ class Protocols(Protocol):
 class Callers:
     """The protocols for each kind of caller. Other nodes, gRPC and TLS are None where they are not served."""
 
-    postgres: Callable[[bool], asyncio.Protocol]
+    postgres: Callable[[bool, Ticket], asyncio.Protocol]
     """Given whether TLS is up already."""
-    peer: Callable[[], asyncio.Protocol] | None = None
-    grpc: Callable[[bool], asyncio.Protocol] | None = None
+    peer: Callable[[Ticket], asyncio.Protocol] | None = None
+    grpc: Callable[[bool, Ticket], asyncio.Protocol] | None = None
     """Given whether TLS is up already."""
     tls: ssl.SSLContext | None = None
 
-    def for_first_byte(self, first: bytes) -> Choice:
+    def choose(self, said: bytes) -> Choice | None:
         """Choose the protocol of a new connection by its first byte."""
+        first, size = said[:1], PLAIN_BYTES if self.tls is None else TLS_BYTES
         if first == b"S":
-            return self.peer, None
+            return None if self.peer is None else Choice(Kind.PEER, self.peer, size)
         if first == b"P":
-            grpc = self.grpc
-            return (None if grpc is None else lambda: grpc(False)), None
+            return None if self.grpc is None else Choice(Kind.GRPC, partial(self.grpc, False), PLAIN_BYTES + GRPC_BYTES)
         if first == b"\x16" and self.tls is not None:
-            return (lambda: _ByAlpn(self)), self.tls
-        return (lambda: self.postgres(False)), None
+            kind, more = (Kind.POSTGRES, 0) if is_clients(said) else (Kind.GRPC, GRPC_BYTES)
+            return Choice(kind, partial(_ByAlpn, self), size + more, self.tls)
+        return Choice(Kind.POSTGRES, partial(self.postgres, False), size)
 
-    def for_alpn(self, name: str | None) -> asyncio.Protocol | None:
+    def for_alpn(self, name: str | None, ticket: Ticket) -> asyncio.Protocol | None:
         """The protocol for a client that asked for `name` while TLS was set up; None: there is none."""
         if name == "postgresql":
-            return self.postgres(True)
+            return self.postgres(True, ticket)
         if name == "h2" and self.grpc is not None:
-            return self.grpc(True)
+            return self.grpc(True, ticket)
         return None
 
 
 class _ByAlpn(asyncio.Protocol):
     """A connection whose TLS is up: handed to whom the client asked for by ALPN."""
 
-    def __init__(self, callers: Callers) -> None:
+    def __init__(self, callers: Callers, ticket: Ticket) -> None:
         self._callers = callers
+        self._ticket = ticket
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport = cast("asyncio.Transport", transport)
         name = transport.get_extra_info("ssl_object").selected_alpn_protocol()
-        protocol = self._callers.for_alpn(name)
+        protocol = self._callers.for_alpn(name, self._ticket)
         if protocol is None:
             transport.abort()
         else:
@@ -120,29 +134,54 @@ class _Arrival(asyncio.Protocol):
         protocol.connection_made(transport)
 
 
+class _Socket(unpatched.Socket):
+    """A socket that releases its ticket when it ends. A protocol would not hear of a TLS handshake that fails."""
+
+    def __init__(self, sock: socket.socket, lobby: Lobby, evict: Callable[[_Socket], None]) -> None:
+        super().__init__(sock.family, sock.type, sock.proto, sock.detach())
+        self.setblocking(False)
+        self.ticket = lobby.enter(partial(evict, self))
+
+    def close(self) -> None:
+        self.ticket.release()
+        super().close()
+
+    def detach(self) -> int:
+        """uvloop calls this instead of `close`."""
+        self.ticket.release()
+        return super().detach()
+
+    def shut_down(self) -> None:
+        """Let the event loop find that the connection has ended."""
+        with contextlib.suppress(OSError):  # it may have gone
+            self.shutdown(socket.SHUT_RDWR)
+
+
 class Listener:
     """Accepts connections on one address. `silence_seconds` is what a client has for its first byte.
 
     `files_max`: how many descriptors the process may have; 0: what the system says.
     """
 
-    def __init__(self, callers: Protocols, silence_seconds: float, files_max: int = 0) -> None:
+    def __init__(self, callers: Protocols, lobby: Lobby, silence_seconds: float, files_max: int = 0) -> None:
         files_max = files_max or resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         self._clients_end = files_max - min(RESERVED_MAX, files_max // 4)
         """The first descriptor that no client gets. A new one is always the lowest that is free."""
         self._callers = callers
+        self._lobby = lobby
         self._silence_seconds = silence_seconds
         self._sockets: list[socket.socket] = []
-        self._silent: dict[socket.socket, asyncio.TimerHandle] = {}
+        self._silent: dict[_Socket, asyncio.TimerHandle] = {}
+        self._queued: set[_Socket] = set()
         self._adoptions = Tasks()
-        self._adopting: set[socket.socket] = set()
+        self._adopting: set[_Socket] = set()
         self.arriving: set[socket.socket] = set()
         """The PostgreSQL clients that stay in this process, and whose connection or TLS is still being set up."""
         self.takes_clients = True
         """False: only other nodes may connect."""
         self.holds_clients = False
         """True: PostgreSQL's clients wait until `release_clients`, because there is nobody to hand them to yet."""
-        self._held: dict[socket.socket, tuple[bytes, asyncio.TimerHandle]] = {}
+        self._held: dict[_Socket, tuple[bytes, asyncio.TimerHandle]] = {}
         self.hand_on: Callable[[socket.socket], bool] | None = None
         """Gives a PostgreSQL client to another process of this machine (`handover.py`); False: it is for this one."""
 
@@ -163,10 +202,9 @@ class Listener:
 
     def take(self, sock: socket.socket) -> None:
         """Serve a client that another process of this machine has accepted."""
-        if self._sockets:
+        if self._sockets and not self._lobby.is_full:
             self._wait(sock)
-            self._look(sock)  # it has spoken already, and must count before the next report
-        else:  # closed meanwhile
+        else:
             sock.close()
 
     def release_clients(self) -> None:
@@ -182,7 +220,7 @@ class Listener:
             loop.remove_reader(listening)
             listening.close()
         self._sockets.clear()
-        for sock in list(self._silent):
+        for sock in [*self._silent, *self._queued]:
             self._drop(sock)
         self.takes_clients = False
         self.release_clients()
@@ -191,8 +229,7 @@ class Listener:
         """End what is being handed on."""
         # After a cancellation, uvloop would not tell a protocol that has its connection already of the end.
         for sock in self._adopting:
-            with contextlib.suppress(OSError):  # it may have gone
-                sock.shutdown(socket.SHUT_RDWR)
+            sock.shut_down()
         await self._adoptions.join()
 
     # ---- accepting -------------------------------------------------------------------------------
@@ -211,31 +248,61 @@ class Listener:
                 loop.remove_reader(listening)
                 loop.call_later(EXHAUSTED_SECONDS, self._accept_again, listening)
                 return
-            sock.setblocking(False)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            if sock.fileno() >= self._clients_end and self._silent:
-                self._drop(next(iter(self._silent)))  # the one that has been silent for longest
-                sock = _lowered(sock)
+            if self._is_crowded(sock):
+                asyncio.get_running_loop().remove_reader(listening)
+                self._accept_later(listening, sock)
+                return
             self._wait(sock)
+
+    def _is_crowded(self, sock: socket.socket) -> bool:
+        """Whether connections without a login have to make room for this one."""
+        return self._lobby.is_full or (sock.fileno() >= self._clients_end and len(self._lobby) >= CROWD_MIN)
+
+    def _accept_later(self, listening: socket.socket, sock: socket.socket) -> None:
+        """Meanwhile, the connections behind this one keep their order in the kernel's backlog."""
+
+        def retry() -> None:
+            lowest = _lowered(sock)
+            if listening not in self._sockets:
+                lowest.close()
+            elif self._is_crowded(lowest):
+                self._accept_later(listening, lowest)
+            else:
+                self._wait(lowest)
+                self._accept_again(listening)
+
+        self._lobby.shed()
+        asyncio.get_running_loop().call_later(TICK_SECONDS, retry)
 
     def _accept_again(self, listening: socket.socket) -> None:
         if listening in self._sockets:
             asyncio.get_running_loop().add_reader(listening, self._accept, listening)
 
-    def _wait(self, sock: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
+    def _wait(self, accepted: socket.socket) -> None:
+        loop, sock = asyncio.get_running_loop(), _Socket(accepted, self._lobby, self._drop)
         self._silent[sock] = loop.call_later(self._silence_seconds, self._drop, sock)
         loop.add_reader(sock, self._look, sock)
+        self._look(sock)  # a client from another process has spoken, and must count before the next report
 
-    def _heard(self, sock: socket.socket) -> None:
+    def _heard(self, sock: _Socket) -> None:
         asyncio.get_running_loop().remove_reader(sock)
         self._silent.pop(sock).cancel()
 
-    def _drop(self, sock: socket.socket) -> None:
-        self._heard(sock)
+    def _drop(self, sock: _Socket) -> None:
+        """End a connection that has no transport yet."""
+        if sock in self._adopting:
+            sock.shut_down()
+            return
+        if sock in self._silent:
+            self._heard(sock)
+        if sock in self._held:
+            self._held.pop(sock)[1].cancel()
+        self._queued.discard(sock)
+        self.arriving.discard(sock)
         sock.close()
 
-    def _look(self, sock: socket.socket) -> None:
+    def _look(self, sock: _Socket) -> None:
         try:
             said = sock.recv(GREETING_BYTES, socket.MSG_PEEK)
         except (BlockingIOError, InterruptedError):
@@ -248,12 +315,12 @@ class Listener:
         else:
             self._place(sock, said)
 
-    def _release(self, sock: socket.socket) -> None:
+    def _release(self, sock: _Socket) -> None:
         said, timer = self._held.pop(sock)
         timer.cancel()
         self._place(sock, said)
 
-    def _place(self, sock: socket.socket, said: bytes) -> None:
+    def _place(self, sock: _Socket, said: bytes) -> None:
         """Give a connection to whoever is meant by its first bytes."""
         first = said[:1]
         if not first or not (self.takes_clients or first == b"S"):
@@ -265,15 +332,26 @@ class Listener:
         if sock.fileno() >= self._clients_end and first != b"S":
             self._refuse(sock, first)
             return
-        protocol, tls = self._callers.for_first_byte(first)
-        if protocol is None:
+        choice = self._callers.choose(said)
+        if choice is None:
             sock.close()
             return
+        protocol: Callable[[], asyncio.Protocol] = partial(choice.protocol, sock.ticket)
         if is_clients(said):
             self.arriving.add(sock)
             protocol = partial(_Arrival, protocol, partial(self.arriving.discard, sock))
+        self._queued.add(sock)
+        start = partial(self._start, sock, choice, protocol)
+        self._lobby.request(sock.ticket, choice.kind, _host_of(sock), choice.size, start)
+
+    def _start(self, sock: _Socket, choice: Choice, protocol: Callable[[], asyncio.Protocol]) -> None:
+        """The lobby has room for a connection."""
+        if not (self.takes_clients or choice.kind is Kind.PEER):
+            self._drop(sock)
+            return
+        self._queued.remove(sock)
         self._adopting.add(sock)
-        _ = self._adoptions.spawn(self._adopt(sock, protocol, tls))
+        _ = self._adoptions.spawn(self._adopt(sock, protocol, choice.tls))
 
     def _refuse(self, sock: socket.socket, first: bytes) -> None:
         """Keep the last descriptors for the shards' files and for other nodes."""
@@ -285,16 +363,12 @@ class Listener:
 
     # ---- handing on ------------------------------------------------------------------------------
 
-    async def _adopt(
-        self,
-        sock: socket.socket,
-        protocol: Callable[[], asyncio.Protocol],
-        tls: ssl.SSLContext | None,
-    ) -> None:
+    async def _adopt(self, sock: _Socket, protocol: Callable[[], asyncio.Protocol], tls: ssl.SSLContext | None) -> None:
         loop = asyncio.get_running_loop()
         options: dict[str, Any] = {} if tls is None else {"ssl": tls, "ssl_handshake_timeout": self._silence_seconds}
         try:
-            await loop.connect_accepted_socket(protocol, sock, **options)
+            transport, _ = await loop.connect_accepted_socket(protocol, sock, **options)
+            sock.ticket.attach(transport.abort)
         except OSError as error:  # TLS's errors among them
             log.info("a connection failed at its beginning: %s", error)
             sock.close()
@@ -304,6 +378,13 @@ class Listener:
         finally:
             self.arriving.discard(sock)
             self._adopting.discard(sock)
+
+
+def _host_of(sock: socket.socket) -> str:
+    try:
+        return str(sock.getpeername()[0])
+    except OSError:  # it has gone
+        return ""
 
 
 def _lowered(sock: socket.socket) -> socket.socket:

@@ -11,6 +11,7 @@ from shardforge.ids import NodeId, node_of_session
 from shardforge.scheduler.waiting import spawn
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.listener import Callers, Listener, cannot_listen
+from shardforge.server.lobby import NO_TICKET, Ticket
 from shardforge.server.peer.endpoint import Endpoint
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.pgwire.connection import STARTUP_SECONDS_MAX, Connection
@@ -48,7 +49,7 @@ class Server:
         `holds_clients`: see `Listener`.
         """
         host, port = split_address(self._config.cluster.bind_address)
-        self.listener = listener = Listener(self._callers, STARTUP_SECONDS_MAX)
+        self.listener = listener = Listener(self._callers, self.sessions.lobby, STARTUP_SECONDS_MAX)
         listener.holds_clients = holds_clients
         try:
             return listener.listen_on(sockets) if sockets else await listener.listen(host, port)
@@ -63,9 +64,9 @@ class Server:
         """How many clients are connected, or about to be."""
         return len(self.connections) + (0 if self.listener is None else len(self.listener.arriving))
 
-    def connection(self, tls: bool) -> Connection:
+    def connection(self, tls: bool, ticket: Ticket = NO_TICKET) -> Connection:
         """The protocol for a new client of PostgreSQL. `tls`: its TLS is up already."""
-        return Connection(self.sessions, self.connections, offered_tls=self._tls, tls=tls)
+        return Connection(self.sessions, self.connections, ticket, offered_tls=self._tls, tls=tls)
 
     def _on_cancel(self, _node: NodeId, body: bytes) -> bytes:
         self.sessions.cancel_here(int.from_bytes(body[:ID_BYTES], "big"), body[ID_BYTES:])

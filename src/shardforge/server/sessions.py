@@ -17,8 +17,10 @@ from shardforge.config import Config
 from shardforge.config.live import LiveConfig
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError, QueryError, TransactionError
 from shardforge.ports import Clock
+from shardforge.scheduler.budget import Budget
 from shardforge.server.audit import AccessAudit
 from shardforge.server.authentication import Attempt, Logins, system_user
+from shardforge.server.lobby import Lobby
 from shardforge.server.lock_wait_log import LockWaitLog
 from shardforge.server.redaction import redacted
 from shardforge.server.siblings import Siblings
@@ -105,8 +107,14 @@ class FollowerSessions(Protocol):
 class Sessions:
     """The sessions of one node."""
 
-    def __init__(self, live: LiveConfig, telemetry: Telemetry, clock: Clock, siblings: Siblings | None = None) -> None:
+    def __init__(
+        self, live: LiveConfig, telemetry: Telemetry, clock: Clock, budget: Budget, siblings: Siblings | None = None
+    ) -> None:
         self.live = live
+        self.budget = budget
+        self.lobby = lobby = Lobby(budget.limit)
+        budget.users["logins"] = lambda: lobby.used
+        budget.users["messages"] = lambda: budget.messages
         self.telemetry = telemetry
         self.log = StatementLog(telemetry, clock)
         self.audit = AccessAudit(live, clock, lambda: self.instances)

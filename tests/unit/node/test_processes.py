@@ -23,6 +23,7 @@ from shardforge.errors import StorageError
 from shardforge.ids import NodeId
 from shardforge.server.handover import FULL_LEADER, NO_ROOM, REPORT, Intake, Links, Share
 from shardforge.server.listener import Callers, Listener, is_clients
+from shardforge.server.lobby import Lobby
 from shardforge.server.server import Server
 from shardforge.server.siblings import Siblings
 from shardforge.storage import process_folders
@@ -201,8 +202,8 @@ class Process:
 
     def __init__(self, name: bytes) -> None:
         self.clients: set[Served] = set()
-        postgres = lambda _: Served(name, self.clients)  # noqa: E731
-        self.listener = Listener(Callers(postgres, lambda: Served(name, self.clients)), 60)
+        postgres = lambda *_: Served(name, self.clients)  # noqa: E731
+        self.listener = Listener(Callers(postgres, lambda _: Served(name, self.clients)), Lobby(1 << 32), 60)
 
     def count(self) -> int:
         return Server.client_count(SimpleNamespace(connections=self.clients, listener=self.listener))

@@ -45,7 +45,7 @@ DOORS = {
     },
     "prometheus_client": {"adapters/metrics.py"},
     "opentelemetry": {"adapters/tracing.py"},
-    "aiohttp": {"server/web/site.py"},
+    "aiohttp": {"server/web/connection.py", "server/web/site.py"},
     "structlog": {"adapters/logs.py"},
     "openpyxl": {"importer/workbooks.py"},
     "obstore": {"backup/place.py"},
@@ -136,7 +136,6 @@ DOORS = {
     "faiss": {"sql/vectors/graph.py"},
     "uvloop": {"adapters/datasync.py", "cli/serve.py", "embedded.py", "testing/cluster.py"},
     "grpc": {
-        "server/grpc/health.py",
         "server/grpc/service.py",
         "client/__init__.py",
         "client/calls.py",

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from shardforge.server.listener import ALPN, Callers, Listener
+from shardforge.server.lobby import NO_TICKET, Lobby, Ticket
 from tests.peers import LOOPS, Authority
 
 pytestmark = pytest.mark.parametrize("loop", LOOPS)
@@ -25,8 +26,9 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 class Named(asyncio.Protocol):
     """Answers everything with its name and what it was sent."""
 
-    def __init__(self, name: bytes) -> None:
+    def __init__(self, name: bytes, ticket: Ticket = NO_TICKET) -> None:
         self.name = name
+        ticket.release()
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
@@ -47,12 +49,12 @@ async def listening(
 ) -> AsyncIterator[int]:
     """A listener; its port."""
     callers = Callers(
-        lambda tls: Named(b"postgres" + b"+tls" * tls),
-        (lambda: Named(b"peer")) if peers else None,
-        (lambda tls: Named(b"grpc" + b"+tls" * tls)) if grpc else None,
+        lambda tls, ticket: Named(b"postgres" + b"+tls" * tls, ticket),
+        (lambda ticket: Named(b"peer", ticket)) if peers else None,
+        (lambda tls, ticket: Named(b"grpc" + b"+tls" * tls, ticket)) if grpc else None,
         tls,
     )
-    listener = Listener(callers, silence, files_max)
+    listener = Listener(callers, Lobby(1 << 30), silence, files_max)
     listener.takes_clients = clients
     _, port = await listener.listen("127.0.0.1", 0)
     try:
@@ -131,7 +133,7 @@ async def test_a_silent_client_is_closed(loop: str) -> None:
 
 
 async def test_one_that_leaves_in_silence_is_forgotten(loop: str) -> None:
-    listener = Listener(Callers(lambda _: Named(b"postgres")), 60)
+    listener = Listener(Callers(lambda *_: Named(b"postgres")), Lobby(1 << 30), 60)
     _, port = await listener.listen("127.0.0.1", 0)
     for _ in range(10):
         _, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -148,7 +150,7 @@ async def test_one_that_leaves_in_silence_is_forgotten(loop: str) -> None:
 async def test_an_address_in_use_is_refused(loop: str) -> None:
     async with listening() as port:
         with pytest.raises(OSError, match="in use"):
-            await Listener(Callers(lambda _: Named(b"")), 60).listen("127.0.0.1", port)
+            await Listener(Callers(lambda *_: Named(b"")), Lobby(1 << 30), 60).listen("127.0.0.1", port)
 
 
 async def test_clients_never_get_the_last_descriptors(loop: str) -> None:
@@ -205,7 +207,7 @@ async def test_a_protocol_learns_of_the_end_of_a_connection_that_is_aborted_at_i
         def connection_lost(self, exc: Exception | None) -> None:
             lost.set()
 
-    listener = Listener(Callers(lambda _: Noting()), 60)
+    listener = Listener(Callers(lambda *_: Noting()), Lobby(1 << 30), 60)
     _, port = await listener.listen("127.0.0.1", 0)
     with socket.create_connection(("127.0.0.1", port)) as client:
         client.sendall(b"\0")

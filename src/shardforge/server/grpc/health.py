@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 
-import grpc
-from grpc.aio import ServicerContext
 from grpc_health.v1 import health_pb2
 
 TICK_SECONDS = 0.25
@@ -23,28 +21,19 @@ class Health:
         self._serves = serves
         self._stopping = asyncio.Event()
 
-    async def Check(  # noqa: N802  # gRPC's name
-        self, request: health_pb2.HealthCheckRequest, context: ServicerContext
-    ) -> health_pb2.HealthCheckResponse:
+    def check(self, service: str) -> health_pb2.HealthCheckResponse:
         """The health now."""
-        if request.service not in self._names:
-            await context.abort(grpc.StatusCode.NOT_FOUND, "unknown service")
-        return health_pb2.HealthCheckResponse(status=self._status(request.service))
+        return health_pb2.HealthCheckResponse(status=self._status(service))
 
-    async def List(  # noqa: N802  # gRPC's name
-        self, request: health_pb2.HealthListRequest, context: ServicerContext
-    ) -> health_pb2.HealthListResponse:
+    def list(self) -> health_pb2.HealthListResponse:
         """The health of every service now."""
-        one = {name: health_pb2.HealthCheckResponse(status=self._status(name)) for name in self._names}
-        return health_pb2.HealthListResponse(statuses=one)
+        return health_pb2.HealthListResponse(statuses={name: self.check(name) for name in self._names})
 
-    async def Watch(  # noqa: N802  # gRPC's name
-        self, request: health_pb2.HealthCheckRequest, context: ServicerContext
-    ) -> AsyncIterator[health_pb2.HealthCheckResponse]:
+    async def watch(self, service: str) -> AsyncIterator[health_pb2.HealthCheckResponse]:
         """The health now, and whenever it changes."""
         told = None
         while True:
-            status = self._status(request.service)
+            status = self._status(service)
             if status != told:
                 told = status
                 yield health_pb2.HealthCheckResponse(status=status)

@@ -7,7 +7,10 @@ is closed as soon as what it was sent has been written.
 from __future__ import annotations
 
 import asyncio
-from typing import cast
+from typing import Final, cast
+
+LARGE_READ: Final = 32 * 1024
+"""After a read of this many bytes, the event loop serves others before it reads this end again."""
 
 
 class End(asyncio.Protocol):
@@ -16,46 +19,68 @@ class End(asyncio.Protocol):
     def __init__(self, pipe: Pipe) -> None:
         self.transport: asyncio.Transport | None = None
         self.other: End = self
-        self._pipe = pipe
+        self.pipe = pipe
+        self._is_writable = True
         self._early: list[bytes] = []
         """The data that came before there was another end."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """This end is there."""
         self.transport = cast("asyncio.Transport", transport)
-        if self._pipe.closed:
+        if self.pipe.closed:
             self.transport.abort()
         elif self.other.transport is None:
             self.transport.pause_reading()
         else:
-            self._pipe.joined()
+            self.pipe.joined()
 
     def data_received(self, data: bytes) -> None:
         """Pass it on."""
+        self._pass_on(data)
+
+    def _pass_on(self, data: bytes) -> None:
         if self.other.transport is None:
-            self._early.append(data)
+            if not self.pipe.closed:
+                self._early.append(data)
         elif not self.other.transport.is_closing():
             self.other.transport.write(data)
+            if len(data) > LARGE_READ and self.transport is not None:
+                self.transport.pause_reading()
+                asyncio.get_running_loop().call_soon(self._read_on)
+
+    def _read_on(self) -> None:
+        if self.transport is not None and self.other._is_writable:
+            self.transport.resume_reading()
+
+    @property
+    def buffered(self) -> int:
+        """The bytes that wait here."""
+        if self.transport is None or self.transport.is_closing():
+            return 0
+        return sum(map(len, self._early)) + self.transport.get_write_buffer_size()
 
     def release_early(self) -> None:
         """There is another end now."""
         early, self._early = self._early, []
         for data in early:
-            self.data_received(data)
+            self._pass_on(data)
 
     def pause_writing(self) -> None:
         """This end's reader is slow: read no more from the other."""
+        self._is_writable = False
         if self.other.transport is not None:
             self.other.transport.pause_reading()
 
     def resume_writing(self) -> None:
         """This end takes more."""
-        if self.other.transport is not None:
-            self.other.transport.resume_reading()
+        self._is_writable = True
+        self.other._read_on()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """This end is gone."""
-        self._pipe.lost()
+        self.pipe.lost()
+        self.transport = None  # its buffers must not wait for the collector
+        self._early.clear()
         if self.other.transport is not None:
             self.other.transport.close()
 
@@ -69,6 +94,11 @@ class Pipe:
         self.near.other, self.far.other = self.far, self.near
         self.closed = False
         self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    @property
+    def buffered(self) -> int:
+        """The bytes that are on their way through it."""
+        return self.near.buffered + self.far.buffered
 
     def joined(self) -> None:
         """Both ends are there."""

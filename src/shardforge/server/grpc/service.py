@@ -1,34 +1,40 @@
-"""The gRPC server: answers DatabaseService, health and reflection on the gateway's socket."""
+"""The gRPC server: answers DatabaseService, health and reflection on the gateway's socket.
+
+Every method is served as a stream, because grpcio then calls its handler before it receives the request.
+"""
 
 from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import grpc
 from google.protobuf.message import Message
 from grpc.aio import ServicerContext as Context
-from grpc_health.v1 import health_pb2_grpc
-from grpc_reflection.v1alpha import reflection
+from grpc_health.v1 import health_pb2
+from grpc_reflection.v1alpha import reflection, reflection_pb2
 
 from shardforge.cluster.status import for_anybody
 from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.ids import NodeId
-from shardforge.server.authentication import SUPERUSER, Attempt, check_tls, is_trusted
+from shardforge.server.authentication import SUPERUSER, Attempt, check_tls, is_trusted, needs_password
 from shardforge.server.follower import READ_ONLY, follower_of
 from shardforge.server.grpc.access import credentials_in
 from shardforge.server.grpc.backups import BackupCalls
+from shardforge.server.grpc.connection import STREAMS_MAX, Connection
 from shardforge.server.grpc.execution import (
     Caller,
     StatementFailed,
     execute_query,
     execute_transaction,
 )
+from shardforge.server.grpc.frames import FRAME_BYTES_MAX, TAG
 from shardforge.server.grpc.health import Health
 from shardforge.server.grpc.operations import PAGES, described
+from shardforge.server.grpc.reading import REQUEST_BYTES_MAX, Reader, admit_all, admit_nobody
 from shardforge.server.grpc.requests import answer, check_superuser, read, read_large
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1.details import DETAILS, SQLSTATE, code_of, cut, details_of
@@ -42,15 +48,19 @@ Work = Callable[["Instance", Caller, bytes], Awaitable[bytes]]
 """Answers a request, given as bytes as it came."""
 
 SERVICE = "shardforge.v1.DatabaseService"
+HEALTH = "grpc.health.v1.Health"
 MESSAGE_BYTES_MAX = 80 * 1024 * 1024
-REQUEST_BYTES_MAX = 16 * 1024 * 1024
-STREAMS_MAX = 100
+WINDOW_BYTES = 64 * 1024
+"""What a client may send of a message that no handler reads yet."""
 HANDSHAKE_MS = 60_000
 IDLE_MS = 15 * 60_000
 OPTIONS = (
     ("grpc.max_receive_message_length", REQUEST_BYTES_MAX),
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_concurrent_streams", STREAMS_MAX),
+    ("grpc.http2.lookahead_bytes", WINDOW_BYTES),
+    ("grpc.http2.bdp_probe", 0),  # it would widen that window
+    ("grpc.http2.max_frame_size", FRAME_BYTES_MAX),
     ("grpc.server_handshake_timeout_ms", HANDSHAKE_MS),
     ("grpc.max_connection_idle_ms", IDLE_MS),
     ("grpc.keepalive_time_ms", 30_000),
@@ -67,7 +77,24 @@ _STATUS_CODES = {code.value[0]: code for code in grpc.StatusCode}
 log = logging.getLogger("shardforge.grpc")
 
 
-class Service:
+class Call(NamedTuple):
+    """A call whose request has not been read yet."""
+
+    context: Context
+    reader: Reader
+    connection: Connection
+
+    async def send(self, data: bytes) -> None:
+        """Send a message. Before a login it is charged, because the client may never read it."""
+        if self.connection.ticket.lobby is not None:
+            self.reader.stream.keep(len(data))
+        await self.context.write(data)
+
+
+Method = Callable[[Call], Awaitable[None]]
+
+
+class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no types
     """One node's gRPC server."""
 
     def __init__(self, gateway: Gateway) -> None:
@@ -75,10 +102,7 @@ class Service:
         self._sessions = gateway.sessions
         self._cluster = gateway.cluster
         self._health = Health({"", SERVICE}, lambda: self._sessions.ready)
-        self._grpc = grpc.aio.server(options=OPTIONS)
-
-    async def start(self, path: str) -> None:
-        """Listen on a Unix socket."""
+        self._reflection = reflection.aio.ReflectionServicer((SERVICE, HEALTH, reflection.SERVICE_NAME))
         served: dict[str, Work] = {
             "ExecuteQuery": self._execute_query,
             "ExecuteTransaction": self._execute_transaction,
@@ -87,31 +111,55 @@ class Service:
             "Operate": self._operate,
             **BackupCalls().calls,
         }
-        handlers = {name: self._handler(partial(self._served, name, work)) for name, work in served.items()}
-        handlers["GetClusterStatus"] = self._handler(self._get_cluster_status)
-        handlers["GetMetrics"] = self._handler(self._get_metrics)
-        self._grpc.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, handlers),))
-        health_pb2_grpc.add_HealthServicer_to_server(self._health, self._grpc)
-        names = (SERVICE, "grpc.health.v1.Health", reflection.SERVICE_NAME)
-        reflection.enable_server_reflection(names, self._grpc)
-        self._grpc.add_insecure_port(f"unix:{path}")
+        self._methods: dict[str, Method] = {
+            **{f"/{SERVICE}/{name}": partial(self._serve, name, work) for name, work in served.items()},
+            f"/{SERVICE}/GetClusterStatus": self._get_cluster_status,
+            f"/{SERVICE}/GetMetrics": self._get_metrics,
+            f"/{HEALTH}/Check": self._check_health,
+            f"/{HEALTH}/List": self._list_health,
+            f"/{HEALTH}/Watch": self._watch_health,
+            f"/{reflection.SERVICE_NAME}/ServerReflectionInfo": self._reflect,
+        }
+        self._grpc = grpc.aio.server(handlers=(self,), options=OPTIONS)
+
+    async def start(self, path: str) -> None:
+        """Listen on a Unix socket. Raises OSError."""
+        try:
+            await self._gateway.blocking.run(partial(self._grpc.add_insecure_port, f"unix:{path}"))
+        except RuntimeError as error:
+            raise OSError(f"cannot listen at {path}") from error
         await self._grpc.start()
 
-    def _handler(self, work: Callable[[bytes, Context], Awaitable[bytes]]) -> grpc.RpcMethodHandler:
-        """Bytes in, bytes out: nothing of a request is read before it is known whose it is."""
+    def service(self, handler_call_details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
+        """The handler of any call: bytes in, bytes out."""
+        method = self._methods.get(handler_call_details.method, _unknown)
 
-        async def call(request: bytes, context: Context) -> bytes:
+        async def handle(_requests: object, context: Context) -> None:
             try:
-                return await work(request, context)
+                await self._handle(method, context)
             except StatementFailed as failed:
                 await _refuse(context, failed.error, failed.number)
             except DatabaseError as error:
                 await _refuse(context, error)
+            except grpc.aio.BaseError:
+                raise  # the call has been aborted, or its client has gone
             except Exception:
                 log.exception("a call ended on an internal error")
                 await _refuse(context, DatabaseError("internal error; see error.log", "XX000"))
 
-        return grpc.unary_unary_rpc_method_handler(call)
+        return grpc.stream_stream_rpc_method_handler(handle)
+
+    async def _handle(self, method: Method, context: Context) -> None:
+        tags = [value for name, value in context.invocation_metadata() if name == TAG]
+        stream = self._gateway.unhandled.take(tags[-1]) if tags else None
+        if stream is None:
+            raise NetworkError("the connection is being closed", "08006")
+        reader = Reader(stream, self._sessions.budget, context.read)
+        try:
+            with stream.connection.ticket.delayed():
+                await method(Call(context, reader, stream.connection))
+        finally:
+            reader.close()
 
     async def stop(self, seconds: float) -> None:
         """Take no more calls; cancel what still runs after a while."""
@@ -128,15 +176,19 @@ class Service:
             self._sessions, instance, caller, await read_large(pb.ExecuteTransactionRequest, data)
         )
 
-    async def _get_cluster_status(self, request: bytes, context: Context) -> bytes:
+    async def _get_cluster_status(self, call: Call) -> None:
         """Open to everyone, also while no node leads. Only a superuser sees keys of rows."""
-        client = self._client(context)
+        client = self._client(call)
+        await call.send(await self._status_for(call, client, await call.reader.only(admit_nobody)))
+
+    async def _status_for(self, call: Call, client: Origin, request: bytes) -> bytes:
         try:
-            given = credentials_in(tuple(context.invocation_metadata()))
+            given = credentials_in(tuple(call.context.invocation_metadata()))
             if given.user == SUPERUSER and is_trusted(self._sessions.config.security, client):
                 return _status_answer(await self._cluster.status())
             if given.password is not None:
-                return await self._served("GetClusterStatus", self._superusers_status, request, context)
+                instance = await self._sessions.serving()
+                return await self._superusers_status(instance, await self._log_in(call, instance, ""), request)
         except DatabaseError as error:
             log.debug("a caller gets the status without keys: %s", error)
         return _status_answer(for_anybody(await self._cluster.status()))
@@ -145,10 +197,35 @@ class Service:
         check_superuser(caller, "see the bounds of shards")
         return _status_answer(await self._cluster.status())
 
-    async def _get_metrics(self, _: bytes, context: Context) -> bytes:
+    async def _get_metrics(self, call: Call) -> None:
         """Open to everyone, as over HTTP."""
-        self._client(context)
-        return answer(pb.GetMetricsResponse(text=self._cluster.metrics()))
+        self._client(call)
+        await call.reader.only(admit_nobody)
+        await call.send(answer(pb.GetMetricsResponse(text=self._cluster.metrics())))
+
+    async def _check_health(self, call: Call) -> None:
+        request = read(health_pb2.HealthCheckRequest, await call.reader.only(admit_nobody))
+        response = self._health.check(request.service)
+        if response.status == response.SERVICE_UNKNOWN:
+            await call.context.abort(grpc.StatusCode.NOT_FOUND, "unknown service")
+        await call.send(answer(response))
+
+    async def _list_health(self, call: Call) -> None:
+        await call.reader.only(admit_nobody)
+        await call.send(answer(self._health.list()))
+
+    async def _watch_health(self, call: Call) -> None:
+        request = read(health_pb2.HealthCheckRequest, await call.reader.only(admit_nobody))
+        async for response in self._health.watch(request.service):
+            await call.send(answer(response))
+
+    async def _reflect(self, call: Call) -> None:
+        async def requests() -> AsyncIterator[Message]:
+            while (data := await call.reader.next(admit_nobody)) is not None:
+                yield read(reflection_pb2.ServerReflectionRequest, data)
+
+        async for response in self._reflection.ServerReflectionInfo(requests(), call.context):
+            await call.send(answer(response))
 
     async def _join_cluster(self, _: Instance, caller: Caller, data: bytes) -> bytes:
         check_superuser(caller, "admit a node")
@@ -175,45 +252,78 @@ class Service:
 
     # ---- who calls, and who answers --------------------------------------------------------------
 
-    def _client(self, context: Context) -> Origin:
+    def _client(self, call: Call) -> Origin:
         """The client that calls. Raises NetworkError."""
-        client = self._gateway.client(context.peer())
-        if client is None:
-            raise NetworkError("the connection is being closed", "08006")
+        client = call.connection.origin
+        assert client is not None, "its connection was joined"
         check_tls(self._sessions.config.security, client, "Use TLS channel credentials, or a command's --tls-ca.")
         return client
 
-    async def _served(self, method: str, work: Work, request: bytes, context: Context) -> bytes:
-        """The result of `work` for a caller who is let in. Raises what it raises, and DatabaseError."""
-        client = self._client(context)
-        given = credentials_in(tuple(context.invocation_metadata()))
-        instance = await self._follower(method, request, context) or await self._sessions.serving()
-        database = ""
-        if method in _STATEMENTS and self._sessions.config.security.rules:  # only these ask for the database
+    async def _serve(self, method: str, work: Work, call: Call) -> None:
+        """Answer with the result of `work` for a caller who is let in. Raises what it raises, and DatabaseError."""
+        sessions, client = self._sessions, self._client(call)
+        user = credentials_in(tuple(call.context.invocation_metadata())).user
+        follows = sessions.stale_reads is not None and sessions.stale_reads.follows
+        if method in _STATEMENTS and (follows or sessions.config.security.rules):  # the login depends on the request
+            request = await call.reader.only(partial(self._log_in_anywhere, call, user))
             message: Any = await read_large(_STATEMENTS[method], request)
-            database = message.database or given.user
-        attempt = Attempt(client, given.user, database)
-        role = await self._sessions.logins.by_password(instance, attempt, given.password, self._gateway.blocking)
-        call = partial(work, instance, Caller(client, given, role), request)
-        if method in _STATEMENTS or method == "GetClusterStatus" or (method in PAGES and role.superuser):
-            return await call()
-        command, details = described(method, request)
-        return await self._sessions.audit.operation(command, client, given.user, details, call)
+            instance = await self._follower(message, user) or await sessions.serving()
+            database = (message.database or user) if sessions.config.security.rules else ""
+            del message
+            caller = await self._log_in(call, instance, database)
+        else:
+            instance = await sessions.serving()
+            caller = await self._log_in(call, instance, "")
+            request = await call.reader.only(admit_all)
+        run = partial(work, instance, caller, request)
+        if method in _STATEMENTS or (method in PAGES and caller.role.superuser):
+            result = await run()
+        else:
+            command, details = described(method, request)
+            result = await sessions.audit.operation(command, client, user, details, run)
+        await call.context.write(result)
 
-    async def _follower(self, method: str, request: bytes, context: Context) -> Instance | None:
+    async def _log_in(self, call: Call, instance: Instance, database: str) -> Caller:
+        client, given = self._client(call), credentials_in(tuple(call.context.invocation_metadata()))
+        attempt, blocking = Attempt(client, given.user, database), self._gateway.blocking
+        role = await self._sessions.logins.by_password(
+            instance, attempt, given.password, blocking, call.connection.ticket
+        )
+        self._gateway.note_login(call.connection)
+        return Caller(client, given, role)
+
+    async def _log_in_anywhere(self, call: Call, user: str) -> None:
+        """A long request names its database, but is read only for a caller who may log in to at least one."""
+        sessions, client = self._sessions, self._client(call)
+        stale = sessions.stale_reads.instance if sessions.stale_reads is not None and not sessions.serves else None
+        instance = stale or await sessions.serving()
+        chosen, groups = user, instance.catalog.groups_of(user)
+        for database in [one.name for one in instance.catalog.databases()]:
+            try:
+                is_open = not needs_password(sessions.config.security, Attempt(client, user, database), groups)
+            except NetworkError:
+                continue
+            chosen = database
+            if is_open:
+                break
+        await self._log_in(call, instance, chosen)
+
+    async def _follower(self, message: Any, user: str) -> Instance | None:
         """The instance that answers the call by follower reads, if it may and can."""
         stale_reads = self._sessions.stale_reads
-        if stale_reads is None or not stale_reads.follows or method not in _STATEMENTS:
+        if stale_reads is None or not stale_reads.follows:
             return None
-        message: Any = await read_large(_STATEMENTS[method], request)
         given = dict(message.settings)
         if isinstance(message, pb.ExecuteTransactionRequest):
             if message.commit_key:
                 return None  # it writes
             if message.read_only:
                 given.setdefault(READ_ONLY, "on")
-        user = credentials_in(tuple(context.invocation_metadata())).user
         return await follower_of(self._sessions, user, message.database or user, given)
+
+
+async def _unknown(call: Call) -> None:
+    await call.context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
 
 
 def _status_answer(status: dict[str, Any]) -> bytes:

@@ -17,6 +17,7 @@ from shardforge.ids import NodeId
 from shardforge.ports import CallHandler
 from shardforge.rpc.refusals import encode_error
 from shardforge.scheduler.sliced import gathered
+from shardforge.server.lobby import ALLOWANCE_BYTES, Ticket
 from shardforge.server.peer import frames
 from shardforge.server.peer.codec import HELLO_BYTES_MAX
 from shardforge.server.peer.frames import FrameReader
@@ -27,6 +28,8 @@ WAITING_MAX = 8192
 """Calls of one node that wait here for their answers."""
 UNREAD_BYTES_MAX = 64 * 1024 * 1024
 """Answers that a node has not read yet; past this, its calls are refused."""
+CALL_BYTES = 8 * 1024
+"""The memory of a call that waits, without its body."""
 
 StrangerHandler = Callable[[Standing, bytes], Awaitable[bytes]]
 OperatorWatch = Callable[[str, Standing, tuple[str, int], Callable[[], Awaitable[bytes]]], Awaitable[bytes]]
@@ -72,6 +75,7 @@ class Incoming(asyncio.Protocol):
         take: Callable[[NodeId, bytes], None],
         lost: Callable[[Incoming], None],
         standing: Standing,
+        ticket: Ticket,
         *,
         stranger: bool,
     ) -> None:
@@ -86,6 +90,11 @@ class Incoming(asyncio.Protocol):
         self._tell_lost = lost
         self._stranger = stranger
         self._reader = FrameReader(HELLO_BYTES_MAX) if stranger else FrameReader()
+        self._ticket = ticket
+        self._is_anonymous = stranger and standing is Standing.UNKNOWN
+        """Whether the caller has proved nothing. It stays in the lobby then."""
+        self._received = 0
+        """The bytes that it has sent since no call of its waited."""
         self._waiting = 0
         self._unsent: list[bytes] = []
         self._unsent_bytes = 0
@@ -96,9 +105,16 @@ class Incoming(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """There is a connection."""
         self.transport = cast("asyncio.Transport", transport)
+        if self._is_anonymous:
+            self._ticket.advance()
+            self.transport.set_write_buffer_limits(ALLOWANCE_BYTES)
+        else:
+            self._ticket.release()
 
     def data_received(self, data: bytes) -> None:
         """Take frames, and answer the calls that need not wait."""
+        if self._is_anonymous:
+            self._received = len(data) + (self._received if self._waiting else 0)
         had_large = self._reader.has_large
         self._receive(partial(self._reader.feed, data))
         if self._reader.has_large and not had_large:
@@ -117,6 +133,8 @@ class Incoming(asyncio.Protocol):
 
     def _take_frame(self, kind: int, payload: bytes, large_body: bytes) -> None:
         """`large_body` is not in the payload."""
+        if self._is_anonymous and not self._ticket.hold(self._held()):
+            raise NetworkError("too many calls from a caller that has proved nothing", "53300")
         if kind == frames.CALL:
             call_id, method, body = frames.read_call(payload)
             self._answer(call_id, method, large_body or body)
@@ -124,6 +142,11 @@ class Incoming(asyncio.Protocol):
             self._take(self.node, large_body or payload)
         else:
             raise frames.malformed(f"a frame of kind {kind} where none is due")
+
+    def _held(self) -> int:
+        """The memory of the calls under way, and of the answers that were not read."""
+        calls = self._waiting + len(self._unsent)
+        return self._received + calls * CALL_BYTES + self._unsent_bytes + self.transport.get_write_buffer_size()
 
     def pause_writing(self) -> None:
         """The other node does not read."""

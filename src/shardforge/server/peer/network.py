@@ -25,6 +25,7 @@ from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, refused
 from shardforge.scheduler.waiting import Tasks, cancel_all
+from shardforge.server.lobby import NO_TICKET, Ticket
 from shardforge.server.peer import codec
 from shardforge.server.peer.codec import Hello
 from shardforge.server.peer.endpoint import Endpoint, Traffic
@@ -296,9 +297,9 @@ class PeerNetwork(Endpoint):
 
     # ---- accepting -------------------------------------------------------------------------------
 
-    def accept(self) -> asyncio.Protocol:
+    def accept(self, ticket: Ticket = NO_TICKET) -> asyncio.Protocol:
         """The protocol for a connection that another node opens; its first byte is the magic's."""
-        return Handshake(lambda handshake: self._tasks.spawn(self._greet(handshake)))
+        return Handshake(lambda handshake: self._tasks.spawn(self._greet(handshake)), ticket)
 
     async def _greet(self, handshake: Handshake) -> None:
         making: list[Callable[[], asyncio.Protocol]] = []
@@ -309,7 +310,7 @@ class PeerNetwork(Endpoint):
             self._judge(hello, standing)
             if standing is Standing.UNKNOWN and self.trusts(handshake.transport):
                 standing = Standing.TRUSTED
-            making.append(lambda: self._link(hello, standing))
+            making.append(lambda: self._link(hello, standing, handshake.ticket))
             return Hello(self.cluster_id, self.node, claim=self.claims.own, run=self.claims.run)
 
         address = handshake.transport.get_extra_info("peername")
@@ -366,9 +367,9 @@ class PeerNetwork(Endpoint):
         if self.connected(node) and self._runs[node] != hello.run:
             raise NetworkError(f"another process answers as node {node} at {self._peers[node].address}", "08006")
 
-    def _link(self, hello: Hello, standing: Standing) -> Incoming:
+    def _link(self, hello: Hello, standing: Standing, ticket: Ticket) -> Incoming:
         node, stranger = NodeId(hello.node), not hello.cluster_id
-        link = Incoming(node, self._handlers, self.take_frame, self._link_lost, standing, stranger=stranger)
+        link = Incoming(node, self._handlers, self.take_frame, self._link_lost, standing, ticket, stranger=stranger)
         link.run = hello.run
         if stranger:
             self._strangers.add(link)

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from shardforge.config import split_address
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.scheduler.waiting import Signal
+from shardforge.server.lobby import NO_TICKET, Ticket
 from shardforge.server.peer import codec, frames
 from shardforge.server.peer.codec import Hello
 from shardforge.server.peer.frames import Frame
@@ -64,8 +65,9 @@ class Dialled(NamedTuple):
 class Handshake(asyncio.Protocol):
     """Reads a connection's opening piece by piece."""
 
-    def __init__(self, opened: Callable[[Handshake], object] | None = None) -> None:
+    def __init__(self, opened: Callable[[Handshake], object] | None = None, ticket: Ticket = NO_TICKET) -> None:
         self.transport: asyncio.Transport
+        self.ticket = ticket
         self._opened = opened
         self._unread = bytearray()
         self._changed = Signal()
@@ -83,7 +85,10 @@ class Handshake(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Keep what has come; not too much of it."""
         self._unread += data
-        if len(self._unread) > UNREAD_BYTES_MAX:
+        if not self.ticket.hold(len(self._unread)):
+            self._unread.clear()
+            self.transport.abort()
+        elif len(self._unread) > UNREAD_BYTES_MAX:
             self._paused = True
             self.transport.pause_reading()
         self._changed.send()
@@ -121,7 +126,7 @@ class Handshake(asyncio.Protocol):
         transport = await asyncio.get_running_loop().start_tls(
             self.transport, self, context, server_side=server_name is None, server_hostname=hostname
         )
-        if transport is None:
+        if transport is None or transport.is_closing():  # an abort ends the handshake without an error
             raise self._closed()
         self.transport = transport
 

@@ -2,7 +2,10 @@
 
 Everything that one wake-up brings is parsed, run and answered together: the connection's flow runs in place until it
 has to wait (for a lock, a disk, a slow reader) or has no message left, and only then writes. Messages that arrive
-meanwhile queue up; past `QUEUE_BYTES_MAX` reading pauses, so a hostile client holds a bounded amount of memory.
+meanwhile queue up. Reading pauses past `QUEUE_BYTES_MAX`, or sooner if the node's budget is short.
+
+A long message is read only once its memory is reserved. If there is none, its bytes are discarded, and a `REFUSED`
+message with the error takes its place in the queue. Before the login, the connection's ticket pays for all of this.
 
 A statement that waits for one call is parked (`Parked`), and the flow does not run for it. Its message
 stays first in the queue. The flow takes it over if it fails or is cancelled.
@@ -16,15 +19,22 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final, cast
 
+from shardforge import unpatched
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
+from shardforge.rpc.refusals import encode_error
 from shardforge.scheduler.cleanup import followed_by
+from shardforge.scheduler.metering import POLL_SECONDS
+from shardforge.scheduler.waiting import spawn
 from shardforge.server.authentication import Attempt, log_logout, origin_of
 from shardforge.server.begun import PARK
+from shardforge.server.formats import LARGE_BYTES
+from shardforge.server.lobby import ALLOWANCE_BYTES, Ticket
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.conversation import SLICE_MESSAGES, Conversation
 from shardforge.server.pgwire.flow import Flow
 from shardforge.server.pgwire.greeting import Closed, Greeting
 from shardforge.server.pgwire.startup import greet
+from shardforge.server.reservation import COPIES, SHORT_BYTES, Reservation, too_long
 from shardforge.server.sessions import Sessions, shutdown_error
 from shardforge.server.tls import ServerTls, tls_failure
 from shardforge.sql.session.process import Origin
@@ -38,6 +48,10 @@ log = logging.getLogger("shardforge.pgwire")
 
 LARGE_READ: Final = 32 * 1024
 """After a read of this many bytes, the event loop serves others before it reads this client again."""
+OBJECT_BYTES: Final = 96
+"""A queued message takes this much more than its body."""
+PAUSED_BYTES: Final = 512 * 1024
+"""TLS may read this much more after a pause."""
 
 
 class Connection(asyncio.Protocol):
@@ -47,6 +61,7 @@ class Connection(asyncio.Protocol):
         self,
         sessions: Sessions,
         registry: dict[Connection, None],
+        ticket: Ticket,
         *,
         offered_tls: ServerTls | None = None,
         tls: bool = False,
@@ -55,6 +70,7 @@ class Connection(asyncio.Protocol):
         self.sessions = sessions
         self.offered_tls = offered_tls
         self._registry = registry
+        self.ticket = ticket
         self.loop = asyncio.get_running_loop()
         self.transport: asyncio.Transport | None = None
         self.reader = frontend.MessageReader()
@@ -64,8 +80,15 @@ class Connection(asyncio.Protocol):
         """Who the client says that it is."""
         self._messages: deque[frontend.Message] = deque()
         self._queued_bytes = 0
-        self._joining = False
-        """Whether a thread puts a large message together."""
+        self._reservation = Reservation(sessions.budget)
+        self._is_charged = True
+        """Whether its messages count in a budget now. Short ones of a logged-in client do not."""
+        self._is_expected = False
+        """Whether memory is reserved for the long message that is arriving."""
+        self._longest = 0
+        """The length of the longest message since all were answered."""
+        self._stall: asyncio.Task[None] | None = None
+        """Waits for a long message's memory, or for the thread that joins it. Nothing is read meanwhile."""
         self._answering = False
         """Whether it answers messages at once, outside its flow."""
         self._reading = True
@@ -99,49 +122,73 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Cut into messages; run what can be run."""
         self.sessions.telemetry.bytes_received_total += len(data)
-        if len(data) > LARGE_READ and self._reading and self.transport is not None:
-            # The loop would read this client on and on: other clients and other nodes are served too.
-            self.transport.pause_reading()
-            self.loop.call_soon(self._read_on)
+        if len(data) > LARGE_READ and not self.reader.is_discarding:
+            self._read_later()  # the loop would read this client on and on: others are served too
+        self._receive(data)
+
+    def _receive(self, data: bytes) -> None:
+        reader = self.reader
         messages: list[frontend.Message] = []
         try:
-            messages = self.reader.feed(data)
+            messages = reader.feed(data)
         except NetworkError as error:
             self._malformed = self._malformed or error
-        if self.reader.has_large:
-            self._join()
-        else:
-            self._take(messages)
-
-    def _join(self) -> None:
-        """Have a thread put a large message together; read no more meanwhile."""
-        if not self._joining:
-            self._joining = True
-            if self.transport is not None:
-                self.transport.pause_reading()
-            joined = self.loop.run_in_executor(None, b"".join, self.reader.large_body())
-            joined.add_done_callback(self._joined)
-
-    def _joined(self, body: asyncio.Future[bytes]) -> None:
-        self._joining = False
-        if self.lost:
-            return
-        messages: list[frontend.Message] = []
-        try:
-            messages = self.reader.take_large(body.result())
-        except NetworkError as error:
-            self._malformed = self._malformed or error
-        self._read_on()
         self._take(messages)
+        if reader.long_bytes and self._stall is None and not self.closed.done():
+            self._receive_long()
+        if reader.has_more:
+            self._read_later()
+
+    def _receive_long(self) -> None:
+        """Reserve memory for a long message when its length is known, and join it when all of it is here."""
+        reader = self.reader
+        try:
+            if reader.long_bytes + 4 > frontend.MESSAGE_BYTES_MAX:
+                raise too_long(frontend.MESSAGE_BYTES_MAX)
+            self._is_expected = self._is_expected or self._reservation.try_expect(reader.long_bytes)
+        except QueryError as error:
+            self._refuse_long(error)
+            return
+        if not self._is_expected or (reader.has_long and reader.long_bytes > LARGE_BYTES):
+            self._pause_reading()
+            self._stall = spawn(self._wait_for_long(), name="long message")
+        elif reader.has_long:
+            self._end_long(reader.long_kind, b"".join(reader.long_body()))
+
+    async def _wait_for_long(self) -> None:
+        reader, reservation = self.reader, self._reservation
+        try:
+            while self._longest and not self._is_expected:  # its own statements may take as long as they like
+                await unpatched.sleep(POLL_SECONDS)
+                self._is_expected = reservation.try_expect(reader.long_bytes)
+            if not self._is_expected:
+                await reservation.expect(reader.long_bytes)
+                self._is_expected = True
+            if reader.has_long:
+                self._end_long(reader.long_kind, await asyncio.to_thread(b"".join, reader.long_body()))
+        except QueryError as error:
+            self._refuse_long(error)
+        self._stall = None
+        self._read_on()
+
+    def _refuse_long(self, error: QueryError) -> None:
+        is_whole = self.reader.long_kind in (frontend.QUERY, frontend.FUNCTION_CALL, frontend.SYNC)
+        self._end_long(frontend.REFUSED_QUERY if is_whole else frontend.REFUSED, encode_error(error))
+
+    def _end_long(self, kind: int, body: bytes) -> None:
+        self.reader.end_long()
+        self._reservation.arrived()
+        self._is_expected, self._is_charged, self._longest = False, True, max(self._longest, len(body))
+        self._take([(kind, body)])
 
     def _take(self, messages: list[frontend.Message]) -> None:
         """Answer messages, or keep them for the flow."""
         if self._flow.parked and not self._messages and self._due is None:
             self._answer(messages)
-            return
-        self._queue(messages)
-        if self._reading and self._messages and self.transport is not None:
-            self._pause_if_full(self.transport)
+        else:
+            self._queue(messages)
+        if self._is_charged or self._queued_bytes > SHORT_BYTES:
+            self._charge()
 
     def _answer(self, messages: list[frontend.Message]) -> None:
         """Answer what can be answered at once, and let the flow go on with the rest."""
@@ -153,7 +200,7 @@ class Connection(asyncio.Protocol):
             finally:
                 self._answering = False
             if answered == len(messages):
-                conversation.idle()
+                self._idle(conversation)
                 return
             messages = messages[answered:]
         self._queue(messages)
@@ -172,15 +219,14 @@ class Connection(asyncio.Protocol):
         if self._due is not None:
             return
         for _ in range(conversation.resume(self._messages)):
-            self._queued_bytes -= len(self._messages.popleft()[1])
+            self._queued_bytes -= len(self._messages.popleft()[1]) + OBJECT_BYTES
         parked = conversation.parked
         if parked is not None and not parked.is_sent:
             conversation.park(parked, self._waiter)
         elif self._messages or self._malformed is not None:
             self._due = self.loop.call_soon(self._go_on)
         else:
-            self._read_again()
-            conversation.idle()
+            self._idle(conversation)
 
     def _go_on(self) -> None:
         self._due = None
@@ -200,25 +246,58 @@ class Connection(asyncio.Protocol):
         self._read_again()
         self._answer(messages)
 
+    def _idle(self, conversation: Conversation) -> None:
+        """All messages are answered."""
+        if self._is_charged:
+            self._longest = 0
+            self._charge()
+        conversation.idle()
+
+    def _pause_reading(self) -> None:
+        if self.transport is not None and not self.lost:
+            self.transport.pause_reading()
+
+    def _read_later(self) -> None:
+        self._pause_reading()
+        self.loop.call_soon(self._read_on)
+
     def _read_on(self) -> None:
-        if self._reading and not self._joining and not self.lost and self.transport is not None:
+        if self._may_read() and self.reader.has_more:
+            self._receive(b"")
+        if self._may_read() and not self.reader.has_more and self.transport is not None:
             self.transport.resume_reading()
 
-    def _pause_if_full(self, transport: asyncio.Transport) -> None:
-        if self._queued_bytes + self.reader.pending_bytes > QUEUE_BYTES_MAX:
-            self._reading = False
-            transport.pause_reading()
+    def _may_read(self) -> bool:
+        return self._reading and self._stall is None and not self.lost
 
     def _read_again(self) -> None:
-        if not self._reading and self._queued_bytes < QUEUE_BYTES_MAX // 2 and self.transport is not None:
-            self._reading = True
-            self.transport.resume_reading()
+        if self._is_charged:
+            self._charge()
+
+    def _charge(self) -> None:
+        """Count the messages in their budget, and pause or resume reading."""
+        queued = self._queued_bytes
+        if self.conversation is None:
+            queued += self.reader.pending_bytes
+            full = queued > ALLOWANCE_BYTES
+            if not self.ticket.hold(queued + PAUSED_BYTES * full):
+                self.loop.call_soon(self.abort)
+        else:
+            has_room = self._reservation.hold(max(queued if queued > SHORT_BYTES else 0, self._longest * COPIES))
+            full = queued > (QUEUE_BYTES_MAX // (1 if self._reading else 2) if has_room else SHORT_BYTES)
+            self._is_charged = self._reservation.size > 0
+        if full == self._reading:
+            self._reading = not full
+            if full:
+                self._pause_reading()
+            else:
+                self.loop.call_soon(self._read_on)
 
     def _queue(self, messages: list[frontend.Message]) -> None:
-        if self._malformed is None:
+        if self._malformed is None and not self.closed.done():
             self._messages.extend(messages)
             for message in messages:
-                self._queued_bytes += len(message[1])
+                self._queued_bytes += len(message[1]) + OBJECT_BYTES
 
     def pause_writing(self) -> None:
         """The client is slow to read."""
@@ -250,10 +329,10 @@ class Connection(asyncio.Protocol):
             if self._malformed is not None:
                 raise self._malformed
             if self.conversation is not None:
-                self.conversation.idle()
+                self._idle(self.conversation)
             await PARK
         message = self._messages.popleft()
-        self._queued_bytes -= len(message[1])
+        self._queued_bytes -= len(message[1]) + OBJECT_BYTES
         self._read_again()
         return message
 
@@ -267,7 +346,7 @@ class Connection(asyncio.Protocol):
         messages, found = self._messages, []
         while messages and messages[0][0] == kind:
             body = messages.popleft()[1]
-            self._queued_bytes -= len(body)
+            self._queued_bytes -= len(body) + OBJECT_BYTES
             found.append(body)
         self._read_again()
         return found
@@ -278,10 +357,13 @@ class Connection(asyncio.Protocol):
             self._queue(self.reader.resume())
         except NetworkError as error:
             self._malformed = error
+        if self.reader.has_more:
+            self._read_later()
 
     def start_queries(self) -> None:
         """Authentication is done: messages may be as large as the protocol allows."""
         self.reader.body_bytes_max = frontend.MESSAGE_BYTES_MAX
+        self.ticket.release()
         if self._deadline is not None:
             self._deadline.cancel()
 
@@ -303,7 +385,8 @@ class Connection(asyncio.Protocol):
         except OSError as error:
             log.warning("TLS with a client at %s failed: %s", host, tls_failure(error))
             raise Closed from None
-        assert transport is not None
+        if transport is None or transport.is_closing():  # an abort ends the handshake without an error
+            raise Closed
         self.transport = transport
         self.tls = True
 
@@ -368,6 +451,7 @@ class Connection(asyncio.Protocol):
             self._deadline.cancel()
         if self.transport is not None:
             self.transport.close()
+        self._free()
         self._registry.pop(self, None)
         if self.conversation is not None:
             session = self.conversation.session
@@ -377,6 +461,15 @@ class Connection(asyncio.Protocol):
                 log_logout(Attempt(session.origin, session.user, session.database), seconds)
         if not self.closed.done():
             self.closed.set_result(None)
+
+    def _free(self) -> None:
+        """Drop the buffers now. The connection is part of cycles, and the collector may come late."""
+        if self._stall is not None:
+            self._stall.cancel()
+        self.reader, self.transport = frontend.MessageReader(), None
+        self._messages.clear()
+        self._queued_bytes = self._longest = 0
+        self._reservation.release()
 
     # ------------------------------------------------------------ server's side
 

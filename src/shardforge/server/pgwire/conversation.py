@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
+from shardforge.rpc.refusals import decode_error
 from shardforge.scheduler import fast_paths, yielding
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.metering import metered
@@ -332,7 +333,7 @@ class Conversation:
         await self._failed(failure)
         if isinstance(failure, OutOfStepError):
             raise NetworkError("terminating connection because protocol synchronization was lost", "08P01") from failure
-        if kind in (QUERY, SYNC, FUNCTION_CALL):
+        if kind in (QUERY, SYNC, FUNCTION_CALL, frontend.REFUSED_QUERY):
             self.ready()
         else:
             self._skipping = True
@@ -388,6 +389,8 @@ class Conversation:
             for piece in await yielding.preemptible(answer_call(self.session, self._parameters, body)):
                 self.output.add(piece)
             self.ready()
+        elif kind in (frontend.REFUSED, frontend.REFUSED_QUERY):
+            raise decode_error(body)
         elif kind not in (COPY_DATA, COPY_DONE, COPY_FAIL):  # the rest of a COPY that has failed
             raise NetworkError(f"invalid frontend message type {kind}", "08P01")
 

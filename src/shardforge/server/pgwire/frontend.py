@@ -16,7 +16,6 @@ from mypy_extensions import i64
 
 from shardforge.errors import NetworkError
 from shardforge.scheduler import sliced
-from shardforge.server.formats import LARGE_BYTES
 
 SSL_REQUEST = 80877103
 GSSENC_REQUEST = 80877104
@@ -29,6 +28,10 @@ SECRET_BYTES_MAX = 256
 MESSAGE_BYTES_MAX = 1 << 30
 """The largest message PostgreSQL accepts."""
 STARTUP_BYTES_MAX = 10_000
+LONG_BYTES: Final = 64 << 10
+"""The reader stops at the length of a longer message, until it is told whether to keep it."""
+CUT_MAX: Final = 2048
+"""The messages that are cut at a time. Tiny ones take many times their bytes as objects."""
 
 FRAME_BYTES_KEPT = 256
 """The longest form of a Bind that is remembered: names and formats count."""
@@ -46,6 +49,11 @@ FLUSH: Final = ord("H")
 TERMINATE: Final = ord("X")
 FUNCTION_CALL: Final = ord("F")
 COPY_DATA: Final = ord("d")
+REFUSED: Final = 256
+REFUSED_QUERY: Final = 257
+"""They stand for a message that was discarded. The client waits for ReadyForQuery after the second kind."""
+_DISCARDABLE: Final = (QUERY, PARSE, BIND, FUNCTION_CALL, COPY_DATA)
+"""Any other message with a length beyond the maximum means that the stream is out of step."""
 
 UNNAMED_PORTAL: Final = b"P\0"
 """The most common body of Describe."""
@@ -91,7 +99,7 @@ def _uint32(data: bytes, at: int) -> int:
 
 
 class MessageReader:
-    """Cuts a byte stream into messages. Holds at most one incomplete message, and bytes that wait for `resume`."""
+    """Cuts a byte stream into messages. It holds one incomplete message, and the bytes that it has not cut yet."""
 
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
@@ -99,8 +107,14 @@ class MessageReader:
         self._held = 0
         self._needed = 0
         """Do not look at the pieces before they have this many bytes."""
-        self._large = b""
-        """The first bytes of a large message, whose body alone is in the pieces; empty: there is none."""
+        self.long_kind = 0
+        self.long_bytes = 0
+        """The length of the long message whose body begins the pieces; 0: there is none."""
+        self._passing = 0
+        """The bytes to come of a message that is not collected: they are COPY's data, or else discarded."""
+        self._discards = False
+        self.has_more = False
+        """Whether `feed` may give messages without new bytes."""
         self.starting = True
         """Until authentication begins, packets carry no type byte, must be small, and come one at a time."""
         self.body_bytes_max = STARTUP_BYTES_MAX
@@ -109,13 +123,15 @@ class MessageReader:
 
     def feed(self, data: bytes) -> list[Message]:
         """The messages that `data` completes. Raises NetworkError 08P01 for an impossible length."""
-        if self._held or self._large:
+        if self._held or self.long_bytes:
             self._pieces.append(data)
             self._held += len(data)
-            if self._held < self._needed or self._large:
+            if self._held < self._needed or self.long_bytes:
                 return []
-            data = self.take_rest()
-        return self._first(data) if self.starting else self._cut(data)
+            data = self._take_rest()
+        if self.starting:
+            return self._first(data)
+        return self._pass(data) if self._passing else self._cut(data, [])
 
     def resume(self) -> list[Message]:
         """The bytes that waited behind a start-up packet, cut as typed messages."""
@@ -124,19 +140,30 @@ class MessageReader:
         return self.feed(b"")
 
     @property
-    def has_large(self) -> bool:
-        """Whether all of a large message is here. It is taken by `take_large`, once its body is put together."""
-        return bool(self._large) and self._held >= self._needed
+    def has_long(self) -> bool:
+        """Whether all of a long message is here."""
+        return 0 < self.long_bytes <= self._held
 
-    def large_body(self) -> list[bytes]:
-        """The body of the large message, in pieces."""
-        return sliced.divided(self._pieces, self._needed)[0]
+    @property
+    def is_discarding(self) -> bool:
+        """Whether the next bytes belong to a message that was refused."""
+        return self._discards and self._passing > 0
 
-    def take_large(self, body: bytes) -> list[Message]:
-        """The large message, and the whole ones behind it. Raises NetworkError 08P01 for an impossible length."""
-        kind, (_, rest) = self._large[0], sliced.divided(self._pieces, self._needed)
-        self._large, self._pieces, self._held = b"", [], 0
-        return [(kind, body), *self._cut(b"".join(rest))]
+    def long_body(self) -> list[bytes]:
+        """The body of the long message, in pieces."""
+        return sliced.divided(self._pieces, self.long_bytes)[0]
+
+    def end_long(self) -> None:
+        """Continue behind the long message. What is missing of it is discarded as it arrives."""
+        self._pieces = sliced.divided(self._pieces, self.long_bytes)[1]
+        self._passing, self._discards = max(self.long_bytes - self._held, 0), True
+        self._held = max(self._held - self.long_bytes, 0)
+        self.long_bytes, self._needed, self.has_more = 0, 0, self._held > 0
+
+    def _pass(self, data: bytes) -> list[Message]:
+        count = min(self._passing, len(data))
+        self._passing -= count
+        return self._cut(data[count:], [] if self._discards or not count else [data[:count]])
 
     def _first(self, data: bytes) -> list[Message]:
         end = 4
@@ -160,21 +187,27 @@ class MessageReader:
     def _keep(self, data: bytes, needed: int) -> None:
         self._pieces, self._held, self._needed = [data], len(data), needed
 
-    def _cut(self, data: bytes) -> list[Message]:
+    def _cut(self, data: bytes, copied: list[bytes]) -> list[Message]:
         messages: list[Message] = []
         limit, total, start = self.body_bytes_max, len(data), 0
-        copied: list[bytes] = []
         while total - start >= 5:
             kind, length = data[start], _uint32(data, start + 1)
-            if length < 4 or length > limit:
+            if length < 4 or (length > limit and not self._may_discard(kind, length)):
                 raise NetworkError(f"invalid message length {length}", "08P01")
             end = start + 1 + length
             if end > total:
-                if length > LARGE_BYTES:
-                    self._large = data[start : start + 5]
-                    start += 5
-                self._keep(data[start:], end - start)
+                if length <= LONG_BYTES:
+                    self._keep(data[start:], end - start)
+                elif kind == COPY_DATA and self.joins_copy_data:
+                    copied.append(data[start + 5 :])
+                    self._passing, self._discards = end - total, False
+                else:
+                    self.long_kind, self.long_bytes = kind, length - 4
+                    self._keep(data[start + 5 :], 0)
                 start = total
+                break
+            if len(messages) >= CUT_MAX:
+                self.has_more = True
                 break
             if kind == COPY_DATA and self.joins_copy_data:
                 copied.append(data[start + 5 : end])
@@ -193,16 +226,18 @@ class MessageReader:
             self._keep(data[start:], 5)
         return messages
 
-    def take_rest(self) -> bytes:
-        """The bytes that were received and not cut into messages; somebody else goes on with the stream."""
-        rest = b"".join([self._large, *self._pieces])
-        self._large, self._pieces, self._held = b"", [], 0
+    def _may_discard(self, kind: int, length: int) -> bool:
+        return self.body_bytes_max == MESSAGE_BYTES_MAX and kind in _DISCARDABLE and length < 1 << 31
+
+    def _take_rest(self) -> bytes:
+        rest = b"".join(self._pieces)
+        self._pieces, self._held, self.has_more = [], 0, False
         return rest
 
     @property
     def pending_bytes(self) -> int:
         """Bytes received and not yet cut into messages."""
-        return len(self._large) + self._held
+        return self._held
 
 
 def _text(raw: bytes) -> str:

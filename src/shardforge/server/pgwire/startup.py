@@ -30,20 +30,22 @@ LONG_SECRET_BYTES = 32
 
 async def greet(connection: Connection) -> Greeting | None:
     """Go through start-up; None when it was a cancel request. Raises DatabaseError, or Closed."""
+    # Each may be asked for once, or a client that never reads would pile up the answers.
+    offers = {frontend.SSL_REQUEST, frontend.GSSENC_REQUEST}
     while True:
         _, body = await connection.next_message()
         startup = frontend.read_startup(body)
-        if startup.code == frontend.SSL_REQUEST:
-            if connection.offered_tls is not None and not connection.tls:
+        if startup.code in offers:
+            offers.remove(startup.code)
+            if startup.code == frontend.SSL_REQUEST and connection.offered_tls is not None and not connection.tls:
                 await connection.start_tls()
             else:
                 connection.write(b"N")
-        elif startup.code == frontend.GSSENC_REQUEST:
-            connection.write(b"N")
         elif startup.code == frontend.CANCEL_REQUEST:
             connection.sessions.cancel(startup.process_id, startup.secret)
             return None
         elif startup.code >> 16 == 3:
+            connection.ticket.advance()
             connection.start_messages()
             return await _log_in(connection, startup.code, startup.parameters)
         else:
@@ -60,7 +62,8 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str])
     if not user:
         raise NetworkError("no PostgreSQL user name specified in startup packet", "28000")
     given = dict(given_settings(parameters))
-    instance = await follower_of(sessions, user, attempt.database, given) or await sessions.serving()
+    with connection.ticket.delayed():
+        instance = await follower_of(sessions, user, attempt.database, given) or await sessions.serving()
     role = instance.catalog.role_named(user)
     if await sessions.logins.needs_password(instance, attempt):
         key = await sessions.login_key(instance)
@@ -70,7 +73,8 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str])
     replication = _replicates(parameters.get("replication", "off"), role)
     long_secret = code >= frontend.PROTOCOL_3_2
     secret = secrets.token_bytes(LONG_SECRET_BYTES if long_secret else SECRET_BYTES)
-    session = await sessions.log_in(instance, role, attempt, given, secret)
+    with connection.ticket.delayed():
+        session = await sessions.log_in(instance, role, attempt, given, secret)
     sessions.audit.log_login(session, "replication" if replication else "postgresql")
     connection.start_queries()
     sessions.telemetry.connections_total += 1
@@ -103,10 +107,11 @@ async def _authenticate(connection: Connection, attempt: Attempt, exchange: Scra
     offered = b"".join(mechanism.encode() + b"\0" for mechanism in exchange.mechanisms)
     connection.write(backend.authentication(10, offered + b"\0"))
     mechanism, data = frontend.read_sasl_initial(await _password_message(connection))
+    connection.ticket.advance()
     exchange.choose(mechanism)
     connection.write(backend.authentication(11, exchange.first(data)))
     proof = await _password_message(connection)
-    signature = await connection.sessions.logins.judged(attempt, lambda: exchange.final(proof))
+    signature = await connection.sessions.logins.judged(attempt, lambda: exchange.final(proof), connection.ticket)
     connection.write(backend.authentication(12, signature))
 
 

@@ -18,6 +18,8 @@ from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.server.authentication import origin_of
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.listener import Choice, Listener
+from shardforge.server.lobby import PLAIN_BYTES, TLS_BYTES, Kind, Ticket
+from shardforge.server.web.connection import Connection, connection_of
 from shardforge.server.web.ranking import Selection
 from shardforge.server.web.views import Signal, Views
 from shardforge.server.web.visitors import Credentials, Visitor, Visitors
@@ -70,10 +72,11 @@ class Site:
         self._views = Views(gateway.sessions, gateway.cluster)
         self._probed_at = -inf
         self._tls: ssl.SSLContext | None = None
-        self._listener = Listener(self, SILENCE_SECONDS)
+        self._listener = Listener(self, gateway.sessions.lobby, SILENCE_SECONDS)
+        self._scraping = asyncio.Lock()
         static = files(__package__).joinpath("static").iterdir()
         self._files = {file.name: file.read_bytes() for file in static if file.name.rpartition(".")[2] in _TYPES}
-        app = web.Application(middlewares=[_guarded], client_max_size=REQUEST_BYTES_MAX)
+        app = web.Application(middlewares=[_charged, _guarded], client_max_size=REQUEST_BYTES_MAX)
         app.add_routes(
             [
                 web.get("/", self._front),
@@ -99,18 +102,22 @@ class Site:
             shutdown_timeout=0.1,
             keepalive_timeout=HEADER_SECONDS,
             lingering_time=BODY_SECONDS,
+            auto_decompress=False,  # a body is charged by the bytes that arrive
         )
 
     def use_tls(self, tls: ssl.SSLContext | None) -> None:
         """Use this certificate for new connections."""
         self._tls = tls
 
-    def for_first_byte(self, first: bytes) -> Choice:
+    def choose(self, said: bytes) -> Choice | None:
         """Choose between HTTP and HTTPS for a new connection, by its first byte."""
-        server: Any = self._runner.server
-        if first == b"\x16":
-            return None if self._tls is None else server, self._tls
-        return server, None
+        if said[:1] != b"\x16":
+            return Choice(Kind.HTTP, self._connection, PLAIN_BYTES)
+        return None if self._tls is None else Choice(Kind.HTTP, self._connection, TLS_BYTES, self._tls)
+
+    def _connection(self, ticket: Ticket) -> Connection:
+        assert self._runner.server is not None, "it listens"
+        return Connection(self._runner.server(), ticket)
 
     async def listen(self, host: str, port: int) -> None:
         """Accept from now on. Raises NetworkError."""
@@ -163,7 +170,9 @@ class Site:
 
     async def _scrape(self, request: web.Request) -> web.Response:
         accepted, names = request.headers.get("Accept", ""), request.query.getall("name[]", [])
-        body, content_type = await asyncio.to_thread(self._metrics, accepted, names)
+        async with self._scraping:  # a flood of scrapes must not take all threads
+            connection_of(request)  # it may have been evicted meanwhile
+            body, content_type = await asyncio.to_thread(self._metrics, accepted, names)
         response = web.Response(body=body, headers={"Content-Type": content_type})
         response.enable_compression()
         return response
@@ -187,7 +196,9 @@ class Site:
 
     async def _log_in(self, request: web.Request) -> web.Response:
         given = await _body(request, Credentials)
-        token = await self._visitors.log_in(_origin(request), given, request.url.host or "")
+        token = await self._visitors.log_in(
+            _origin(request), given, request.url.host or "", connection_of(request).ticket
+        )
         return _json({"token": token})
 
     async def _log_out(self, request: web.Request) -> web.Response:
@@ -217,6 +228,23 @@ class Site:
     async def _signal(self, request: web.Request) -> web.Response:
         visitor = await self._visitor(request)
         return _json(await self._views.signal(visitor, await _body(request, Signal)))
+
+
+@web.middleware
+async def _charged(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Charge the connection for its answer instead of its request."""
+    connection, size = connection_of(request), 0
+    connection.ticket.advance()
+    try:
+        with connection.ticket.delayed():
+            response = await handler(request)
+        if isinstance(response, web.Response) and isinstance(response.body, bytes):
+            size = len(response.body)
+    finally:
+        fits = connection.answer(request, size)
+    if not fits:
+        raise web.HTTPServiceUnavailable(text="too many connections wait for a login\n")
+    return response
 
 
 @web.middleware

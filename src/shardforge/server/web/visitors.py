@@ -11,6 +11,7 @@ import msgspec
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ports import Blocking
 from shardforge.server.authentication import Attempt, check_tls, log_login
+from shardforge.server.lobby import Ticket
 from shardforge.server.sessions import Sessions
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import Verifier, usable_verifier
@@ -54,12 +55,12 @@ class Visitors:
         self._blocking = blocking
         self._logins: dict[str, _Login] = {}
 
-    async def log_in(self, origin: Origin, given: Credentials, site: str) -> str:
+    async def log_in(self, origin: Origin, given: Credentials, site: str, ticket: Ticket) -> str:
         """A new token. `site`: the name by which the browser knows this node. Raises DatabaseError."""
         sessions, attempt = self._sessions, Attempt(origin, given.user, given.database)
         check_tls(sessions.config.security, origin, _TLS_HINT)
         instance = await sessions.serving()
-        role = await sessions.logins.by_password(instance, attempt, given.password, self._blocking)
+        role = await sessions.logins.by_password(instance, attempt, given.password, self._blocking, ticket)
         proved = None
         if await sessions.logins.needs_password(instance, attempt):
             proved = usable_verifier(role, sessions.clock.wall_us())

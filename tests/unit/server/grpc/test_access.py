@@ -19,7 +19,6 @@ from shardforge import __version__
 from shardforge.client import AsyncClient, connect_async
 from shardforge.errors import TransactionError
 from shardforge.node import Node
-from shardforge.server.grpc.gateway import FOLDER, SOCKET
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1 import database_pb2_grpc as pb_grpc
 from tests.asynchronous import given_by
@@ -70,28 +69,6 @@ async def test_users_prove_themselves_as_over_postgresql() -> None:
             assert (await failure(client.leave(1))).sqlstate == "42501"
             assert (await client.status())["serving_node"] == 1, "open to everyone"
             await client.metrics()
-
-
-def test_what_a_killed_node_left_is_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-    left, alive = tmp_path / f"{FOLDER}left", tmp_path / f"{FOLDER}alive"
-    for folder in (left, alive):
-        folder.mkdir()
-    with socket.socket(socket.AF_UNIX) as dead, socket.socket(socket.AF_UNIX) as living:
-        dead.bind(str(left / SOCKET))
-        living.bind(str(alive / SOCKET))
-        living.listen()
-        dead.close()
-
-        def names() -> list[Path]:
-            return sorted(tmp_path.iterdir())
-
-        async def body(node: Node, client: AsyncClient) -> None:
-            await client.execute("SELECT 1")
-            assert names() == sorted([alive, gateway_of(node)._folder or left])
-
-        check(body)
-        assert names() == [alive]
 
 
 @given_by(check)
@@ -250,4 +227,4 @@ async def test_a_client_that_leaves_at_once_starts_nothing_twice() -> None:
             assert (await client.execute("SELECT 1")).rows == [(1,)]
         gateway = gateway_of(node)
         await until(lambda: not gateway._pipes)
-    assert gateway._folder is None
+    assert not gateway._servers

@@ -394,8 +394,7 @@ async def test_a_stop_lets_calls_end_or_ends_them(node: Node) -> None:
     async with row_locked(node, client):
         task = await blocked(client)
         await until(lambda: waiting(node))
-        folder = gateway_of(node)._folder
-        assert folder is not None
+        (folder,) = gateway_of(node)._servers
         assert stat.S_IMODE(folder.stat().st_mode) == 0o700
         assert [path.name for path in folder.iterdir()] == ["s"], "nothing but the server's socket"
         await gateway_of(node).stop(0.05)

@@ -1,0 +1,183 @@
+"""A client's gRPC connection, and the memory that grpcio holds for its calls.
+
+The connection's ticket pays for that until the first call has logged in, and the node's budget afterwards. A
+connection that neither has room for is closed. Flow control keeps a message out of memory until its handler reads it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from shardforge.errors import NetworkError
+from shardforge.scheduler.waiting import Signal
+from shardforge.server.authentication import origin_of
+from shardforge.server.grpc.frames import PREFIX_BYTES, Announcement, Frames, Messages
+from shardforge.server.grpc.pipe import End, Pipe
+from shardforge.server.lobby import ALLOWANCE_BYTES, GRPC_BYTES, Ticket
+from shardforge.server.reservation import Reservation
+from shardforge.sql.session.process import Origin
+
+if TYPE_CHECKING:
+    from shardforge.server.grpc.gateway import Gateway
+
+STREAMS_MAX: Final = 100
+CALL_BYTES: Final = 48 << 10
+"""A call's objects in grpcio and here, with headers of the maximum size."""
+ANNOUNCEMENT_BYTES: Final = 128
+PREPAID_BYTES: Final = GRPC_BYTES // 2
+"""A connection's ticket includes this for calls, so that a first call always fits."""
+
+log = logging.getLogger("shardforge.grpc")
+
+
+class Stream:
+    """One call, as its frames show it."""
+
+    def __init__(self, connection: Connection, number: int) -> None:
+        self.connection = connection
+        self.number = number
+        self.tag = secrets.token_hex(8)
+        """It cannot be guessed, so a client cannot pass a call off as another one."""
+        self.size = 0
+        """The bytes that its connection is charged for it."""
+        self._announced: deque[Announcement] = deque()
+        self._messages = Messages(self._announced.append)
+        self._changed = Signal()
+        self._has_ended = False
+        self._unclaimed = 0
+        """The bytes that were received, less those of the messages that the handler has taken on."""
+        self._kept = 0
+
+    def receive(self, data: bytearray, start: int, end: int) -> None:
+        """Note a part of its messages. Raises NetworkError."""
+        self._messages.scan(data, start, end)
+        self._unclaimed += end - start
+        self._changed.send()
+        self.charge()
+
+    def end(self) -> None:
+        """No more messages come."""
+        self._has_ended = True
+        self._changed.send()
+
+    async def next_message(self) -> Announcement | None:
+        """The prefix of the next message; None: there is none."""
+        while not self._announced and not self._has_ended:
+            await self._changed.wait()
+        return self._announced.popleft() if self._announced else None
+
+    def claim(self, length: int) -> None:
+        """The handler accounts for the next message from now on."""
+        self._unclaimed -= PREFIX_BYTES + length
+        self.charge()
+
+    def keep(self, size: int) -> None:
+        """Charge for `size` bytes that the handler holds, instead of those before. Raises NetworkError."""
+        self._kept = size
+        self.charge()
+
+    def charge(self) -> None:
+        """Report its size to the connection. Raises NetworkError."""
+        size = CALL_BYTES + max(self._unclaimed, 0) + len(self._announced) * ANNOUNCEMENT_BYTES + self._kept
+        self.connection.resize(self, size)
+
+
+class Connection(End):
+    """The client's end of a pipe to grpcio."""
+
+    def __init__(self, gateway: Gateway, pipe: Pipe, ticket: Ticket, *, tls: bool) -> None:
+        super().__init__(pipe)
+        self.origin: Origin | None = None
+        self.ticket = ticket
+        self._gateway = gateway
+        self._tls = tls
+        self._frames = Frames()
+        self._streams: dict[int, Stream] = {}
+        self._has_called = False
+        self._size = 0
+        self._reservation = Reservation(gateway.sessions.budget)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Have the gateway join it to grpcio."""
+        super().connection_made(transport)
+        self.origin = origin_of(transport, tls=self._tls)
+        self._gateway.join(self)
+
+    def data_received(self, data: bytes) -> None:
+        """Pass on what there is room for."""
+        if self.pipe.closed:
+            return
+        try:
+            self._pass_on(self._frames.feed(data, self))
+            self._charge()
+        except NetworkError as error:
+            log.debug("a connection was closed: %s", error.message)
+            self.pipe.abort()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """The client has gone, and grpcio cancels its calls."""
+        super().connection_lost(exc)
+        for stream in list(self._streams.values()):
+            self.forget(stream)
+        self._reservation.release()
+
+    # ---- what the frames show --------------------------------------------------------------------
+
+    def begin(self, stream: int) -> str:
+        """A call begins. Returns its tag."""
+        unhandled = self._gateway.unhandled
+        if len(self._streams) >= 2 * STREAMS_MAX:  # grpcio has refused some by itself, so no handler ends them
+            for one in [one for one in self._streams.values() if one in unhandled][:-STREAMS_MAX]:
+                self.forget(one)
+        made = self._streams[stream] = Stream(self, stream)
+        unhandled.add(made, is_first=not self._has_called)
+        self._has_called = True
+        made.charge()
+        return made.tag
+
+    def receive(self, stream: int, data: bytearray, start: int, end: int) -> None:
+        """A part of a call's messages passes. grpcio drops what comes for a call that has ended."""
+        if stream in self._streams:
+            self._streams[stream].receive(data, start, end)
+
+    def end(self, stream: int, *, is_reset: bool) -> None:
+        """The client sends no more for a call."""
+        found = self._streams.get(stream)
+        if found is not None:
+            found.end()
+            if is_reset and found in self._gateway.unhandled:
+                self.forget(found)
+
+    # ---- memory ----------------------------------------------------------------------------------
+
+    def resize(self, stream: Stream, size: int) -> None:
+        """Charge `size` bytes for a call. Raises NetworkError 53200."""
+        if stream.number in self._streams and size != stream.size:
+            more, stream.size = size - stream.size, size
+            self._size += more
+            if more > 0:
+                self._charge()
+
+    def forget(self, stream: Stream) -> None:
+        """A call has ended."""
+        stream.end()
+        self._gateway.unhandled.discard(stream)
+        if self._streams.pop(stream.number, None) is not None:
+            self._size -= stream.size
+            self._fits()
+
+    def _charge(self) -> None:
+        if not self._fits():
+            raise NetworkError("out of memory", "53200", detail="The calls of the connection hold too much memory.")
+
+    def _fits(self) -> bool:
+        size = max(self._size + self.pipe.buffered - PREPAID_BYTES, 0)
+        if self.ticket.lobby is not None:
+            return self.ticket.hold(size)
+        budget = self._gateway.sessions.budget
+        self._reservation.hold(size if size > ALLOWANCE_BYTES and not self.pipe.closed else 0)
+        return not self._reservation.size or budget.messages <= budget.room_for_messages

@@ -1,0 +1,76 @@
+"""The private folder of grpcio's Unix socket. Every function here blocks.
+
+grpcio can only listen at an address. Other users of the machine could reach a port on loopback or an abstract socket,
+and fill its memory past the lobby. They cannot enter this folder.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import tempfile
+from pathlib import Path
+from typing import Final
+
+from shardforge import unpatched
+
+PREFIX: Final = "shardforge-grpc-"
+SOCKET: Final = "s"
+SHARED_PARENTS: Final = ("/tmp", "/dev/shm")
+"""They are tried after TMPDIR. A container with a read-only root can still write to the second."""
+CONNECT_SECONDS: Final = 5.0
+
+
+def make_folder() -> Path:
+    """A new folder in the first place that can hold a socket. Raises OSError."""
+    problems = []
+    for parent in filter(None, (os.environ.get("TMPDIR"), *SHARED_PARENTS)):
+        try:
+            return _make_in(Path(parent).absolute())
+        except OSError as error:
+            problems.append(f"{parent}: {error.strerror or error}")
+    raise OSError(f"set TMPDIR to a writable directory with a short path ({'; '.join(problems)})")
+
+
+def _make_in(parent: Path) -> Path:
+    _remove_abandoned(parent)
+    folder = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))  # mode 0700
+    try:
+        with unpatched.Socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
+            probe.bind(str(folder / "p"))  # the path of a socket has about 100 bytes at most
+        (folder / "p").unlink()
+    except OSError:
+        remove_folder(folder)
+        raise
+    return folder
+
+
+def _remove_abandoned(parent: Path) -> None:
+    """Remove what killed nodes have left."""
+    for folder in parent.glob(f"{PREFIX}*"):
+        try:
+            connect(folder).close()
+        except ConnectionRefusedError:
+            remove_folder(folder)
+        except OSError:
+            continue  # another user's, or one whose server is about to listen
+
+
+def connect(folder: Path) -> socket.socket:
+    """A connection to the server in a folder. Raises OSError."""
+    if folder.lstat().st_uid != os.geteuid():  # it was removed, and whoever took its name would get the passwords
+        raise PermissionError(f"{folder} belongs to another user")
+    sock = unpatched.Socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        sock.settimeout(CONNECT_SECONDS)
+        sock.connect(str(folder / SOCKET))
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+def remove_folder(folder: Path) -> None:
+    """Remove a folder, if it is still there."""
+    shutil.rmtree(folder, ignore_errors=True)

@@ -1,0 +1,106 @@
+"""Reads the messages of a call. A short one is read for anybody, and a long one only within the node's budget."""
+
+from __future__ import annotations
+
+import asyncio
+import zlib
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from shardforge.errors import NetworkError
+from shardforge.scheduler.budget import Budget
+from shardforge.server.grpc.connection import Stream
+from shardforge.server.reservation import COPIES, Reservation, too_long
+
+REQUEST_BYTES_MAX: Final = 16 << 20
+SHORT_BYTES: Final = 16 << 10
+"""The longest message that is read before the login."""
+_GZIP_OR_DEFLATE: Final = 32 + zlib.MAX_WBITS
+_STEP_BYTES: Final = 64 << 10
+
+Admit = Callable[[], Awaitable[None]]
+"""Raises DatabaseError unless the caller may send a long message."""
+
+
+class Reader:
+    """The messages of one call. The memory of each stays reserved until the next is read, or the call ends."""
+
+    def __init__(self, stream: Stream, budget: Budget, receive: Callable[[], Awaitable[object]]) -> None:
+        self.stream = stream
+        self._reservation = Reservation(budget)
+        self._receive = receive
+
+    async def next(self, admit: Admit) -> bytes | None:
+        """The next message, decompressed; None: there is none. Raises 53200, 54000, and what `admit` raises."""
+        announced = await self.stream.next_message()
+        if announced is None:
+            return None
+        await self._reserve(announced.length, admit)
+        self.stream.claim(announced.length)
+        data = await self._receive()
+        if not isinstance(data, bytes):
+            raise NetworkError("the request ends early", "08P01")
+        self._reservation.arrived()
+        if not announced.is_compressed:
+            return data
+        if len(data) <= SHORT_BYTES and (length := _length_of(data, SHORT_BYTES)) <= SHORT_BYTES:
+            await self._reserve(length, admit)
+            return _decompressed(data, length)
+        await admit()
+        length = await asyncio.to_thread(_length_of, data, REQUEST_BYTES_MAX)
+        await self._reserve(length, admit, kept=len(data))
+        plain = await asyncio.to_thread(_decompressed, data, length)
+        self._reservation.arrived()
+        return plain
+
+    async def only(self, admit: Admit) -> bytes:
+        """The message of a call that has one."""
+        data = await self.next(admit)
+        if data is None:
+            raise NetworkError("the call has no request", "08P01")
+        return data
+
+    async def _reserve(self, length: int, admit: Admit, kept: int = 0) -> None:
+        self._reservation.hold(kept)
+        if length <= SHORT_BYTES:
+            self.stream.keep(length * COPIES)
+            return
+        await admit()
+        if length > REQUEST_BYTES_MAX:
+            raise too_long(REQUEST_BYTES_MAX)
+        await self._reservation.expect(length)
+
+    def close(self) -> None:
+        """The call has ended."""
+        self._reservation.release()
+        self.stream.connection.forget(self.stream)
+
+
+async def admit_nobody() -> None:
+    """For calls without a login."""
+    raise too_long(SHORT_BYTES)
+
+
+async def admit_all() -> None:
+    """For a caller who has logged in."""
+
+
+def _length_of(data: bytes, maximum: int) -> int:
+    """The length of compressed data, without keeping it. It stops counting beyond `maximum`."""
+    decompressor, length = zlib.decompressobj(_GZIP_OR_DEFLATE), 0
+    try:
+        for start in range(0, len(data), _STEP_BYTES):
+            rest = data[start : start + _STEP_BYTES]
+            while not decompressor.eof and (piece := decompressor.decompress(rest, _STEP_BYTES)):
+                length, rest = length + len(piece), decompressor.unconsumed_tail
+                if length > maximum:
+                    return length
+    except zlib.error as error:
+        raise NetworkError(f"the request cannot be decompressed: {error}", "08P01") from None
+    if not decompressor.eof:
+        raise NetworkError("the request cannot be decompressed: it ends early", "08P01")
+    return length
+
+
+def _decompressed(data: bytes, length: int) -> bytes:
+    return zlib.decompress(data, _GZIP_OR_DEFLATE, length)

@@ -1,0 +1,302 @@
+"""The one budget for connections that have not logged in, at every port of a process.
+
+The listener takes a `Ticket` for each connection that it accepts. Nothing is read from a connection until the budget
+has room for its buffers: until then it waits in a queue. A ticket ends with the login, or with its socket.
+
+A full budget never shuts newcomers out. While any wait, the connections that have made no progress for longest are
+evicted. The longer the queue has waited, the less time they get, down to `PATIENCE_SECONDS_MIN` for each step of a
+login. Protocols and addresses take turns, and each protocol has a small reserve.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from itertools import chain, islice, takewhile
+from math import inf
+from typing import Final
+
+LIMIT_PART: Final = 10
+"""The budget is a tenth of the process's memory limit, up to `BYTES_MAX`."""
+BYTES_MAX: Final = 256 << 20
+CONNECTIONS_MAX: Final = 4096
+"""Beyond this, connections wait in the kernel's backlog. Those that are not served yet take about 2 kB each."""
+PLAIN_BYTES: Final = 96 << 10
+"""A connection's objects, and `ALLOWANCE_BYTES`."""
+TLS_BYTES: Final = PLAIN_BYTES + (288 << 10)
+"""The event loop allocates 256 kB for each TLS connection."""
+GRPC_BYTES: Final = 256 << 10
+"""What a gRPC connection takes besides: its other half in grpcio, and its first call."""
+ALLOWANCE_BYTES: Final = 64 << 10
+"""What a protocol may buffer without asking. Every login fits into it."""
+
+PATIENCE_SECONDS_MAX: Final = 2.0
+PATIENCE_SECONDS_MIN: Final = 0.4
+PATIENCE_TICKS: Final = 12
+"""A step of a login takes several turns of the event loop. If those are slow, the client is not to blame."""
+QUEUE_SECONDS: Final = 6.0
+"""The patience is at its minimum before a connection has waited this long."""
+STEPS_MAX: Final = 3
+"""How often progress renews a ticket, so that a busy client cannot keep its place for ever."""
+TICK_SECONDS: Final = 0.025
+EVICTIONS_MAX: Final = 8
+"""For each tick. The handshakes that follow must not block the event loop."""
+
+
+class Kind(enum.Enum):
+    """The protocol of a connection."""
+
+    POSTGRES = enum.auto()
+    GRPC = enum.auto()
+    PEER = enum.auto()
+    HTTP = enum.auto()
+
+
+class Ticket:
+    """One connection's share of the budget. Without a lobby, as after the login, it limits nothing."""
+
+    def __init__(self, lobby: Lobby | None = None, close: Callable[[], None] | None = None) -> None:
+        self.lobby = lobby
+        self.close = close
+        """Ends the connection at once. None after the release, so that no cycle keeps the connection's buffers."""
+        self.kind = Kind.POSTGRES
+        self.base = 0
+        """The bytes of the connection itself."""
+        self.size = 0
+        """The bytes that it is charged now."""
+        self.since = 0.0
+        """When it entered its present state, or last made progress."""
+        self.steps = 0
+        self.delays = 0
+        """In how many places it waits for the node."""
+        self.reprieves = 0
+        """How often it was not evicted because of those. After the first time, it is no longer throttled."""
+
+        self.is_spared = False
+        self._hashing: asyncio.Lock | None = None
+
+    def attach(self, close: Callable[[], None]) -> None:
+        """From now on, `close` ends the connection."""
+        if self.lobby is not None:
+            self.close = close
+
+    def advance(self) -> None:
+        """The client has completed a step of its login."""
+        if self.steps < STEPS_MAX:
+            self.steps += 1
+            self.renew()
+
+    def renew(self) -> None:
+        """The node has made progress for it, in a way that the client cannot repeat at will."""
+        if self.lobby is not None:
+            self.lobby.renew(self)
+
+    def hold(self, size: int) -> bool:
+        """Charge for `size` buffered bytes in all. False: there is no room, and the charge is unchanged."""
+        return self.lobby is None or self.lobby.resize(self, self.base + max(size - ALLOWANCE_BYTES, 0))
+
+    @contextmanager
+    def delayed(self) -> Iterator[None]:
+        """The client waits for the node, as for the verdict on its password."""
+        self.delays += 1
+        try:
+            yield
+        finally:
+            self.delays -= 1
+
+    @contextmanager
+    def spared(self) -> Iterator[None]:
+        """It is not evicted meanwhile. The client must be able neither to prolong this wait nor to repeat it."""
+        self.is_spared = True
+        try:
+            yield
+        finally:
+            self.is_spared = False
+            self.renew()
+
+    @asynccontextmanager
+    async def hashing(self) -> AsyncIterator[None]:
+        """A password is hashed. A connection queues for one hash at a time, and always gets the result of its first."""
+        if self.lobby is None:
+            yield
+        elif self._hashing is None:
+            self._hashing = asyncio.Lock()
+            async with self._hashing:
+                with self.spared():
+                    yield
+        else:
+            async with self._hashing:
+                yield
+
+    def release(self) -> None:
+        """The client has logged in, or has gone."""
+        if self.lobby is not None:
+            self.lobby.remove(self)
+
+
+NO_TICKET: Final = Ticket()
+"""For a connection that no listener has accepted, as in the simulator."""
+
+_Line = tuple[Kind, str]
+"""A protocol and a client's address."""
+
+
+class Lobby:
+    """The connections of one process that have not logged in."""
+
+    def __init__(self, memory_limit: int) -> None:
+        limit = min(memory_limit // LIMIT_PART, BYTES_MAX)
+        self._reserve = limit // 16
+        self._growth_end = limit - len(Kind) * self._reserve
+        self._admission_end = limit * 5 // 8
+        """The rest is for connections that are served already."""
+        self.used = 0
+        self.evicted_total = 0
+        self._used_by: Counter[Kind] = Counter()
+        self._silent: dict[Ticket, None] = {}
+        """Those that have sent nothing. All three states are ordered by `Ticket.since`."""
+        self._queued: dict[Ticket, _Line] = {}
+        self._served: dict[Ticket, None] = {}
+        self._lines: dict[_Line, dict[Ticket, Callable[[], None]]] = {}
+        """The queued tickets, with what starts each. The line whose turn it is comes first."""
+        self._tick: asyncio.TimerHandle | None = None
+        self._ticked = deque([-inf], PATIENCE_TICKS)
+        """The times of the last ticks."""
+
+    def __len__(self) -> int:
+        return len(self._silent) + len(self._queued) + len(self._served)
+
+    @property
+    def queued(self) -> int:
+        """The number of connections that wait for room."""
+        return len(self._queued)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether no further connection should be accepted."""
+        return len(self) >= CONNECTIONS_MAX
+
+    def enter(self, close: Callable[[], None]) -> Ticket:
+        """The ticket of a connection that has just been accepted."""
+        ticket = Ticket(self, close)
+        ticket.since = _now()
+        self._silent[ticket] = None
+        return ticket
+
+    def request(self, ticket: Ticket, kind: Kind, host: str, size: int, start: Callable[[], None]) -> None:
+        """Call `start` once `size` bytes are reserved for a connection that has spoken."""
+        del self._silent[ticket]
+        ticket.kind, ticket.base, ticket.since = kind, size, _now()
+        self._queued[ticket] = line = kind, host
+        self._lines.setdefault(line, {})[ticket] = start
+        if self._tick is None or self._used_by[kind] + size <= self._reserve:
+            self._admit()
+
+    def renew(self, ticket: Ticket) -> None:
+        """Start a served ticket's time again."""
+        del self._served[ticket]
+        ticket.since = _now()
+        self._served[ticket] = None
+
+    def resize(self, ticket: Ticket, size: int) -> bool:
+        """Change the charge of a served ticket, if there is room."""
+        more = size - ticket.size
+        if more > 0 and not self._fits(ticket.kind, more, self._growth_end):
+            return False
+        self._charge(ticket, size)
+        return True
+
+    def remove(self, ticket: Ticket) -> None:
+        """Forget a ticket in any state."""
+        ticket.lobby = ticket.close = None
+        ticket.reprieves = 0
+        self._silent.pop(ticket, None)
+        self._served.pop(ticket, None)
+        self._charge(ticket, 0)
+        if ticket in self._queued:
+            self._dequeue(ticket)
+        elif self._queued:  # not at once: the caller may be closing a socket
+            asyncio.get_running_loop().call_soon(self._admit)
+
+    def shed(self) -> None:
+        """Evict the connections that have stalled for the minimum patience, because there are too many."""
+        before = _now() - PATIENCE_SECONDS_MIN
+        for ticket in list(
+            islice(chain(_stalled(self._silent, before), _stalled(self._served, before)), EVICTIONS_MAX)
+        ):
+            self._evict(ticket)
+
+    def _fits(self, kind: Kind, size: int, end: int) -> bool:
+        return self.used + size <= end or self._used_by[kind] + size <= self._reserve
+
+    def _charge(self, ticket: Ticket, size: int) -> None:
+        self.used += size - ticket.size
+        self._used_by[ticket.kind] += size - ticket.size
+        ticket.size = size
+
+    def _dequeue(self, ticket: Ticket) -> Callable[[], None]:
+        line = self._queued.pop(ticket)
+        start = self._lines[line].pop(ticket)
+        if not self._lines[line]:
+            del self._lines[line]
+        return start
+
+    def _admit(self) -> None:
+        while (ticket := self._next()) is not None:
+            line = self._queued[ticket]
+            self._lines[line] = self._lines.pop(line)
+            start = self._dequeue(ticket)
+            ticket.since = _now()
+            self._served[ticket] = None
+            self._charge(ticket, ticket.base)
+            start()
+        if self._queued and self._tick is None:
+            self._tick = asyncio.get_running_loop().call_later(TICK_SECONDS, self._make_room)
+
+    def _next(self) -> Ticket | None:
+        """The ticket whose turn it is, if it fits. Only its protocol's reserve lets another one pass it."""
+        end = self._admission_end
+        for (kind, _), tickets in self._lines.items():
+            # A node gives up after two seconds and dials again, so only its newest connection is worth serving.
+            ticket = next(reversed(tickets) if kind is Kind.PEER else iter(tickets))
+            if self._fits(kind, ticket.base, end):
+                return ticket
+            end = 0
+        return None
+
+    def _make_room(self) -> None:
+        self._tick = None
+        self._admit()
+        if not self._queued:
+            return
+        now = _now()
+        self._ticked.append(now)
+        waited = now - next(iter(self._queued)).since
+        patience = max(PATIENCE_SECONDS_MAX * (1 - waited / QUEUE_SECONDS), PATIENCE_SECONDS_MIN)
+        crowded = {kind for kind, _ in self._lines}  # a flood of one protocol does not rush the clients of another
+        stalled = _stalled(self._served, min(now - patience, self._ticked[0]))
+        victims = (one for one in stalled if one.kind in crowded or one.since <= now - PATIENCE_SECONDS_MAX)
+        for ticket in list(islice(victims, min(len(self._queued), EVICTIONS_MAX))):
+            self._evict(ticket)
+
+    def _evict(self, ticket: Ticket) -> None:
+        if ticket.delays and ticket.reprieves < STEPS_MAX:
+            ticket.reprieves += 1
+            self.renew(ticket)
+            return
+        self.evicted_total += 1
+        close = ticket.close
+        self.remove(ticket)
+        if close is not None:
+            close()
+
+
+def _stalled(tickets: dict[Ticket, None], before: float) -> Iterator[Ticket]:
+    return (one for one in takewhile(lambda one: one.since <= before, tickets) if not one.is_spared)
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()

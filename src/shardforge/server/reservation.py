@@ -1,0 +1,96 @@
+"""Reserves memory for the messages of logged-in clients, before their bytes are read.
+
+Invariant: a message that is not short is read only after the budget has granted `COPIES` times its length.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from shardforge import unpatched
+from shardforge.errors import QueryError
+from shardforge.scheduler.budget import WAIT_SECONDS, Budget
+from shardforge.scheduler.heap import trim
+from shardforge.scheduler.metering import MARGIN_PART, POLL_SECONDS, measured_room
+from shardforge.server.formats import LARGE_BYTES
+
+COPIES: Final = 3
+"""A message is held as it was received, as its fields, and as their decoded values. Statements count what follows."""
+SHORT_BYTES: Final = 64 << 10
+"""A connection may buffer this much without a reservation."""
+TRIM_POLLS: Final = 10
+
+
+class Reservation:
+    """The memory of one connection's messages, or of one call's."""
+
+    def __init__(self, budget: Budget) -> None:
+        self._budget = budget
+        self.size = 0
+        self._arriving = 0
+        """The part of `size` that is for the message being received."""
+
+    def hold(self, size: int) -> bool:
+        """Count `size` bytes of messages that are here. False: no more should be read ahead.
+
+        All connections together read ahead by a sixteenth of the limit at most.
+        """
+        budget = self._budget
+        self._resize(size + self._arriving)
+        return budget.messages <= budget.limit // MARGIN_PART
+
+    def try_expect(self, length: int) -> bool:
+        """Reserve for a message of `length` bytes, if there is room now. Raises 53200 if there never will be."""
+        budget, size = self._budget, length * COPIES
+        margin = budget.limit // MARGIN_PART
+        if budget.messages + size > margin:  # so much gets through whatever the other users hold
+            needed = size if length <= LARGE_BYTES else size + margin  # a large one must not stop the moderate ones
+            if needed > budget.room_for_messages:
+                raise self._refusal(length)
+            if needed > budget.free or size > measured_room() - budget.messages:
+                return False
+        self._arriving += size
+        budget.arriving += size
+        self._resize(self.size + size)
+        return True
+
+    async def expect(self, length: int) -> None:
+        """Reserve for a message of `length` bytes, waiting for others to release memory. Raises 53200."""
+        for poll in range(int(WAIT_SECONDS / POLL_SECONDS)):
+            if self.try_expect(length):
+                return
+            if poll % TRIM_POLLS == 0 and length * COPIES <= self._budget.free:
+                await asyncio.to_thread(trim)  # only the measurement is against it, and that includes freed memory
+            await unpatched.sleep(POLL_SECONDS)
+        raise self._refusal(length)
+
+    def arrived(self) -> None:
+        """The expected message is here. Its memory stays reserved until the next `hold`."""
+        self._budget.arriving -= self._arriving
+        self._arriving = 0
+
+    def release(self) -> None:
+        """Give everything back."""
+        self.arrived()
+        self._resize(0)
+
+    def _resize(self, size: int) -> None:
+        more, self.size = size - self.size, size
+        self._budget.messages += more
+        if more < 0:
+            self._budget.given_back.send()
+
+    def _refusal(self, length: int) -> QueryError:
+        self._budget.messages_refused_total += 1
+        return QueryError(
+            "out of memory",
+            "53200",
+            detail=f"The {self._budget.limit} bytes of cluster.memory have no room for a message of {length} bytes.",
+            hint="Send smaller messages or fewer at once, or give the node more memory.",
+        )
+
+
+def too_long(maximum: int) -> QueryError:
+    """The error for a message beyond its protocol's limit."""
+    return QueryError(f"the message is longer than the maximum of {maximum} bytes", "54000")

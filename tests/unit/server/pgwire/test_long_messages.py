@@ -1,0 +1,125 @@
+"""A long message is read only within the budget. One that does not fit is discarded, and its session stays usable."""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+
+import pytest
+
+from shardforge.node import Node
+from shardforge.server import reservation
+from shardforge.server.pgwire import frontend
+from shardforge.server.pgwire.connection import QUEUE_BYTES_MAX
+from tests.asynchronous import given_by
+from tests.peers import until
+from tests.wire import FLUSH, SYNC, Wire, bind, execute, message, parse, query, with_node
+
+MB = 1 << 20
+REFUSED = "ERROR 53200 out of memory"
+LENGTH = parse("SELECT length($1::text)")
+
+
+def leave(node: Node, room: int, user: str = "program"):
+    """Give a node 32 MB, of which `user` takes all but `room`."""
+    budget = node.sessions.budget
+    budget.limit = 32 * MB
+    budget.users.update(dict.fromkeys(budget.users.keys() - {"messages"}, lambda: 0))
+    budget.users[user] = lambda: budget.limit - room
+    return budget
+
+
+async def is_usable(client: Wire) -> bool:
+    return await client.ask(query("SELECT 1")) == ["T", "D 1", "C SELECT 1", "Z I"]
+
+
+@pytest.mark.parametrize("kind", [b"Q", b"P", b"B", b"F"])
+@given_by(with_node)
+async def test_a_message_without_room_is_refused_by_its_length(node: Node, *, kind: bytes) -> None:
+    budget, whole = leave(node, 8 * MB), message(kind, bytes(3 * MB))
+    async with await Wire.connect(node) as client:
+        client.send(whole[:5])
+        assert await client.take(1) == [REFUSED]
+        client.send(whole[5:-1])
+        await client.writer.drain()
+        assert [one.reader.pending_bytes for one in node.server.connections] == [0]
+        assert await client.ask(whole[-1:], *([] if kind in b"QF" else [execute(), SYNC])) == ["Z I"]
+        assert await is_usable(client)
+        assert (budget.messages, node.metrics()["messages_refused_total"]) == (0, 1)
+
+
+@given_by(with_node)
+async def test_a_refusal_keeps_its_place_in_a_pipeline_and_fails_its_transaction(node: Node) -> None:
+    leave(node, 8 * MB)
+    async with await Wire.connect(node) as client:
+        runs = [bind(values=[b"x" * size]) + execute() for size in (200_000, MB + 1, 3 * MB, 5)]
+        answers = await client.ask(query("BEGIN")) + await client.ask(LENGTH, *runs, SYNC)
+        assert answers[3:] == ["2", "D 200000", "C SELECT 1", "2", f"D {MB + 1}", "C SELECT 1", REFUSED, "Z E"]
+        await client.ask(query("ROLLBACK"))
+        assert await is_usable(client)
+
+
+@given_by(with_node)
+async def test_a_message_beyond_the_maximum_is_refused_whatever_the_memory(node: Node) -> None:
+    async with await Wire.connect(node) as client:
+        answers = await client.ask(b"Q" + struct.pack("!I", frontend.MESSAGE_BYTES_MAX + 1))
+        assert answers == ["ERROR 54000 the message is longer than the maximum of 1073741824 bytes", "Z I"]
+
+
+@given_by(with_node)
+async def test_messages_of_many_connections_wait_for_each_other(node: Node) -> None:
+    budget, messages = leave(node, 8 * MB), LENGTH + bind(values=[b"x" * (3 * MB // 2)]) + execute() + SYNC
+    clients = [await Wire.connect(node) for _ in range(4)]
+    for client in clients:
+        client.send(messages[:1000])
+    await until(lambda: all(one.reader.long_bytes for one in node.server.connections))
+    assert 4.5 * MB < budget.messages < 4.6 * MB, "one message, with its copies"
+    for answers in await asyncio.gather(*[client.ask(messages[1000:]) for client in clients]):
+        assert f"D {3 * MB // 2}" in answers
+    assert (budget.messages, budget.arriving) == (0, 0)
+    clients[0].send(messages[:1000])
+    await until(lambda: budget.arriving)
+    for client in clients:
+        client.writer.close()
+    await until(lambda: not budget.messages and not budget.arriving)
+
+
+@given_by(with_node)
+async def test_a_message_waits_for_others_only_for_a_while(node: Node, *, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reservation, "WAIT_SECONDS", 0.1)
+    leave(node, 0, "transactions")
+    async with await Wire.connect(node) as client:
+        assert await client.ask(query("SELECT 1" + " " * MB)) == [REFUSED, "Z I"]
+        assert "D 1" in await client.ask(query("SELECT 1" + " " * 300_000)), "a moderate one always has room"
+
+
+@given_by(with_node)
+async def test_the_data_of_a_copy_needs_no_room_for_its_message(node: Node) -> None:
+    leave(node, 8 * MB)
+    async with await Wire.connect(node) as client:
+        await client.ask(query("CREATE TABLE t (body text)"))
+        rows = message(b"d", (b"x" * 49_999 + b"\n") * 60)
+        assert await client.ask(query("COPY t FROM STDIN"), rows, message(b"c")) == ["G", "C COPY 60", "Z I"]
+        assert "D 49999,49999" in await client.ask(query("SELECT min(length(body)), max(length(body)) FROM t"))
+
+
+@pytest.mark.parametrize("waiting", [FLUSH * 1_000_000, parse(" " * 50_000) * 200], ids=["empty", "short"])
+@given_by(with_node)
+async def test_connections_read_ahead_within_the_budget(node: Node, *, waiting: bytes) -> None:
+    budget = leave(node, 8 * MB)
+    clients = [await Wire.connect(node) for _ in range(3)]
+    for client in clients:
+        client.send(query("SELECT pg_sleep(600)"), waiting)
+    connections = list(node.server.connections)
+    await until(lambda: not any(one._reading for one in connections))
+    assert sum(len(body) + 64 for one in connections for _, body in one.coming) <= budget.messages < QUEUE_BYTES_MAX
+    for connection, client in zip(connections, clients, strict=True):
+        connection.abort()
+        client.writer.transport.abort()
+    await until(lambda: not budget.messages)
+
+
+@given_by(with_node)
+async def test_more_messages_than_are_cut_at_a_time_are_all_answered(node: Node) -> None:
+    async with await Wire.connect(node) as client:
+        assert "D 1" in await client.ask(FLUSH * (3 * frontend.CUT_MAX), query("SELECT 1"))
