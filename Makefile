@@ -65,6 +65,7 @@ $(FAST)/.ready: $(PLAIN)/.runs
 	@$(BIN)/python -m scripts.compiled_environment
 
 wheel: $(PLAIN)/.runs  ## a wheel in dist/: compiled for this platform and Python if there is a C compiler, else plain
+	$(BIN)/python -m build_backend
 	$(BIN)/hatchling build --target wheel
 
 test: ## the quick suite: everything that must hold before a commit lands

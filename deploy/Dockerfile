@@ -7,7 +7,7 @@ WORKDIR /source
 COPY requirements-run.lock ./
 RUN python3 -m venv /opt/shardforge \
     && /opt/shardforge/bin/pip install --no-cache-dir --require-hashes -r requirements-run.lock
-COPY pyproject.toml hatch_build.py README.md LICENSE ./
+COPY pyproject.toml build_backend.py hatch_build.py README.md LICENSE NOTICE ./
 COPY src src
 # With this variable, a build that cannot compile fails instead of being plain.
 RUN HATCH_BUILD_HOOK_ENABLE_CUSTOM=true /opt/shardforge/bin/pip install --no-cache-dir --no-deps --no-build-isolation .

@@ -85,6 +85,7 @@ def build() -> None:
         SCRATCH.mkdir()
         try:
             (began := SCRATCH / "began").touch()
+            steps.run(PLAIN / "bin" / "python", "-m", "build_backend")
             steps.run(PLAIN / "bin" / "hatchling", "build", "--target", "wheel", "--directory", SCRATCH)
             _install(next(SCRATCH.glob("*.whl")), steps)
             shutil.move(began, READY)

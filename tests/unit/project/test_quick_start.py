@@ -24,6 +24,7 @@ PROGRAMS = {
         kill $!
         echo "$content" > "$5/shardforge.whl"
     """,
+    "python": "",
     "uv": """
         printf '#!/bin/sh\\necho "installed $1"' > .venv-compiled/bin/shardforge
         chmod +x .venv-compiled/bin/shardforge

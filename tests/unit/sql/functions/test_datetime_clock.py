@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import tomllib
-
 import pytest
 
 from shardforge.errors import QueryError
@@ -14,7 +12,6 @@ from shardforge.sql.types import registry as types
 from shardforge.sql.types.datetime.timezone import timezone_setting
 from tests.golden.calls import Settings, call, context
 from tests.inprocess import run
-from tests.paths import ROOT
 from tests.refusals import fails_with
 
 NOON = 760_017_600_000_000  # 2024-01-31 12:00 UTC
@@ -88,13 +85,6 @@ def test_series_cross_daylight_saving_by_the_calendar() -> None:
         "2024-03-10 12:00:00-04",
         "2024-03-11 12:00:00-04",
     ]
-
-
-def test_a_release_names_one_version_of_the_time_zones() -> None:
-    wanted = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["dependencies"]
-    [zones] = [requirement for requirement in wanted if requirement.startswith("tzdata")]
-    assert zones.startswith("tzdata==")
-    assert f"\n{zones} " in (ROOT / "requirements.lock").read_text("utf-8")
 
 
 async def test_a_default_keeps_a_precision_of_zero(session: Session) -> None:

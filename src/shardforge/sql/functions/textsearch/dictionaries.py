@@ -10,15 +10,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from functools import cache, lru_cache
-from importlib import import_module
+from functools import lru_cache
 from typing import Final, NamedTuple, TypeAlias
 
 from shardforge.encoding.letters import folded
 from shardforge.errors import QueryError, unsupported
-from shardforge.scheduler.yielding import on_thread
 from shardforge.sql.functions.contrib.fuzzystrmatch import unaccent
 from shardforge.sql.functions.textsearch.ispell import Reading, Spelling
+from shardforge.sql.functions.textsearch.stemmers import stemmer
 from shardforge.sql.pgdata import stop_words
 
 Options: TypeAlias = tuple[tuple[str, str], ...]
@@ -126,23 +125,12 @@ def _simple(options: Options, files: Files) -> Dictionary:
     return find
 
 
-@cache
-def _stemmer(language: str) -> Callable[[str], str]:
-    try:
-        # It brings all its languages: to load them takes a quarter of a second on a slow machine.
-        stem: Callable[[str], str] = on_thread(import_module, "snowballstemmer").stemmer(language).stemWord
-    except KeyError:
-        message = f'no Snowball stemmer available for language "{language}" and encoding "UTF8"'
-        raise QueryError(message, "42704") from None
-    return stem
-
-
 def _snowball(options: Options, files: Files) -> Dictionary:
     given = _read(options, {"stopwords": "StopWords", "language": "Language"}, "Snowball")
     stop = _stop_words(given["stopwords"], files) if "stopwords" in given else frozenset()
     if "language" not in given:
         raise QueryError("missing Language parameter", "22023")
-    stem = _stemmer(given["language"].lower())
+    stem = stemmer(given["language"].lower())
 
     def find(word: str) -> Found:
         lower = folded(word)

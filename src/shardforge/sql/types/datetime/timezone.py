@@ -1,6 +1,6 @@
 """Time zones: names, POSIX specifications, abbreviations, and the offset of a moment in any of them.
 
-Offsets are seconds EAST of UTC. Rules come from the pinned `tzdata` package rather than the host's files, so
+Offsets are seconds EAST of UTC. Rules come from the bundled `tzdata` package rather than the host's files, so
 that every node of a cluster answers alike. Before the first and after the last known transition of years that
 `datetime` cannot express, a zone repeats as PostgreSQL's does: local mean time, and the 400-year cycle.
 Source: PostgreSQL 15 appendix B.4 and B.5; RFC 8536 (TZif).
@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import datetime
 import functools
-import importlib.resources
 import io
 import re
 import struct
@@ -18,6 +17,7 @@ import zoneinfo
 from collections.abc import Iterator
 from typing import NamedTuple, Protocol
 
+from shardforge.bundled import package_folder
 from shardforge.encoding.letters import ascii_lower
 from shardforge.errors import QueryError
 from shardforge.sql.types.datetime.calendar import USECS_PER_DAY, days_of
@@ -122,12 +122,12 @@ def _datetime(micros: int, epoch: datetime.datetime = _EPOCH) -> datetime.dateti
 @functools.lru_cache(maxsize=1)
 def zone_names() -> dict[str, str]:
     """Every name of the database: lower case -> as spelt."""
-    text = importlib.resources.files("tzdata").joinpath("zones").read_text("ascii")
+    text = package_folder("tzdata").joinpath("zones").read_text("ascii")
     return {name.lower(): name for name in text.split()}
 
 
 def _zone_file(name: str) -> bytes:
-    return importlib.resources.files("tzdata").joinpath("zoneinfo", *name.split("/")).read_bytes()
+    return package_folder("tzdata").joinpath("zoneinfo", *name.split("/")).read_bytes()
 
 
 @functools.lru_cache(maxsize=1024)
