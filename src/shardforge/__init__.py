@@ -16,12 +16,16 @@ __version__ = "0.7.0"
 def connect(
     place: str | Path = "",
     *,
-    user: str = "shardforge",
+    user: str = "",
     password: str | None = None,
     database: str = "",
     tls: bool | str | Path = False,
 ) -> Client:
-    """A client of the node at "host:port", or of one that runs in this process, over a directory or in memory.
+    """A client of a server, or of a node that runs in this process.
+
+    A server is "host:port", a `postgresql://` URL or a libpq connection string. A path such as "./data" runs a node
+    over that directory, and ":memory:" or nothing runs one in memory. What could be a host or a path is refused with
+    22023. The other arguments are those of `shardforge.client.connect`.
 
     with shardforge.connect("127.0.0.1:5432") as database:
         frame = database.query("SELECT region, sum(amount) FROM sale GROUP BY region").df()

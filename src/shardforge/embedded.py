@@ -4,41 +4,63 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
+import re
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
+from typing import Final
 
 import uvloop
 
+from shardforge import unpatched
 from shardforge.client import Client, connect
+from shardforge.client.addresses import DEFAULT_USER, is_connection_string
 from shardforge.client.calls import Target
-from shardforge.config import Config
+from shardforge.config import Config, values
+from shardforge.errors import QueryError
 from shardforge.node import Node
+
+MEMORY: Final = ":memory:"
+_ADDRESSES: Final = re.compile(r"[^/]*:[0-9]+")
+_FOLDER_NAME: Final = re.compile(r"(?!localhost$)\w[\w -]*", re.IGNORECASE)
 
 logging.getLogger("shardforge").addHandler(logging.NullHandler())  # what a node logs is for who asks for it
 
 
 def open_database(
-    place: str | Path = "",
-    *,
-    user: str = "shardforge",
-    password: str | None = None,
-    database: str = "",
-    tls: bool | str | Path = False,
+    place: str | Path, *, user: str, password: str | None, database: str, tls: bool | str | Path
 ) -> Client:
     """The implementation of `shardforge.connect`."""
-    if isinstance(place, str) and place.rpartition(":")[2].isdecimal():
+    if isinstance(place, str) and (is_connection_string(place) or _ADDRESSES.fullmatch(place)):
         return connect(place, user=user, password=password, database=database, tls=tls)
-    return EmbeddedClient(Path(place) if place else None, user, database)
+    return EmbeddedClient(_directory(place) if place and place != MEMORY else None, user or DEFAULT_USER, database)
+
+
+def _directory(place: str | Path) -> Path:
+    """The data directory that `place` names beyond doubt. Writes that were meant for a server must not end in one."""
+    text = os.fspath(place)
+    first, slash, _ = text.partition("/")
+    if not isinstance(place, str):
+        is_clear = not values.is_address(text)
+    elif not first or first.startswith("."):
+        is_clear = True
+    else:
+        is_clear = _FOLDER_NAME.fullmatch(first) is not None and (bool(slash) or Path(text).is_dir())
+    if not is_clear:
+        hint = 'Write a server as "host:5432" or "postgresql://...", and a directory as "./name" or "/path".'
+        raise QueryError("neither clearly a server nor a directory", "22023", hint=hint)  # it may hold a password
+    return Path(text)
 
 
 class EmbeddedClient(Client):
     """A client of a node that runs on a thread of this process, until `close`. `directory` None: in memory."""
 
     def __init__(self, directory: Path | None, user: str, database: str, extensions: Path | None = None) -> None:
+        unpatched.require_threads()
         config = Config()
         cluster = replace(config.cluster, bind_address="127.0.0.1:0", data_directory=str(directory or ""))
         storage = config.storage if directory else replace(config.storage, engine="memory")

@@ -7,16 +7,20 @@ clocks, and time-machine replaces the wall clock inside the interpreter.
 
 from __future__ import annotations
 
+import _queue
+import _thread
 import ctypes
+import queue
 from asyncio import sleep  # noqa: TID251
 from collections.abc import Callable
 from functools import partial
 from socket import socket as Socket  # noqa: N812  # it is a class
 from time import CLOCK_MONOTONIC, CLOCK_REALTIME, CLOCK_THREAD_CPUTIME_ID, clock_gettime
+from types import BuiltinFunctionType
 from typing import Final
 from uuid import uuid4
 
-__all__ = ["Socket", "accept", "perf_counter", "sleep", "thread_time", "uuid4", "wall_ns"]
+__all__ = ["Socket", "accept", "perf_counter", "require_threads", "sleep", "thread_time", "uuid4", "wall_ns"]
 
 perf_counter: Final[Callable[[], float]] = partial(clock_gettime, CLOCK_MONOTONIC)
 thread_time: Final[Callable[[], float]] = partial(clock_gettime, CLOCK_THREAD_CPUTIME_ID)
@@ -30,6 +34,15 @@ def wall_ns() -> int:
     now = _Timespec()
     _libc_clock(CLOCK_REALTIME, now)
     return int(now[0] * 1_000_000_000 + now[1])
+
+
+def require_threads() -> None:
+    """Raise RuntimeError if threads or their queues have been replaced by greenlets, among which a node would hang."""
+    if not isinstance(_thread.get_ident, BuiltinFunctionType) or queue.SimpleQueue is not _queue.SimpleQueue:
+        raise RuntimeError(
+            "a node inside this process needs real threads, which gevent or eventlet has replaced. In tests, call"
+            " gevent.monkey.patch_all(thread=False, queue=False), or connect to a node of `shardforge start`."
+        )
 
 
 def accept(listening: Socket) -> Socket:

@@ -20,6 +20,7 @@ from obstore.store import LocalStore, from_url
 
 from shardforge.backup import folder
 from shardforge.backup.threads import on_place_thread
+from shardforge.config.values import is_address
 from shardforge.errors import QueryError, StorageError
 
 SCHEMES: Final = {"s3": "AWS", "s3a": "AWS", "gs": "GOOGLE"} | dict.fromkeys(("az", "azure", "abfs", "abfss"), "AZURE")
@@ -109,7 +110,7 @@ class StoredPlace:
                 if SCHEMES[destination.partition("://")[0]] == "AWS" and "AWS_CHECKSUM_ALGORITHM" not in os.environ:
                     self._with_checksums = True, False
                 self._store = self._client(is_large=False, with_checksums=self._with_checksums[0])
-            elif "://" in destination and not destination.startswith("file://"):
+            elif not destination.startswith("file://") and ("://" in destination or is_address(destination)):
                 hint = f"A folder, or {', '.join(f'{scheme}://' for scheme in SCHEMES)}"
                 raise QueryError(f'"{destination}" is no place for backups', "22023", hint=hint)
             else:

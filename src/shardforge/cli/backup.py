@@ -22,7 +22,7 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeR
 from rich.table import Table
 
 from shardforge.cli.output import fail
-from shardforge.cli.remote import Remote, with_remote, with_tls
+from shardforge.cli.remote import Remote, local_path, with_remote, with_tls
 from shardforge.config import values
 from shardforge.errors import DatabaseError, QueryError
 
@@ -214,7 +214,7 @@ class _Printer:
 
 
 @app.command()
-def key(file: Annotated[Path, typer.Argument(help="The file to make.")]) -> None:
+def key(file: Annotated[Path, typer.Argument(help="The file to make.", callback=local_path)]) -> None:
     """Make a key file for encrypted backups. Without it they cannot be read: keep a copy on another machine."""
     try:
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

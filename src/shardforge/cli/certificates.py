@@ -17,11 +17,12 @@ from typing import Annotated
 import typer
 
 from shardforge.cli.output import fail
+from shardforge.cli.remote import local_path
 from shardforge.errors import DatabaseError, QueryError
 
 app = typer.Typer(help="Make an authority, and the certificates of nodes and clients.", no_args_is_help=True)
 
-Folder = Annotated[Path, typer.Option("--dir", help="The folder of the authority.")]
+Folder = Annotated[Path, typer.Option("--dir", help="The folder of the authority.", callback=local_path)]
 Days = Annotated[int, typer.Option(min=1, max=36_500, help="How long it is valid.")]
 
 DEFAULT_FOLDER = Path("certs")

@@ -13,6 +13,7 @@ import typer
 
 from shardforge.cli.output import fail
 from shardforge.cli.processes import NodeProcess, ProcessCluster
+from shardforge.cli.remote import local_path
 from shardforge.errors import DatabaseError, StorageError
 
 SAMPLE = """
@@ -36,7 +37,7 @@ def demo(
     nodes: Annotated[int, typer.Option(min=1, max=9, help="How many nodes.")] = 3,
     data_dir: Annotated[
         Path | None,
-        typer.Option(help="An empty folder for the nodes' data; a temporary one by default."),
+        typer.Option(help="An empty folder for the nodes' data; a temporary one by default.", callback=local_path),
     ] = None,
 ) -> None:
     """Run a local cluster with sample data until Ctrl-C."""

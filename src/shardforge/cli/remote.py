@@ -18,7 +18,7 @@ import typer
 
 from shardforge.cli.output import fail
 from shardforge.config import Config, ConfigError, SecurityConfig, join_address, load, split_address
-from shardforge.config.values import addresses, is_wildcard
+from shardforge.config.values import addresses, is_address, is_wildcard
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 
@@ -62,7 +62,8 @@ class Remote:
         return Target(self.host or DEFAULT_HOST, user, password, "", self.tls, self.certificate)
 
     def dsn(self, given: str | None = None) -> str:
-        """For a driver of PostgreSQL. The options win over a connection string that is `given`."""
+        """For a driver of PostgreSQL. The options win over a connection string that is `given`. Raises ConfigError."""
+        from psycopg import ProgrammingError
         from psycopg.conninfo import make_conninfo
 
         options: dict[str, Any] = {} if given else {"user": DEFAULT_USER, "dbname": DEFAULT_USER}
@@ -75,7 +76,11 @@ class Remote:
             options |= {"sslmode": "verify-full", "sslrootcert": "system" if self.tls is True else str(self.tls)}
         if self.certificate is not None:
             options |= {"sslcert": str(self.certificate[0]), "sslkey": str(self.certificate[1])}
-        return make_conninfo(given or "", **options)
+        try:
+            return make_conninfo(given or "", **options)
+        except ProgrammingError:  # its message may repeat a password
+            hint = 'Write "postgresql://user@host:5432/database" or "host=... dbname=...", or give --host HOST:PORT.'
+            raise ConfigError("invalid connection string", hint=hint) from None
 
     def ask(self, method: str, body: bytes = b"", seconds: float = ASK_SECONDS) -> bytes:
         """The answer to a request about the cluster. Raises DatabaseError.
@@ -206,6 +211,13 @@ def with_remote(command: Callable[..., T]) -> Callable[..., T]:
 def config_before_command(config: Annotated[Path | None, typer.Option(hidden=True)] = None) -> None:
     """Of a group of commands: `--config` may also stand before the command."""
     _group_config.set(config)
+
+
+def local_path(path: Path | None) -> Path | None:
+    """Check an argument that names a file or folder to make, so that none is named after an address."""
+    if path is not None and is_address(str(path)):
+        raise typer.BadParameter("expected a path on this machine, not an address")
+    return path
 
 
 def with_tls(remote: Remote, tls: Path | bool | None) -> Remote:

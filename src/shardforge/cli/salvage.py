@@ -15,7 +15,7 @@ from rich.console import Console
 from rich.progress import track
 
 from shardforge.cli.output import fail
-from shardforge.cli.remote import Remote, with_remote
+from shardforge.cli.remote import Remote, local_path, with_remote
 from shardforge.errors import StorageError
 
 MISSING = "missing.txt"
@@ -32,7 +32,7 @@ Connection = psycopg.Connection[tuple[str, ...]]
 @with_remote
 def salvage(
     remote: Remote,
-    out: Annotated[Path, typer.Argument(help="A new folder for the files.")],
+    out: Annotated[Path, typer.Argument(help="A new folder for the files.", callback=local_path)],
     dsn: Annotated[str, typer.Option(help="A PostgreSQL connection string.")] = "",
 ) -> None:
     """Write out all rows that a node with damaged files can still read, and say which ones are missing.
@@ -40,9 +40,10 @@ def salvage(
     Exit code 1 when some are.
     """
     console = Console(stderr=True)
+    server = remote.dsn(dsn)
     try:
         out.mkdir(parents=True)
-        missing = list(_missing(remote.dsn(dsn), out, quiet=not console.is_terminal))
+        missing = list(_missing(server, out, quiet=not console.is_terminal))
         (out / MISSING).write_text("".join(f"{line}\n" for line in missing), encoding="utf-8")
     except FileExistsError:
         fail(StorageError(f'"{out}" exists already', "58P02"))

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 import grpc
 
 from shardforge.client import calls
+from shardforge.client.addresses import target_of
 from shardforge.client.calls import Column, Result, Statement, Target, TransactionResult
 from shardforge.client.frames import Query, load
 from shardforge.v1 import database_pb2 as pb
@@ -49,29 +50,30 @@ __all__ = [
 def connect(
     address: str,
     *,
-    user: str = "shardforge",
+    user: str = "",
     password: str | None = None,
     database: str = "",
     tls: bool | str | Path = False,
 ) -> Client:
     """A client of the node at "host:port"; of several addresses, separated by commas, the first that answers.
 
-    The connection is made by the first call. `tls`: True, or the file of the authorities to trust. `database`: by
-    default the one that has the user's name.
+    `address` may also be a `postgresql://` URL or a libpq connection string, which the other arguments override.
+    The connection is made by the first call. `user`: by default shardforge. `tls`: True, or the file of the authorities
+    to trust. `database`: by default the one that has the user's name. Raises DatabaseError.
     """
-    return Client(Target(address, user, password, database, tls))
+    return Client(target_of(address, user, password, database, tls))
 
 
 def connect_async(
     address: str,
     *,
-    user: str = "shardforge",
+    user: str = "",
     password: str | None = None,
     database: str = "",
     tls: bool | str | Path = False,
 ) -> AsyncClient:
     """As `connect`, for asyncio; to be called in a running event loop."""
-    return AsyncClient(Target(address, user, password, database, tls))
+    return AsyncClient(target_of(address, user, password, database, tls))
 
 
 class Client:

@@ -51,7 +51,7 @@ class ClusterConfig:
         'tags like "zone=a,host=h1", each key once, or ""',
         "The node's place, the widest first, such as zone=a,host=h1. Replicas are kept in different places.",
     )
-    data_directory: str = key("./data", values.text, "a folder", "Everything this node keeps.")
+    data_directory: str = key("./data", values.folder, "a folder", "Everything this node keeps.")
     processes: int = key(
         1,
         lambda v: 0 if v == "auto" else values.integer(0, PROCESSES_MAX)(v),

@@ -17,6 +17,12 @@ _STORE = (
     r"(s3a?|gs|az|azure|abfss?)://[A-Za-z0-9._-]+"
     r"|(az|abfss?)://[a-z0-9-]+@[a-z0-9]+\.(dfs|blob)\.[a-z.]+"  # a container of an account
 )
+_NO_PATH = re.compile(
+    r"[^/]+:/"  # a URL, of whose two slashes a Path keeps one
+    r"|(s3a?|gs|az|file|postgres|postgresql):|:memory:$"
+    r"|[^/]*:[0-9]{4,5}(/|$)|[^/]*@[^/]*:|[^/]*:[^/]*@"
+    r"|\s*(host|hostaddr|port|dbname|user|password|service|sslmode)\s*="
+)
 
 
 def text(value: Any) -> str:
@@ -145,6 +151,18 @@ def duration(longest: str) -> Callable[[Any], str]:
         return text(value).strip()
 
     return check
+
+
+def is_address(value: str) -> bool:
+    """Whether what should be a path is rather a URL, a connection string, or a host with a port or a user."""
+    return _NO_PATH.match(value) is not None
+
+
+def folder(value: Any) -> str:
+    """The path of a folder, which may be made."""
+    if is_address(text(value)):
+        raise ValueError
+    return text(value)
 
 
 def absolute_path(value: Any) -> str:

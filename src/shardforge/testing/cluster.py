@@ -39,6 +39,7 @@ class Cluster:
     """Nodes by id, counted from 1. Made by `cluster`."""
 
     def __init__(self, nodes: int, config: Config) -> None:
+        unpatched.require_threads()
         self._config = config
         self._cuts = Cuts()
         self._ports = dict(zip(range(1, nodes + 1), _free_ports(nodes), strict=True))

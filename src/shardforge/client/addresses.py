@@ -1,0 +1,110 @@
+"""The server that an address, a URL or a libpq connection string names.
+
+Invariant: no error repeats the text, which may hold a password.
+Source: PostgreSQL 15, section 34.1 (connection strings and their keywords).
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Final
+
+from shardforge.client.calls import Target
+from shardforge.config import join_address, values
+from shardforge.errors import QueryError, unsupported
+
+DEFAULT_USER: Final = "shardforge"
+_URL: Final = re.compile(r"\s*postgres(?:ql)?(?:\+\w+)?://", re.IGNORECASE)
+"""SQLAlchemy's URLs name a driver after the plus sign."""
+_KEYWORD: Final = re.compile(r"\s*\w+\s*=")
+_FORMS: Final = 'Write "host:5432", "postgresql://user@host:5432/database" or "host=... port=... dbname=...".'
+_APPLIED: Final = frozenset("host hostaddr port user password dbname sslmode sslrootcert sslcert sslkey".split())
+_IGNORED: Final = frozenset(
+    "application_name fallback_application_name client_encoding connect_timeout keepalives keepalives_count"
+    " keepalives_idle keepalives_interval load_balance_hosts target_session_attrs tcp_user_timeout".split()
+)
+"""They change neither the data that a call reaches nor its protection. Any node takes reads and writes."""
+
+
+def is_connection_string(text: str) -> bool:
+    """Whether a text has the form of PostgreSQL's URLs, or of libpq's keywords and values."""
+    return bool(_URL.match(text) or _KEYWORD.match(text))
+
+
+def target_of(address: str, user: str, password: str | None, database: str, tls: bool | str | Path) -> Target:
+    """The target of `connect`, whose other arguments override a connection string. Raises QueryError 22023, 0A000."""
+    if not is_connection_string(address):
+        return Target(_checked(address), user or DEFAULT_USER, password, database, tls)
+    options = _options(address)
+    tls = tls or _tls(options)
+    return Target(
+        _checked(_addresses(options)),
+        user or options.get("user", DEFAULT_USER),
+        options.get("password") if password is None else password,
+        database or options.get("dbname", ""),
+        tls,
+        _certificate(options, tls),
+    )
+
+
+def _invalid(message: str) -> QueryError:
+    return QueryError(message, "22023", hint=_FORMS)
+
+
+def _checked(addresses: str) -> str:
+    try:
+        if found := values.addresses(addresses):
+            return found
+    except ValueError:
+        pass
+    raise _invalid("invalid address of a server")
+
+
+def _options(text: str) -> dict[str, str]:
+    from psycopg import ProgrammingError  # a plain address does not load the driver
+    from psycopg.conninfo import conninfo_to_dict
+
+    url = _URL.match(text)
+    try:
+        parsed = conninfo_to_dict(f"postgresql://{text[url.end() :].rstrip()}" if url else text)
+    except (ProgrammingError, UnicodeError):
+        raise _invalid("invalid connection string") from None
+    options = {name: str(value) for name, value in parsed.items() if value}
+    if others := sorted(options.keys() - _APPLIED - _IGNORED):
+        raise unsupported(f'connection option "{others[0]}" over gRPC')
+    return options
+
+
+def _addresses(options: dict[str, str]) -> str:
+    if "host" in options and "hostaddr" in options:
+        raise unsupported('connection option "hostaddr" together with "host" over gRPC')
+    hosts = options.get("host", options.get("hostaddr", "")).split(",")
+    if not all(hosts) or any(host.startswith(("/", "@")) for host in hosts):
+        raise _invalid("the connection string must name a host that is reached by TCP")
+    ports = options.get("port", "").split(",")
+    if len(ports) not in (1, len(hosts)) or not all(re.fullmatch(r"[0-9]{0,5}", port) for port in ports):
+        raise _invalid("the connection string must have one port number, or one for each host")
+    ports *= len(hosts) // len(ports)
+    return ",".join(
+        join_address(host, int(port or values.DEFAULT_PORT)) for host, port in zip(hosts, ports, strict=True)
+    )
+
+
+def _tls(options: dict[str, str]) -> bool | str:
+    """gRPC cannot negotiate TLS, and always verifies the certificate and its name."""
+    authorities = options.get("sslrootcert", "system")
+    match options.get("sslmode", "prefer"):
+        case "disable":
+            return False
+        case "allow" | "prefer" if not options.keys() & {"sslrootcert", "sslcert"}:
+            return False
+        case "allow" | "prefer" | "require" | "verify-ca" | "verify-full":
+            return True if authorities == "system" else authorities
+    raise _invalid("invalid sslmode value")
+
+
+def _certificate(options: dict[str, str], tls: bool | str | Path) -> tuple[Path, Path] | None:
+    if ("sslcert" in options) != ("sslkey" in options):
+        raise _invalid("the connection string must have both sslcert and sslkey, or neither")
+    return (Path(options["sslcert"]), Path(options["sslkey"])) if tls and "sslcert" in options else None
