@@ -173,7 +173,7 @@ class CompiledBuildHook(BuildHookInterface[Any]):
 
     def dependencies(self) -> list[str]:
         """What a build in an environment of its own needs besides Hatch; nothing where nothing can be compiled."""
-        return [] if why_no_compiler() else [MYPYC, "setuptools>=68", "msgspec>=0.19"]
+        return [] if why_no_compiler() else [MYPYC, "setuptools>=68", "msgspec>=0.20"]
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Compile, and tell Hatch what to pack. An editable build runs from the source."""
