@@ -23,9 +23,7 @@ def connect(
 ) -> Client:
     """A client of a server, or of a node that runs in this process.
 
-    A server is "host:port", a `postgresql://` URL or a libpq connection string. A path such as "./data" runs a node
-    over that directory, and ":memory:" or nothing runs one in memory. What could be a host or a path is refused with
-    22023. The other arguments are those of `shardforge.client.connect`.
+    `place` is "host:port", a `postgresql://` URL, a libpq string, a path such as "./data", or ":memory:" (the default).
 
     with shardforge.connect("127.0.0.1:5432") as database:
         frame = database.query("SELECT region, sum(amount) FROM sale GROUP BY region").df()
