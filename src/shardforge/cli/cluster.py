@@ -137,7 +137,7 @@ def verify(
             typer.echo(f"shard {shard['id']}, node {replica['node']}: {replica['error']}", err=True)
         for at, key in cut.items():
             typer.echo(f"broken: the shard boundary {at} continues the key {key}, whose row can be lost")
-            typer.echo("  Save that row first, then merge the two shards, and write the row again.")
+            typer.echo("  Upgrade all nodes, stop the table's writers, and merge the two shards.")
     states = set()
     if constraints:
         document["constraints"] = check_constraints(remote, quiet=json_)

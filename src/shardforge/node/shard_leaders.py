@@ -22,7 +22,7 @@ from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.pauses import loads_paused
 from shardforge.shard.leader.work_sample import Piece, WorkSample
-from shardforge.shard.replica.merge_copy import MergeCopy, Page
+from shardforge.shard.replica.merge_copy import MergeCopy, Page, sparing_cut_key
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.services import ShardServices
 from shardforge.shard.state.command import Absorb, BeginMerge, Merge, Outcome, Seal, Split
@@ -245,6 +245,8 @@ class ShardLeaders:
     async def _order(self, asked: tuple[ShardId, BeginMerge | Split | Seal | Absorb | Merge]) -> ShardDescriptor:
         """Apply a command, also in a sealed shard; what the shard is then."""
         shard, command = asked
+        if isinstance(command, Absorb) and command.first:
+            command = await sparing_cut_key(command, self._led(shard).machine.engine, self._blocking)
         replica = self._led(shard)
         if isinstance(command, BeginMerge | Absorb):
             done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()

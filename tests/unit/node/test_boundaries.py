@@ -125,3 +125,17 @@ async def test_the_boundaries_of_release_0_6_are_found_and_a_merge_brings_the_ro
         assert not await cut_keys()
         assert await run(session, "SELECT count(*), sum(balance) FROM account") == [(100, 10_000)]
         assert await run(session, "SELECT balance FROM account WHERE id = 50") == [(100,)]
+
+
+@pytest.mark.parametrize("options", ["sharding = 'range'", "shard_key = 'id'"])
+async def test_a_merge_keeps_what_was_written_to_a_cut_key_after_the_split(node, session, options: str) -> None:
+    await run(session, f"CREATE TABLE t (id int PRIMARY KEY, n int) WITH ({options})")
+    await run(session, "INSERT INTO t SELECT generate_series(1, 3), 0")
+    await until(lambda: node.controller)
+    at = key_of(session, "t", 2) + b"\x00"
+    left = node.store.coordinator.router.shard_of(at).descriptor.id
+    await node.controller.splitting.split(left, at)  # as release 0.6.0 did, without the check
+    await run_each(session, "INSERT INTO t VALUES (2, 10)", *["UPDATE t SET n = n + 1 WHERE id = 2"] * 3)
+    await node.operations.merge(left)
+    assert await run(session, "SELECT * FROM t ORDER BY id") == [(1, 0), (2, 13), (3, 0)]
+    assert await run(session, "SELECT n FROM t WHERE id = 2") == [(13,)]

@@ -23,7 +23,7 @@ from shardforge.shard.state.command import Absorb
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.storage import mvcc
 from shardforge.storage.batches import Versions
-from shardforge.storage.engine import Engine, Pair, Snapshot
+from shardforge.storage.engine import Engine, Outline, Pair, Snapshot
 from shardforge.storage.files import off_loop
 
 PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 1 << 20, small=500)
@@ -139,6 +139,29 @@ class MergeCopy:
         self._late_pages += not read.unread
         part = Absorb(self.attempt, self._shard.span, False, read.pairs, number, read.removed, cleared)
         return Page(part, self._since, is_all and read.changed == len(changed) and not read.unread)
+
+
+async def sparing_cut_key(clearing: Absorb, engine: Engine, blocking: Blocking) -> Absorb:
+    """The command that clears the neighbour's span in the left shard's `engine`, but for versions of its own.
+
+    Releases up to 0.6.0 accepted a boundary that continues a key. The left shard has then stored that key's later
+    versions inside the neighbour's span. A replica that was made from a snapshot may lack them, so the command also
+    carries a page of the newest ones.
+    """
+    at = clearing.span.start
+    start, end = mvcc.versions_of(at, clearing.span.end)
+    found = Outline(engine).first(start, end)
+    if found is None or (key := mvcc.key_of(found[0])) == at or not at.startswith(key):
+        return clearing
+    behind, state = mvcc.versions_of(at, key + mvcc.AFTER_OLDEST)[1], engine.snapshot()
+    try:
+        read = await off_loop(blocking, partial(_read, engine, state, [], [(start, behind)]), "read a shard")
+    finally:
+        state.close()
+    cleared = [(behind if low == start else low, high) for low, high in mvcc.everything_of(*clearing.span.bounds)]
+    pairs = [pair for pair in read.pairs if len(pair[1]) <= VALUE_BYTES_MAX]
+    spans = [(low, high) for low, high in cleared if low < high]
+    return Absorb(clearing.merge_attempt, clearing.span, False, pairs, cleared=spans)
 
 
 def _read(engine: Engine, state: Snapshot, changed: list[bytes], unread: list[Bounds]) -> _Read:
