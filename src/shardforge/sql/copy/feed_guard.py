@@ -37,6 +37,9 @@ def followed_table(session: SessionState, relation: Node) -> Table:
     _require_readable(session, table)
     if table.partitioning is not None:
         raise unsupported("a change feed of a partitioned table", hint="Follow each of its partitions.")
+    committed = session.instance.catalog.current(session.database).table_by_id(table.id)
+    if committed not in (None, table):  # others have committed their rows to that storage, by that definition
+        raise unsupported("a change feed of a table that this transaction has altered", hint="Commit first.")
     return table
 
 

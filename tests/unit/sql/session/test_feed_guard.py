@@ -220,3 +220,15 @@ async def test_changes_of_the_table_itself_wait_for_the_feed(node: Node, change:
     await anext(events)
     assert await answer(root, change) == "55P03"
     await events.aclose()
+
+
+@pytest.mark.parametrize("change", ["TRUNCATE t", "ALTER TABLE t ALTER id TYPE bigint", "ALTER TABLE t ADD v int"])
+async def test_a_feed_refuses_a_table_that_its_own_transaction_has_changed(node: Node, change: str) -> None:
+    root = session_of(node)
+    await run_script(root, SETUP)
+    cursor = await now(node)
+    await run(root, "INSERT INTO t VALUES (1)")
+    await run_script(root, f"BEGIN; {change}")
+    assert await replayed(node, root, cursor) == ["0A000"]
+    await run_script(root, "BEGIN; TRUNCATE next; INSERT INTO t VALUES (2)")
+    assert await replayed(node, root, cursor) == [1]
