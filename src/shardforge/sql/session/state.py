@@ -290,7 +290,9 @@ class SessionState(Process):
         if not transaction.names_past or self.reader().is_superuser(self.catalog):
             return None
         timestamp, store = await transaction.read_timestamp(), self.instance.catalog
-        return None if store.changed <= timestamp else await store.past.at(self.catalog, timestamp)
+        if store.changed <= timestamp and self.overlay is None:  # its own uncommitted grants are of the present only
+            return None
+        return await store.past.at(self.catalog, timestamp)
 
     async def audit_use(self, kind: str, needs: tuple[Need, ...]) -> None:
         """Tell the audit log, if it is on, which relations the running statement is about to read or write."""

@@ -221,3 +221,19 @@ async def test_the_whole_catalog_is_read_once_however_much_ddl_follows(node: Nod
     dev = developer(node)
     assert [await read_at(dev, one) for one in moments] == [BOTH, "42501"] * 6
     assert len(whole_reads) == 1
+
+
+@pytest.mark.parametrize("query", ["SELECT v FROM t", "SELECT v FROM t WHERE id = 2", "SELECT lo_get(7)"])
+async def test_a_transaction_s_own_grant_does_not_open_an_imported_snapshot(node: Node, query: str) -> None:
+    root, exporter = session_of(node), session_of(node)
+    await run_script(root, f"{SETUP} ALTER ROLE dev CREATEROLE; GRANT SELECT ON t TO staff")
+    await run_script(root, "SELECT lo_from_bytea(7, 'secret'); GRANT SELECT ON LARGE OBJECT 7 TO staff")
+    await run(exporter, "BEGIN ISOLATION LEVEL REPEATABLE READ")
+    [(snapshot,)] = await run(exporter, "SELECT pg_export_snapshot()")
+    await run(root, "UPDATE t SET v = 'erased'")
+    dev = developer(node)
+    await run_script(dev, f"BEGIN ISOLATION LEVEL REPEATABLE READ; SET TRANSACTION SNAPSHOT '{snapshot}'")
+    await run_script(dev, "CREATE TEMPORARY TABLE own (id int PRIMARY KEY); INSERT INTO own VALUES (1)")
+    assert await answer(dev, "SELECT id FROM own WHERE id = 1") == [(1,)]
+    await run(dev, "GRANT staff TO dev")
+    assert await answer(dev, query) == "42501"

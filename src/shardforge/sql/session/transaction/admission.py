@@ -41,6 +41,8 @@ def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) 
         return None
     if transaction is not None and 0 < transaction.snapshot < catalog.changed:
         return None  # its tables may have to be seen as they were then (`older_snapshot`)
+    if transaction is not None and transaction.names_past and session.overlay is not None:
+        return None  # its own DDL may have given it rights that it lacked then
     if locks_tables and not try_lock_tables(session, prepared.locks):
         return None
     names = session.names()
