@@ -94,6 +94,7 @@ class ExecContext:
     __slots__ = (
         "budget",
         "coordinator",
+        "ddl_count",
         "deferral",
         "eval",
         "keys_read",
@@ -139,6 +140,8 @@ class ExecContext:
         self.deferral = Deferral()
         self.running: dict[Running, Node] = {}
         """The plans of the statements that have begun and not ended."""
+        self.ddl_count = 0
+        """How often the session has changed its catalog. A statement notices the DDL of its routines by this."""
 
     def account(self) -> Account:
         """An account with a `work_memory` of its own, for rows that outlive their statement. It has to be closed."""
@@ -225,6 +228,7 @@ class Run:
         "computed",
         "counted",
         "ctes",
+        "ddl_count",
         "eval",
         "exec",
         "failed",
@@ -290,7 +294,8 @@ class Run:
         self.in_after_work = False
         """Whether it has made them, and that work is being done."""
         self.redefined: CatalogSnapshot | None = None
-        """The catalog, where deferred work is done in a transaction whose DDL may have changed its tables."""
+        """The catalog for queued work, if the transaction's own DDL may have changed its tables since the plan."""
+        self.ddl_count = context.ddl_count
         self.planning: Planning | None = None
         """None where no other session can change the statement's definitions."""
 
@@ -391,6 +396,8 @@ class Run:
         try:
             for pending in queued.pending(tasks):
                 transaction.writes.hidden = None
+                if self.ddl_count != self.exec.ddl_count:
+                    self.ddl_count, self.redefined = self.exec.ddl_count, self.exec.session.overlay
                 await pending.work(self)
         except BaseException:
             self.abandon()

@@ -251,6 +251,12 @@ class SessionState(Process):
         known.catalog = self.catalog_functions(names)
         return context
 
+    def change_catalog(self, changed: CatalogSnapshot) -> None:
+        """Adopt the catalog that the transaction's DDL has made, and let the running statements notice."""
+        self.overlay = changed
+        if self._context is not None:
+            self._context.ddl_count += 1
+
     def take_keys_read(self) -> int:
         """The number of keys that its scans have read since the last call."""
         context = self._context

@@ -42,9 +42,9 @@ PRESENT_MAX: Final = limits.declare(__name__, "PRESENT_MAX", 50_000, small=2)
 
 
 def redefined(change: TableChange, run: Run) -> TableChange | None:
-    """A table as it is after the transaction's own DDL, for a check that was deferred; None when it is gone."""
+    """A table as it is after the transaction's own DDL, for work that was queued; None when it is gone."""
     assert run.redefined is not None, "the transaction has changed the catalog"
-    planner: ChangePlanner = run.memo.setdefault(ChangePlanner, ChangePlanner(run.redefined))
+    planner: ChangePlanner = run.memo.setdefault((ChangePlanner, run.ddl_count), ChangePlanner(run.redefined))
     table = run.redefined.table_by_id(change.table.id)
     return None if table is None else planner.of_table(table)
 

@@ -72,8 +72,20 @@ class Incoming:
         self._on_delete, self._on_update = self._task(key.on_delete), self._task(key.on_update)
 
     def _task(self, action: str) -> Task:
-        work = partial(self._refuse if action in "ar" else self._act, action)
-        return Task(self._change.table.id, self.key if action == "a" else None, work)
+        return Task(self._change.table.id, self.key if action == "a" else None, partial(self._work, action))
+
+    async def _work(self, action: str, lost: Sequence[Lost], run: Run) -> None:
+        current = self if run.redefined is None else self._redefined(run)
+        if current is not None:
+            await (current._refuse if action in "ar" else current._act)(action, lost, run)
+
+    def _redefined(self, run: Run) -> Incoming | None:
+        """This key as it is after the transaction's own DDL; None if it is gone."""
+        change = redefined(self._change, run)
+        for referencing in () if change is None else change.referencing:
+            if change is not None and referencing.key.oid == self.key.oid:
+                return Incoming(change, referencing)
+        return None
 
     def _lost(self, change: Changed) -> Lost | None:
         """The key that a change takes away."""
@@ -122,15 +134,6 @@ class Incoming:
 
     async def _refuse(self, action: str, lost: Sequence[Lost], run: Run) -> None:
         """No row may refer to a key that is gone. Without RESTRICT, another row may have taken the key over."""
-        if run.redefined is None:
-            await self._refuse_now(lost, action, run)
-            return
-        change = redefined(self._change, run)
-        for referencing in () if change is None else change.referencing:
-            if change is not None and referencing.key.oid == self.key.oid:
-                await Incoming(change, referencing)._refuse_now(lost, action, run)
-
-    async def _refuse_now(self, lost: Sequence[Lost], action: str, run: Run) -> None:
         for group in run.spools.groups(lost, NO_LIMIT):
             if referring := await self._referring(group, run, LockStrength.KEY_SHARE):
                 referred = key_set(place for place, _, _ in referring)
@@ -182,7 +185,7 @@ class Incoming:
             await modifier.end(run)
         if action == "d":  # the default may be the very key that is gone
             run.transaction.writes.hidden = None
-            await self._refuse_now(lost, "a", run)
+            await self._refuse("a", lost, run)
 
     def _changes(
         self, referring: Sequence[Found], group: Sequence[Lost], action: str, columns: frozenset[int], run: Run

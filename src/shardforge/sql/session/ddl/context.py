@@ -51,7 +51,7 @@ class SessionDdl:
     @catalog.setter
     def catalog(self, changed: CatalogSnapshot) -> None:
         if self.session.stale is None:  # a stale session only locks tables, and keeps the catalog of its timestamp
-            self.session.overlay = changed
+            self.session.change_catalog(changed)
 
     @property
     def search_path(self) -> tuple[str, ...]:
