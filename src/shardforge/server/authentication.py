@@ -35,8 +35,6 @@ SUPERUSER: Final = "shardforge"
 REMEMBERED_MAX: Final = 1000
 WAIT_SECONDS_MAX: Final = 5.0
 """The longest wait for a verdict. It is well below the connect timeouts of drivers."""
-WAITING_MAX: Final = 1000
-"""Further attempts are judged at once. To refuse them would let a flood lock everybody out."""
 DERIVATIONS_MAX: Final = 2
 """The threads that may hash passwords at a time. The shards need the others."""
 _SLEEP_SECONDS_MIN: Final = 0.001
@@ -123,7 +121,6 @@ class Logins:
         """A digest of the password that was right, by verifier."""
         self._proven: dict[tuple[str, int, str], bool] = {}
         """The host, port and role of the connections whose last password was right."""
-        self._waiting = 0
         self._derivations = asyncio.Semaphore(DERIVATIONS_MAX)
 
     async def needs_password(self, instance: Instance, attempt: Attempt) -> bool:
@@ -137,12 +134,12 @@ class Logins:
 
         A right proof waits too, or a guesser could give up on every attempt that is not answered at once. No attempt is
         refused for the failures of others: one that has had no turn after `WAIT_SECONDS_MAX` is judged anyway.
-        So is one whose place in the lobby is needed: newcomers wait in its queue instead.
+        So is one whose place in the lobby is needed: newcomers wait in its queue instead. The budgets of their
+        connections bound the waiting attempts. A guesser would fill any other bound to lift the throttle.
         """
         who = attempt.origin.host, attempt.user
-        if self._waiting < WAITING_MAX:
-            with ticket.delayed():
-                await self._wait_for_turn(*who, ticket)
+        with ticket.delayed():
+            await self._wait_for_turn(*who, ticket)
         try:
             outcome = judge()
         except NetworkError:
@@ -152,15 +149,11 @@ class Logins:
         return outcome
 
     async def _wait_for_turn(self, host: str, user: str, ticket: Ticket) -> None:
-        deadline = self._now() + WAIT_SECONDS_MAX
-        self._waiting += 1
-        try:
-            while (pause := min(self._failures.pause(host, user, self._now()), deadline - self._now())) > 0:
-                if ticket.reprieves:
-                    return
-                await self._clock.sleep(min(max(pause, _SLEEP_SECONDS_MIN), PATIENCE_SECONDS_MIN / 2))
-        finally:
-            self._waiting -= 1
+        deadline, reprieves = self._now() + WAIT_SECONDS_MAX, ticket.reprieves
+        while (pause := min(self._failures.pause(host, user, self._now()), deadline - self._now())) > 0:
+            if ticket.reprieves > reprieves:
+                return
+            await self._clock.sleep(min(max(pause, _SLEEP_SECONDS_MIN), PATIENCE_SECONDS_MIN / 2))
 
     async def by_password(
         self, instance: Instance, attempt: Attempt, password: str | None, blocking: Blocking, ticket: Ticket

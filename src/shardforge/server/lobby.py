@@ -73,7 +73,7 @@ class Ticket:
         self.delays = 0
         """In how many places it waits for the node."""
         self.reprieves = 0
-        """How often it was not evicted because of those. After the first time, it is no longer throttled."""
+        """How often it was not evicted because of those. Each time ends the throttle of its waiting attempts."""
 
         self.is_spared = False
         self._hashing: asyncio.Lock | None = None

@@ -259,7 +259,7 @@ async def test_a_throttled_login_is_judged_when_its_place_is_needed(monkeypatch)
         monkeypatch.setattr(node.sessions.logins._failures, "pause", lambda *_: 3600)
         (host, port), lobby = node.address, node.sessions.lobby
         login = asyncio.create_task(asyncpg.connect(host=host, port=port, user="shardforge", password="right"))
-        await until(lambda: node.sessions.logins._waiting)
+        await until(lambda: any(ticket.delays for ticket in lobby._served))
         lobby._evict(next(iter(lobby._served)))
         await (await login).close()
 

@@ -13,8 +13,9 @@ import pytest
 from shardforge.client import connect_async
 from shardforge.errors import NetworkError
 from shardforge.server import authentication
-from shardforge.server.authentication import WAIT_SECONDS_MAX, WAITING_MAX, Attempt, Logins, failed
+from shardforge.server.authentication import WAIT_SECONDS_MAX, Attempt, Logins, failed
 from shardforge.server.failed_logins import FORGIVEN_SECONDS, FREE_FOR_AN_ADDRESS, PAUSE_SECONDS_MAX, FailedLogins
+from shardforge.server.lobby import Ticket
 from shardforge.sim.loop import SimLoop
 from shardforge.sql.session.process import Origin
 from tests.inprocess import MEMORY, running_node
@@ -49,10 +50,11 @@ class _LoopClock:
         return round(asyncio.get_running_loop().time() * 1e9)
 
 
-def _beside_guessers(guessers, seconds):
-    """In virtual time: the waits of a client with the right password, the guesses, and the most waiting attempts."""
+def _beside_guessers(guessers, seconds, reprieves=0):
+    """In virtual time: the waits of a client with the right password, and the number of guesses."""
     logins, attempt = Logins(None, None, _LoopClock()), Attempt(Origin("proxy", 1), "app", "")
-    waits, guesses, waiting = [], [], [0]
+    waits, guesses, ticket = [], [], Ticket()
+    ticket.reprieves = reprieves
 
     def wrong():
         guesses.append(1)
@@ -61,8 +63,7 @@ def _beside_guessers(guessers, seconds):
     async def guess():
         while True:
             with pytest.raises(NetworkError, match="password authentication failed"):
-                await logins.judged(attempt, wrong)
-            waiting[0] = max(waiting[0], logins._waiting)
+                await logins.judged(attempt, wrong, ticket)
             await asyncio.sleep(0.5)
 
     async def scene():
@@ -80,19 +81,24 @@ def _beside_guessers(guessers, seconds):
 
     with asyncio.Runner(loop_factory=SimLoop) as runner:
         runner.run(scene())
-    return waits, len(guesses), waiting[0]
+    return waits, len(guesses)
 
 
 @pytest.mark.parametrize("guessers", [1, 20, 300])
 def test_wrong_passwords_only_delay_the_right_one_and_its_successes_do_not_lift_the_throttle(guessers):
-    waits, guesses, _ = _beside_guessers(guessers, 60)
+    waits, guesses = _beside_guessers(guessers, 60)
     assert 0 < max(waits) <= WAIT_SECONDS_MAX + 0.01
     assert guesses <= 10 + 65 / PAUSE_SECONDS_MAX + (guessers - 1) * 65 / WAIT_SECONDS_MAX
 
 
-def test_a_flood_neither_grows_the_waiting_attempts_nor_keeps_the_right_password_out():
-    waits, _, waiting = _beside_guessers(WAITING_MAX + 200, 6)
-    assert (waiting, max(waits) <= WAIT_SECONDS_MAX + 0.01) == (WAITING_MAX, True)
+def test_a_flood_neither_lifts_the_throttle_nor_keeps_the_right_password_out():
+    waits, guesses = _beside_guessers(1200, 6)
+    assert max(waits) <= WAIT_SECONDS_MAX + 0.01
+    assert guesses <= 10 + 2 * 1200
+
+
+def test_a_connection_that_was_hurried_once_is_throttled_again():
+    assert _beside_guessers(1, 60, reprieves=1) == _beside_guessers(1, 60)
 
 
 @pytest.mark.interpreted
