@@ -27,6 +27,13 @@ def _write_some(descriptor: int, data: memoryview) -> int:
                 raise OSError(errno.ETIMEDOUT, HANGS) from None
 
 
+def _ends_within_line(path: Path) -> bool:
+    with suppress(OSError), path.open("rb") as file:  # a log need not be readable for its writer
+        file.seek(-1, os.SEEK_END)
+        return file.read(1) != b"\n"
+    return False
+
+
 class FileSink:
     """Appends to the file that has a name now, so others may rename, remove or truncate it without a signal."""
 
@@ -37,6 +44,8 @@ class FileSink:
         self._opened: os.stat_result | None = None
         self._written = 0
         """The part of the data that a failed attempt has written."""
+        self._is_torn = False
+        """Whether the file ended within a line when it was opened, as after a crash on a full disk."""
 
     def write(self, data: bytes) -> None:
         """Append whole lines. Raises OSError."""
@@ -44,6 +53,9 @@ class FileSink:
             self._written = data.rfind(b"\n", 0, self._written) + 1  # a torn line is repeated whole
         if not self._written:
             self._make_room(data)
+        if self._is_torn:
+            self.size += _write_some(self._descriptor, memoryview(b"\n"))
+            self._is_torn = False
         while self._written < len(data):
             count = _write_some(self._descriptor, memoryview(data)[self._written :])
             self._written += count
@@ -63,6 +75,7 @@ class FileSink:
         self._descriptor = os.open(self._path, _APPEND, 0o666)
         self._opened = os.fstat(self._descriptor)
         self.size = self._opened.st_size
+        self._is_torn = self.size > 0 and _ends_within_line(self._path)
         return True
 
     def close(self) -> None:

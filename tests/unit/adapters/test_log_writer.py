@@ -97,3 +97,13 @@ def test_a_line_that_a_full_disk_has_torn_is_completed_or_repeated(tmp_path, mon
     sink.write(data)
     sink.close()
     assert file.read_bytes() == (data if rotation == "none" else data[10:])
+
+
+def test_a_line_that_an_earlier_process_has_torn_does_not_corrupt_the_next_one(tmp_path):
+    path = tmp_path / "audit.log"
+    path.write_bytes(b"whole\nto")
+    for line in lines(range(2)):
+        sink = FileSink(path)
+        sink.write(line)
+        sink.close()
+    assert path.read_bytes() == b"whole\nto\nline 0000\nline 0001\n"
