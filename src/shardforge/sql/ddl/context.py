@@ -183,8 +183,9 @@ class Ddl:
         """Lock a relation and return its descriptor as of then. Raises: 42P01 when it has gone meanwhile; 55P03.
 
         If another transaction has changed it, the statement begins again where it may. `as_read`: or else it fails.
+        It also begins again if the user has lost a role meanwhile, because rights are checked before the wait.
         """
-        held = self.ctx.lock_owner.held
+        held, access = self.ctx.lock_owner.held, self.ctx.access
         read = None if may_change(held, table.id) else self._read.relation_by_id(table.id)
         if mode is TableLockMode.SHARE and not keeps_builders_out(held, table.id):
             await self._take_turn(table, nowait=nowait)
@@ -193,6 +194,9 @@ class Ddl:
         if found is None or type(found) is not type(table):
             raise OutdatedError(f'relation "{table.name}" does not exist', "42P01")
         if (as_read or self.may_repeat) and read is not None and found is not read and found != read:
+            raise OutdatedError
+        now = self.ctx.access
+        if self.may_repeat and now is not None and (access is None or not access.roles <= now.roles):
             raise OutdatedError
         locked: Object = found
         return locked

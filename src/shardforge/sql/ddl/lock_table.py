@@ -47,6 +47,7 @@ class _Locking:
             before = owner.held.get(found.id, 0)
             await self._acquire(found, ddl.ctx.access)
             if isinstance(now := find(ddl, name), Table | View) and now.id == found.id:
+                self._require(now, ddl.ctx.access)  # the wait may have outlasted the right
                 await self._lock_parts(found, below=bool(name.get("inh")))
                 return
             ddl.store.locks.release_since(owner, owner.held | {found.id: before})
@@ -57,10 +58,12 @@ class _Locking:
         await self._lock_parts(found, below=below)
 
     async def _acquire(self, found: Table | View, access: Access | None) -> None:
-        ddl = self._ddl
+        self._require(found, access)
+        await self._ddl.acquire(self._ddl.change(found), self._mode, found.name, nowait=self._nowait)
+
+    def _require(self, found: Table | View, access: Access | None) -> None:
         if access is not None and not access.maintains(found):
             access.require(found, _rights(self._mode))
-        await ddl.acquire(ddl.change(found), self._mode, found.name, nowait=self._nowait)
 
     async def _lock_parts(self, found: Table | View, *, below: bool) -> None:
         """Lock a view's sources, or with `below` a table's descendants, which take no rights."""

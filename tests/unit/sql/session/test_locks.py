@@ -15,8 +15,9 @@ from shardforge.sql.session.session import Session
 from shardforge.sql.types.values import Array
 from tests.asynchronous import async_fixture
 from tests.fixtures import session_after
-from tests.inprocess import failure, run, session_of
+from tests.inprocess import answer, failure, run, run_each, session_of
 from tests.locks import begin_waiting
+from tests.peers import until
 
 LOCKS = "SELECT relation::regclass::text, pid, mode, granted FROM pg_locks WHERE locktype = 'tuple' ORDER BY 1, 4, 2"
 
@@ -234,3 +235,18 @@ async def test_lock_table_fails_for_a_table_that_was_dropped_during_its_wait(one
     await run(one, "COMMIT")
     with pytest.raises(QueryError, match='relation "hashed" does not exist'):
         await waiting
+
+
+@pytest.mark.parametrize("statement", ["TRUNCATE hashed", "LOCK hashed"])
+@pytest.mark.parametrize(
+    ("gain", "loss"),
+    [("GRANT staff TO dev", "REVOKE staff FROM dev"), ("ALTER ROLE dev SUPERUSER", "ALTER ROLE dev NOSUPERUSER")],
+)
+async def test_a_command_needs_its_rights_after_the_wait_for_its_table(one, two, statement, gain, loss) -> None:
+    await run_each(one, "CREATE ROLE dev", "CREATE ROLE staff", "GRANT ALL ON hashed TO staff", gain)
+    await run_each(one, "BEGIN", "LOCK hashed")
+    await run_each(two, "SET ROLE dev", "BEGIN")
+    waiting = asyncio.create_task(answer(two, statement))
+    await until(lambda: two.lock_owner.waiting_for)
+    await run_each(one, loss, "COMMIT")
+    assert await waiting == "42501"
