@@ -199,11 +199,11 @@ def use(meter: Meter | None) -> None:
     _meter = meter
 
 
-def measured_room() -> int:
-    """The bytes that the process can really take now; unlimited without a meter."""
+def measured_room() -> int | None:
+    """The bytes that the process can really take now; None without a meter."""
     meter = _meter
     if meter is None:
-        return sys.maxsize
+        return None
     budget = meter.budget
     return budget.limit - budget.limit // MARGIN_PART - meter.resident() - meter.promised
 

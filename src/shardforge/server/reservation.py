@@ -1,6 +1,6 @@
 """Reserves memory for the messages of logged-in clients, before their bytes are read.
 
-Invariant: a message that is not short is read only after the budget has granted `COPIES` times its length.
+Invariant: a message that is not short is read only after the budget has granted the memory of all its copies.
 """
 
 from __future__ import annotations
@@ -15,8 +15,12 @@ from shardforge.scheduler.heap import trim
 from shardforge.scheduler.metering import MARGIN_PART, POLL_SECONDS, measured_room
 from shardforge.server.formats import LARGE_BYTES
 
-COPIES: Final = 3
-"""A message is held as it was received, as its fields, and as their decoded values. Statements count what follows."""
+COPIES: Final = 4
+"""A message is held as it was received, as its fields, as their decoded values, and as the row that stores them."""
+LONE_COPIES: Final = 3
+"""Of those, so many exist at once. The last one lingers, which only matters to the next message."""
+TEXT_COPIES: Final = 7
+"""The text of a statement is also copied by the parser, in one step that the meter cannot stop."""
 SHORT_BYTES: Final = 64 << 10
 """A connection may buffer this much without a reservation."""
 TRIM_POLLS: Final = 10
@@ -40,28 +44,41 @@ class Reservation:
         self._resize(size + self._arriving)
         return budget.messages <= budget.limit // MARGIN_PART
 
-    def try_expect(self, length: int) -> bool:
+    def try_expect(self, length: int, copies: int = COPIES) -> bool:
         """Reserve for a message of `length` bytes, if there is room now. Raises 53200 if there never will be."""
-        budget, size = self._budget, length * COPIES
-        margin = budget.limit // MARGIN_PART
-        if budget.messages + size > margin:  # so much gets through whatever the other users hold
-            needed = size if length <= LARGE_BYTES else size + margin  # a large one must not stop the moderate ones
-            if needed > budget.room_for_messages:
-                raise self._refusal(length)
-            if needed > budget.free or size > measured_room() - budget.messages:
-                return False
+        budget, size = self._budget, length * copies
+        # A sixteenth of the limit gets through whatever the other users hold.
+        if budget.messages + size > budget.limit // MARGIN_PART and not self._has_room(length, copies):
+            return False
         self._arriving += size
         budget.arriving += size
         self._resize(self.size + size)
         return True
 
-    async def expect(self, length: int) -> None:
+    def _has_room(self, length: int, copies: int) -> bool:
+        budget, measured = self._budget, measured_room()
+        margin = budget.limit // MARGIN_PART
+        spare = margin if length > LARGE_BYTES else 0  # a large message must not stop the moderate ones
+        needed = length * copies + spare
+        if measured is None:
+            if needed > budget.room_for_messages:
+                raise self._refusal(length)
+            return needed <= budget.free
+        # The accounts count the caches as full. One message at a time may use what the process really has left.
+        alone = length * (LONE_COPIES if copies == COPIES else copies)
+        if alone > budget.limit - budget.users["program"]():
+            raise self._refusal(length)
+        if budget.messages <= margin:
+            return alone + spare <= measured
+        return needed <= min(budget.free, measured - budget.messages)
+
+    async def expect(self, length: int, copies: int = COPIES) -> None:
         """Reserve for a message of `length` bytes, waiting for others to release memory. Raises 53200."""
         for poll in range(int(WAIT_SECONDS / POLL_SECONDS)):
-            if self.try_expect(length):
+            if self.try_expect(length, copies):
                 return
-            if poll % TRIM_POLLS == 0 and length * COPIES <= self._budget.free:
-                await asyncio.to_thread(trim)  # only the measurement is against it, and that includes freed memory
+            if poll % TRIM_POLLS == 0 and self._budget.messages <= self._budget.limit // MARGIN_PART:
+                await asyncio.to_thread(trim)  # no other message is in its way, but freed memory may be
             await unpatched.sleep(POLL_SECONDS)
         raise self._refusal(length)
 
@@ -76,6 +93,9 @@ class Reservation:
         self._resize(0)
 
     def _resize(self, size: int) -> None:
+        margin = self._budget.limit // MARGIN_PART
+        if size > margin:  # one that is admitted by measurement leaves room for the moderate ones too
+            size = min(size, max(self._budget.room_for_messages - margin, margin + 1))
         more, self.size = size - self.size, size
         self._budget.messages += more
         if more < 0:

@@ -34,7 +34,7 @@ from shardforge.server.pgwire.conversation import SLICE_MESSAGES, Conversation
 from shardforge.server.pgwire.flow import Flow
 from shardforge.server.pgwire.greeting import Closed, Greeting
 from shardforge.server.pgwire.startup import greet
-from shardforge.server.reservation import COPIES, SHORT_BYTES, Reservation, too_long
+from shardforge.server.reservation import COPIES, SHORT_BYTES, TEXT_COPIES, Reservation, too_long
 from shardforge.server.sessions import Sessions, shutdown_error
 from shardforge.server.tls import ServerTls, tls_failure
 from shardforge.sql.session.process import Origin
@@ -52,6 +52,10 @@ OBJECT_BYTES: Final = 96
 """A queued message takes this much more than its body."""
 PAUSED_BYTES: Final = 512 * 1024
 """TLS may read this much more after a pause."""
+
+
+def _copies(kind: int) -> int:
+    return TEXT_COPIES if kind in (frontend.QUERY, frontend.PARSE) else COPIES
 
 
 class Connection(asyncio.Protocol):
@@ -86,7 +90,7 @@ class Connection(asyncio.Protocol):
         self._is_expected = False
         """Whether memory is reserved for the long message that is arriving."""
         self._longest = 0
-        """The length of the longest message since all were answered."""
+        """The memory of the longest message since all were answered, with its copies."""
         self._stall: asyncio.Task[None] | None = None
         """Waits for a long message's memory, or for the thread that joins it. Nothing is read meanwhile."""
         self._answering = False
@@ -145,7 +149,9 @@ class Connection(asyncio.Protocol):
         try:
             if reader.long_bytes + 4 > frontend.MESSAGE_BYTES_MAX:
                 raise too_long(frontend.MESSAGE_BYTES_MAX)
-            self._is_expected = self._is_expected or self._reservation.try_expect(reader.long_bytes)
+            self._is_expected = self._is_expected or self._reservation.try_expect(
+                reader.long_bytes, _copies(reader.long_kind)
+            )
         except QueryError as error:
             self._refuse_long(error)
             return
@@ -156,13 +162,13 @@ class Connection(asyncio.Protocol):
             self._end_long(reader.long_kind, b"".join(reader.long_body()))
 
     async def _wait_for_long(self) -> None:
-        reader, reservation = self.reader, self._reservation
+        reader, reservation, copies = self.reader, self._reservation, _copies(self.reader.long_kind)
         try:
             while self._longest and not self._is_expected:  # its own statements may take as long as they like
                 await unpatched.sleep(POLL_SECONDS)
-                self._is_expected = reservation.try_expect(reader.long_bytes)
+                self._is_expected = reservation.try_expect(reader.long_bytes, copies)
             if not self._is_expected:
-                await reservation.expect(reader.long_bytes)
+                await reservation.expect(reader.long_bytes, copies)
                 self._is_expected = True
             if reader.has_long:
                 self._end_long(reader.long_kind, await asyncio.to_thread(b"".join, reader.long_body()))
@@ -178,7 +184,8 @@ class Connection(asyncio.Protocol):
     def _end_long(self, kind: int, body: bytes) -> None:
         self.reader.end_long()
         self._reservation.arrived()
-        self._is_expected, self._is_charged, self._longest = False, True, max(self._longest, len(body))
+        self._is_expected, self._is_charged = False, True
+        self._longest = max(self._longest, len(body) * _copies(kind))
         self._take([(kind, body)])
 
     def _take(self, messages: list[frontend.Message]) -> None:
@@ -283,7 +290,7 @@ class Connection(asyncio.Protocol):
             if not self.ticket.hold(queued + PAUSED_BYTES * full):
                 self.loop.call_soon(self.abort)
         else:
-            has_room = self._reservation.hold(max(queued if queued > SHORT_BYTES else 0, self._longest * COPIES))
+            has_room = self._reservation.hold(max(queued if queued > SHORT_BYTES else 0, self._longest))
             full = queued > (QUEUE_BYTES_MAX // (1 if self._reading else 2) if has_room else SHORT_BYTES)
             self._is_charged = self._reservation.size > 0
         if full == self._reading:

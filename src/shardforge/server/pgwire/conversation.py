@@ -128,7 +128,7 @@ class Conversation:
         self._greet()
         next_message = self._connection.next_message
         while True:
-            self._listening = True
+            self._listening, body = True, b""  # an idle session keeps no long message
             kind, body = await next_message()
             self._listening = False
             begun = self.is_half_done()  # a cancel amid a pause would leave it so
@@ -477,7 +477,7 @@ class Conversation:
 
     def ready(self) -> None:
         """ReadyForQuery, behind all that the client has yet to hear."""
-        session, self.timer.spent = self.session, 0.0
+        session, self.timer.spent, self._asked = self.session, 0.0, b""
         if session.notices:
             self.output.send_notices()
         if session.settings.changed:

@@ -78,9 +78,9 @@ async def test_a_request_is_checked_against_the_budget(node, client, *, compress
         assert await outcome(node, http2.QUERY, padded(size), compression) == expected
     assert (await failure(client.execute(" " * (3 * MB)))).sqlstate == "53200"
     results = await asyncio.gather(
-        *[client.execute("SELECT length($1::text)", ["x" * (3 * MB // 2)]) for _ in range(3)]
+        *[client.execute("SELECT length($1::text)", ["x" * (5 * MB // 4)]) for _ in range(3)]
     )
-    assert [result.rows for result in results] == [[(3 * MB // 2,)]] * 3
+    assert [result.rows for result in results] == [[(5 * MB // 4,)]] * 3
     await until(lambda: not budget.messages and not budget.arriving)
 
 

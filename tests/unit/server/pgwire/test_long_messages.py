@@ -68,14 +68,14 @@ async def test_a_message_beyond_the_maximum_is_refused_whatever_the_memory(node:
 
 @given_by(with_node)
 async def test_messages_of_many_connections_wait_for_each_other(node: Node) -> None:
-    budget, messages = leave(node, 8 * MB), LENGTH + bind(values=[b"x" * (3 * MB // 2)]) + execute() + SYNC
+    budget, messages = leave(node, 8 * MB), LENGTH + bind(values=[b"x" * (5 * MB // 4)]) + execute() + SYNC
     clients = [await Wire.connect(node) for _ in range(4)]
     for client in clients:
         client.send(messages[:1000])
     await until(lambda: all(one.reader.long_bytes for one in node.server.connections))
-    assert 4.5 * MB < budget.messages < 4.6 * MB, "one message, with its copies"
+    assert 5 * MB < budget.messages < 5.1 * MB, "one message, with its copies"
     for answers in await asyncio.gather(*[client.ask(messages[1000:]) for client in clients]):
-        assert f"D {3 * MB // 2}" in answers
+        assert f"D {5 * MB // 4}" in answers
     assert (budget.messages, budget.arriving) == (0, 0)
     clients[0].send(messages[:1000])
     await until(lambda: budget.arriving)
@@ -89,8 +89,8 @@ async def test_a_message_waits_for_others_only_for_a_while(node: Node, *, monkey
     monkeypatch.setattr(reservation, "WAIT_SECONDS", 0.1)
     leave(node, 0, "transactions")
     async with await Wire.connect(node) as client:
-        assert await client.ask(query("SELECT 1" + " " * MB)) == [REFUSED, "Z I"]
-        assert "D 1" in await client.ask(query("SELECT 1" + " " * 300_000)), "a moderate one always has room"
+        assert await client.ask(query("SELECT 1" + " " * (MB // 2))) == [REFUSED, "Z I"]
+        assert "D 1" in await client.ask(query("SELECT 1" + " " * 200_000)), "a moderate one always has room"
 
 
 @given_by(with_node)
@@ -117,6 +117,30 @@ async def test_connections_read_ahead_within_the_budget(node: Node, *, waiting: 
         connection.abort()
         client.writer.transport.abort()
     await until(lambda: not budget.messages)
+
+
+@given_by(with_node)
+async def test_the_text_of_a_statement_needs_more_room_than_a_value(node: Node) -> None:
+    leave(node, 8 * MB)
+    async with await Wire.connect(node) as client:
+        assert await client.ask(query(" " * (MB + 1))) == [REFUSED, "Z I"]
+        assert f"D {MB + 1}" in await client.ask(LENGTH, bind(values=[b" " * (MB + 1)]), execute(), SYNC)
+
+
+@given_by(with_node)
+async def test_one_message_at_a_time_is_admitted_by_measurement(node: Node, *, monkeypatch: pytest.MonkeyPatch) -> None:
+    budget, measured = leave(node, 4 * MB, "caches"), 0
+    monkeypatch.setattr(reservation, "measured_room", lambda: measured)
+    first, second = reservation.Reservation(budget), reservation.Reservation(budget)
+    assert not first.try_expect(5 * MB)
+    measured = 20 * MB
+    assert first.try_expect(5 * MB)
+    assert not second.try_expect(5 * MB)
+    measured = 5 * MB
+    assert second.try_expect(100_000)
+    for one in (first, second):
+        one.release()
+    assert (budget.messages, budget.arriving) == (0, 0)
 
 
 @given_by(with_node)
