@@ -5,7 +5,7 @@ has room for its buffers: until then it waits in a queue. A ticket ends with the
 
 A full budget never shuts newcomers out. While any wait, the connections that have made no progress for longest are
 evicted. The longer the queue has waited, the less time they get, down to `PATIENCE_SECONDS_MIN` for each step of a
-login. Protocols and addresses take turns, and each protocol has a small reserve.
+login. Addresses take turns, and each protocol has a small reserve.
 """
 
 from __future__ import annotations
@@ -246,8 +246,9 @@ class Lobby:
 
     def _admit(self) -> None:
         while (ticket := self._next()) is not None:
-            line = self._queued[ticket]
-            self._lines[line] = self._lines.pop(line)
+            _, host = self._queued[ticket]
+            for line in self._lines_of(host):
+                self._lines[line] = self._lines.pop(line)
             start = self._dequeue(ticket)
             ticket.since = _now()
             self._served[ticket] = None
@@ -258,14 +259,21 @@ class Lobby:
 
     def _next(self) -> Ticket | None:
         """The ticket whose turn it is, if it fits. Only its protocol's reserve lets another one pass it."""
-        end = self._admission_end
-        for (kind, _), tickets in self._lines.items():
-            # A node gives up after two seconds and dials again, so only its newest connection is worth serving.
-            ticket = next(reversed(tickets) if kind is Kind.PEER else iter(tickets))
-            if self._fits(kind, ticket.base, end):
-                return ticket
-            end = 0
-        return None
+        if not self._lines:
+            return None
+        _, host = next(iter(self._lines))
+        ticket = self._first_of(min(self._lines_of(host), key=lambda line: next(iter(self._lines[line])).since))
+        if self._fits(ticket.kind, ticket.base, self._admission_end):
+            return ticket
+        return next((one for one in map(self._first_of, self._lines) if self._fits(one.kind, one.base, 0)), None)
+
+    def _lines_of(self, host: str) -> list[_Line]:
+        return [(kind, host) for kind in Kind if (kind, host) in self._lines]
+
+    def _first_of(self, line: _Line) -> Ticket:
+        """A node gives up after two seconds and dials again, so only its newest connection is worth serving."""
+        tickets = self._lines[line]
+        return next(reversed(tickets) if line[0] is Kind.PEER else iter(tickets))
 
     def _make_room(self) -> None:
         self._tick = None

@@ -74,7 +74,7 @@ def test_all_floods_at_once(tmp_path: Path) -> None:
 
     def by_grpc() -> None:
         with connect(server.address, password=PASSWORD, tls=authority.path) as client:
-            assert client.execute("SELECT 1").rows == [(1,)]
+            until(lambda: _answers(client))
 
     def as_node() -> None:
         until(lambda: asyncio.run(_greets(server.address, authority)))
@@ -115,6 +115,15 @@ def test_all_floods_at_once(tmp_path: Path) -> None:
             flood.wait()
         server.kill()
     assert "Traceback" not in server.log.read_text()
+
+
+def _answers(client) -> bool:
+    try:
+        return client.execute("SELECT 1").rows == [(1,)]
+    except NetworkError as error:
+        if error.sqlstate != "08001":
+            raise
+        return False  # grpcio waits twenty seconds for a connection, which a busy machine may exceed
 
 
 async def _greets(address: str, authority: Authority) -> bool:

@@ -111,10 +111,21 @@ async def test_other_addresses_and_protocols_do_not_wait_behind_a_flood(scene):
     scene.come("given up", Kind.PEER)
     for name in ("older", "newest"):
         scene.come(name, Kind.PEER)
+    scene.tickets["given up"].release()
     scene.pass_time(1.6)
     assert {"elsewhere", "newest"} <= set(scene.started[:16])
     assert scene.started.index("newest") < [*scene.started, "older"].index("older")
     assert "probe" not in scene.closed
+
+
+async def test_the_connections_of_an_address_keep_their_order_across_protocols(scene):
+    scene.fill(30)
+    scene.tick()
+    for name in ("by the reserve", "behind all"):
+        scene.come(name, Kind.GRPC)
+    scene.tickets["by the reserve"].is_spared = True
+    scene.pass_time(6)
+    assert scene.started[-2:] == [29, "behind all"]
 
 
 async def test_a_blocked_event_loop_evicts_nobody(scene):
