@@ -35,7 +35,7 @@ from shardforge.sql.session.session import Session
 
 T = TypeVar("T")
 ACCOUNTS = 20_000
-PATIENCE_MS = 60_000
+PATIENCE_MS = 180_000
 """No election in between, however slowly callgrind runs."""
 SETTLE_SECONDS = 0.5
 

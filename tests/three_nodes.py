@@ -16,7 +16,7 @@ from tests.inprocess import MEMORY
 
 FAST = replace(
     MEMORY,
-    raft=replace(MEMORY.raft, election_timeout_ms=150, heartbeat_interval_ms=30),
+    raft=replace(MEMORY.raft, election_timeout_ms=450, heartbeat_interval_ms=30),
     sharding=replace(MEMORY.sharding, strategy="hash", initial_shard_count=3),
 )
 

@@ -155,7 +155,7 @@ def _config(port: int, folder: Path) -> Config:
         config,
         cluster=replace(config.cluster, bind_address=f"127.0.0.1:{port}", data_directory=str(folder)),
         monitoring=replace(config.monitoring, log_level="error"),
-        raft=replace(config.raft, election_timeout_ms=2000),
+        raft=replace(config.raft, election_timeout_ms=6000),
         sharding=replace(config.sharding, rest_sec=REST_SECONDS, max_shard_load=0),
         # Statements are timed by the real clock, so all would be logged as slow.
         sql=replace(config.sql, max_connections=1000, auto_analyze=False, slow_statement_ms=-1),

@@ -30,7 +30,7 @@ SECONDS_MAX = 600
 _SETTINGS = {
     "SHARDFORGE_SQL_MAX_CONNECTIONS": "1000",
     # Processes that share a core miss heartbeats which they would not miss on a core of their own.
-    "SHARDFORGE_RAFT_ELECTION_TIMEOUT_MS": "2000",
+    "SHARDFORGE_RAFT_ELECTION_TIMEOUT_MS": "6000",
 }
 _KEYS = {"accounts": {"account": ["id"]}, "tenants": {"product": ["shop", "id"], "sale": ["shop", "id"]}}
 """The tables of each schema, with their primary keys."""

@@ -90,8 +90,8 @@ class VersionState(NamedTuple):
 class VersionGate:
     """The cluster's version as one process knows it. It only rises."""
 
-    def __init__(self) -> None:
-        self.version = OLDEST
+    def __init__(self, version: ClusterVersion = OLDEST) -> None:
+        self.version = version
 
     def allows(self, since: ClusterVersion) -> bool:
         """Whether the forms that came with a version may be sent and stored."""

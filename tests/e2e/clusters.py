@@ -18,7 +18,7 @@ from tests.e2e.servers import ServerProcess
 VERIFY_SECONDS = 30.0
 INCOMPLETE = 3
 """The exit code of `cluster verify` when some replica could not be asked."""
-STEADY = {"SHARDFORGE_RAFT_ELECTION_TIMEOUT_MS": "1000"}
+STEADY = {"SHARDFORGE_RAFT_ELECTION_TIMEOUT_MS": "3000"}
 """For tests that need the controller to stay: an election takes a stall of three seconds, not of half a second."""
 
 

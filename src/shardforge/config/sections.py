@@ -121,16 +121,16 @@ class RaftConfig:
     """Timing and log keeping of the shards' Raft groups."""
 
     election_timeout_ms: int = key(
-        150,
-        values.integer(10, 60_000),
-        "an integer from 10 to 60000",
-        "A follower that hears nothing from its leader for this long starts an election.",
+        450,
+        values.integer(10, 180_000),
+        "an integer from 10 to 180000",
+        "A follower that hears nothing from its leader starts an election after a random time from this to twice this.",
     )
     heartbeat_interval_ms: int = key(
         50,
-        values.integer(5, 10_000),
-        "an integer from 5 to 10000, below half of election_timeout_ms",
-        "How often a leader tells its followers that it is alive. An idle shard does so half as often.",
+        values.integer(5, 500),
+        "an integer from 5 to 500, at most half of election_timeout_ms",
+        "How often a leader tells its followers that it is alive. An idle shard may do so half as often.",
     )
     snapshot_interval_entries: int = key(
         10_000,

@@ -69,7 +69,6 @@ class NodeAgent:
         self.version = version = directory.version
         """It changes only when the change is durable."""
         self.gate = services.host.gate
-        self.gate.version = version.version
         self.timekeeper = services.timekeeper
         self._live = live
         self._written: VersionState | None = version

@@ -106,6 +106,7 @@ class Parts:
             memory,
             jobs,
             environment.engines,
+            local.disk.version.version,
         )
         return host, mirroring
 

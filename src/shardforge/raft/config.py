@@ -27,7 +27,7 @@ class Config:
     check_quorum: bool = True
     election_timeout_us: int = 0
     """How long, on its own clock, a follower that has heard the leader helps nobody else to lead. With it the
-    leader has a lease, and answers reads alone while it lasts. 0: reads always ask a quorum."""
+    leader has a lease, and answers reads alone while it lasts. Voters may differ. 0: reads always ask a quorum."""
     now_us: int = 0
     """The host's clock at start: a restarted voter does not know whom it heard before."""
     promised_until_us: int = 0

@@ -13,6 +13,7 @@ from shardforge.raft import replication
 from shardforge.raft.messages import NO_NODE, Entry, Message, MessageKind
 from shardforge.raft.quorum import VoteResult
 from shardforge.raft.state import HURRY_TICKS, Raft, Role
+from shardforge.raft.surroundings import FIRST_PROMISE_US
 
 _FORCED = b"transfer"
 """The context of a vote request that overrides promises."""
@@ -202,7 +203,7 @@ def inherit(raft: Raft, since_us: int) -> None:
     raft.role = Role.CANDIDATE
     become_leader(raft)
     for progress in raft.tracker.progress.values():
-        progress.lease_from = since_us
+        raft.take_promise(progress, since_us, 0, min(raft.config.election_timeout_us, FIRST_PROMISE_US))
         progress.recently_active = True
     replication.broadcast_append(raft)
 

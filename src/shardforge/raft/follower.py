@@ -55,6 +55,7 @@ def on_heartbeat(raft: Raft, message: Message) -> None:
             context=message.context,
             sent_at=message.sent_at,
             longer_us=raft.longer_us,
+            promised_us=raft.promised_us,
         )
     )
 

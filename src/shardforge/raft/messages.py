@@ -93,7 +93,8 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
 
     `term` 0 marks a local message. `index`/`log_term` name the entry before `entries`, the last entry of a
     candidate, or the index acknowledged. `sent_at` is the leader's own clock, echoed for its lease.
-    `longer_us` says by how much the promise that comes with that echo is longer than usual.
+    `promised_us` is the length of the promise that comes with that echo. Release 0.6 lacks it: its leaders count
+    their own usual promise and `longer_us`, by which that to a far leader is longer.
     """
 
     kind: MessageKind
@@ -112,6 +113,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
     sent_at: int = 0
     responses: Sequence[Message] = ()
     longer_us: int = 0
+    promised_us: int = 0
 
 
 LEADER_MESSAGES: Final = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT})

@@ -138,7 +138,7 @@ def on_append_response(raft: Raft, message: Message) -> None:
     if progress is None:
         return
     progress.recently_active = True
-    raft.take_promise(progress, message.sent_at, message.longer_us)
+    raft.take_promise(progress, message.sent_at, message.longer_us, message.promised_us)
     if message.reject:
         _on_rejection(raft, message, progress)
         return
@@ -186,7 +186,7 @@ def on_heartbeat_response(raft: Raft, message: Message) -> None:
         return
     progress.recently_active = True
     progress.flow_paused = False
-    raft.take_promise(progress, message.sent_at, message.longer_us)
+    raft.take_promise(progress, message.sent_at, message.longer_us, message.promised_us)
     if progress.match < raft.log.last_index or progress.state is ProgressState.PROBE:
         send_append(raft, message.sender)
     if message.context:

@@ -19,6 +19,7 @@ from shardforge.raft.log import RaftLog
 from shardforge.raft.messages import NO_NODE, HardState, Message, MessageKind
 from shardforge.raft.progress import Progress
 from shardforge.raft.readindex import ReadIndexQueue, ReadState
+from shardforge.raft.surroundings import COUNTED_US_MAX
 from shardforge.raft.tracker import Tracker
 
 _APPEND_RESPONSE = MessageKind.APPEND_RESPONSE
@@ -65,6 +66,7 @@ class Raft:
         "pending_conf_index",
         "pending_reads",
         "promised_until_us",
+        "promised_us",
         "random",
         "randomized_election_ticks",
         "read_states",
@@ -126,7 +128,9 @@ class Raft:
         """A transfer began in this term: the target may be elected before any promise ends."""
         self.promised_until_us = 0
         self.longer_us = 0
-        """By how much its last promise was longer than usual."""
+        """What its last promise added for the leader's distance."""
+        self.promised_us = 0
+        """The whole length of its last promise."""
         if not self.is_alone:
             self.promised_until_us = config.promised_until_us
             self.promise(NO_NODE)
@@ -229,17 +233,22 @@ class Raft:
     # The lease, by the clock.
 
     def promise(self, leader: int) -> None:
-        """A leader was heard: help nobody else for one election timeout, or for longer if the leader is far."""
+        """A leader was heard: help nobody else for the usual time, or for longer if the leader is far."""
         timeout = self.config.election_timeout_us
         if timeout:
-            until_us = self.now_us + timeout
-            self.longer_us = self.surroundings.lengthen(leader, until_us)
-            self.promised_until_us = max(self.promised_until_us, until_us + self.longer_us)
+            self.longer_us = self.surroundings.longer_us.get(leader, 0)
+            self.promised_us = timeout + self.surroundings.lengthen(leader, self.now_us + timeout)
+            self.promised_until_us = max(self.promised_until_us, self.now_us + self.promised_us)
 
-    def take_promise(self, progress: Progress, sent_at: int, longer_us: int) -> None:
-        """A member has answered what this leader sent at that time. A longer promise counts as a later answer."""
-        if sent_at and longer_us:
-            sent_at += self.config.trusted_us(longer_us)
+    def take_promise(self, progress: Progress, sent_at: int, longer_us: int, promised_us: int) -> None:
+        """A member has answered what this leader sent at that time.
+
+        A promise that is longer than this leader's own counts as a later answer, and a shorter one as an earlier.
+        """
+        usual_us = self.config.election_timeout_us
+        counted_us = min(promised_us or usual_us + longer_us, COUNTED_US_MAX)
+        if sent_at and counted_us != usual_us:
+            sent_at += self.config.trusted_us(counted_us) - self.config.lease_us
         if sent_at > progress.lease_from:
             progress.lease_from = sent_at
 
@@ -267,8 +276,18 @@ class Raft:
 
     def respond_to_append(self, to: int, index: int, sent_at: int = 0) -> None:
         """Acknowledge the log up to `index`, once it is durable."""
-        longer_us = self.longer_us
-        self.respond(Message(_APPEND_RESPONSE, to, self.id, self.term, index, sent_at=sent_at, longer_us=longer_us))
+        self.respond(
+            Message(
+                _APPEND_RESPONSE,
+                to,
+                self.id,
+                self.term,
+                index,
+                sent_at=sent_at,
+                longer_us=self.longer_us,
+                promised_us=self.promised_us,
+            )
+        )
 
     def respond(self, answer: Message) -> None:
         """Answer an append, once the log is durable."""

@@ -32,6 +32,7 @@ from shardforge.storage.open_files import FilePool, budget_of_process
 from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.storage.rocksdb.mirror import RocksMirror
 from shardforge.txn.lost_metadata import make_metadata_anew
+from shardforge.versions import OLDEST, ClusterVersion
 
 MIRRORS = "mirrors"
 """The folder in which mirrors keep RocksDB's messages."""
@@ -106,6 +107,7 @@ def open_host(
     memory: SharedMemory | None = None,
     jobs: Runner | None = None,
     engines: Engines | None = None,
+    version: ClusterVersion = OLDEST,
 ) -> Host:
     """The replicas of a node's directory, or of memory, where `in_memory` may keep them.
 
@@ -126,7 +128,7 @@ def open_host(
         shards, lost = open_shards(directory, count, voters) if voters else joined_shards(directory)
         files_of = _in_folders(directory, engines)
     options = options or replica_options(config)
-    host = Host(node, files_of, network, clock, blocking, options, randomness, on_failure, jobs)
+    host = Host(node, files_of, network, clock, blocking, options, randomness, on_failure, jobs, version)
     host.lost.update(lost)
     if directory is not None:
         host.repaired = directory.repaired

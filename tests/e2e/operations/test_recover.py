@@ -15,7 +15,7 @@ from tests.e2e.commands import command
 pytestmark = pytest.mark.e2e
 
 ROWS = 2000
-SETTINGS = {"SHARDFORGE_RAFT_ELECTION_TIMEOUT_MS": "2000"}  # a busy machine is no reason for an election here
+SETTINGS = {"SHARDFORGE_RAFT_ELECTION_TIMEOUT_MS": "6000"}  # a busy machine is no reason for an election here
 
 
 def recover(*arguments: str, answer: str = "") -> subprocess.CompletedProcess[str]:

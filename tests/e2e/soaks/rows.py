@@ -56,7 +56,7 @@ _MIRRORS = Soak(
     limits="seeded",
 )
 _STANDBY = Soak(
-    settings={"raft.election_timeout_ms": 1000},
+    settings={"raft.election_timeout_ms": 3000},
     workloads=(Backups, Standby),
     opening=("kill:controller+kill:standby-controller+kill:store",),  # even the shortest run has the worst
     faults=_together("controller standby-controller store") + _together("any standby-any store"),

@@ -85,9 +85,13 @@ def test_nobody_else_leads_during_a_long_lease(shard: int, restart: bool) -> Non
 
 
 MUTANTS = {
-    "a follower does not keep its longer promise": ((Raft.promise, "until_us + self.longer_us", "until_us"), 0, False),
+    "a follower does not keep its longer promise": (
+        (Raft.promise, "self.now_us + self.promised_us", "self.now_us + timeout"),
+        0,
+        False,
+    ),
     "nor does one that sleeps": ((Sleep._on_beat, "now_us + longer_us", "now_us"), 1, False),
-    "a restart forgets it": ((consensus.make_node, "0 if is_new else surroundings.promised_until_us", "0"), 0, True),
+    "a restart forgets it": ((consensus.make_node, "surroundings.promised_until_us", "0"), 0, True),
 }
 
 

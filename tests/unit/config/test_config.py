@@ -64,7 +64,7 @@ def test_sources_override_in_order(tmp_path: Path) -> None:
         ('[cluster]\nlocality = "zone=a,zone=b"\n', ["cluster.locality", "each key once"]),
         ('[cluster]\nlocality = "zone=a,"\n', ["cluster.locality"]),
         (f'[cluster]\nlocality = "zone={"a" * 300}"\n', ["cluster.locality"]),
-        ("[raft]\nheartbeat_interval_ms = 100\n", ["raft.heartbeat_interval_ms = 100", "half"]),
+        ("[raft]\nheartbeat_interval_ms = 300\n", ["raft.heartbeat_interval_ms = 300", "half"]),
         ("[raft]\nmax_log_entries = 5000\n", ["raft.max_log_entries = 5000", "at least"]),
         ("[replication]\nfactor = 2\n", ["replication.factor = 2", "odd"]),
         ("[replication]\nfactor = 4\n", ["replication.factor = 4", "odd"]),

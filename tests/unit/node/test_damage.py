@@ -15,7 +15,7 @@ from tests.asynchronous import async_fixture
 from tests.inprocess import run, session_of
 from tests.three_nodes import FAST, Three, running_three, until
 
-CALM = replace(FAST, raft=replace(FAST.raft, election_timeout_ms=400))
+CALM = replace(FAST, raft=replace(FAST.raft, election_timeout_ms=1200))
 
 
 @async_fixture

@@ -86,7 +86,8 @@ class Clockwork:
                 self._host.look_after_replicas()
         if self._ticks - self._beaten >= self._timing.heartbeat_ticks:
             self._beaten = self._ticks
-            self._sleep.beat([one.group for one in self._host.awake()], still=self._host.stillness is not None)
+            still = self._timing.may_skip_heartbeats and self._host.stillness is not None
+            self._sleep.beat([one.group for one in self._host.awake()], still=still)
 
     @staticmethod
     def _tick_one(replica: Replica) -> None:
@@ -98,6 +99,8 @@ class Clockwork:
 
     def _steps(self) -> int:
         """Return the number of ticks to sleep: one while a shard has no leader, or else those of whole heartbeats."""
+        if not self._timing.may_skip_heartbeats:
+            return 1  # several ticks at once could end a short timeout between two heartbeats
         groups = [replica.group for replica in self._host.awake()]
         # The winner of a hurried election still says `hurries`.
         calm = self._host.meta_leads and self._host.slumber is not None

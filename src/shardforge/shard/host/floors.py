@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 
 from shardforge.raft.messages import NO_NODE, Message, MessageKind
 from shardforge.raft.state import Raft
-from shardforge.raft.surroundings import LONGER_US_MAX
 
 _REQUESTS: Final = frozenset((MessageKind.VOTE, MessageKind.PRE_VOTE))
 _ANSWERS: Final = frozenset((MessageKind.VOTE_RESPONSE, MessageKind.PRE_VOTE_RESPONSE))
@@ -47,4 +46,4 @@ def has_reached(raft: Raft, floor: Floor) -> bool:
 def renew_promise(raft: Raft, now_us: int) -> None:
     """Refuse all votes for a while, as after a start. A leader's lease may rest on a promise of the original disk."""
     if not raft.is_alone:
-        raft.promised_until_us = now_us + raft.config.election_timeout_us + LONGER_US_MAX
+        raft.promised_until_us = raft.surroundings.assume_promise(now_us + raft.config.election_timeout_us)

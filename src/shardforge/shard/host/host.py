@@ -16,7 +16,7 @@ from shardforge.errors import ConsensusError, NetworkError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.ports import Blocking, Clock, Network
 from shardforge.raft.messages import HOST_MESSAGES
-from shardforge.raft.surroundings import LONGER_US_MAX, Surroundings
+from shardforge.raft.surroundings import Surroundings
 from shardforge.scheduler.jobs import Runner
 from shardforge.scheduler.waiting import Signal, Tasks
 from shardforge.shard.disk.files import Forked, ReadOnly, ShardFiles
@@ -47,7 +47,7 @@ from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import CacheMemory
 from shardforge.storage.open_files import FileBudget
 from shardforge.storage.space import Pressure, Space
-from shardforge.versions import VersionGate
+from shardforge.versions import OLDEST, ClusterVersion, VersionGate
 
 FilesOf = Callable[[ShardDescriptor], ShardFiles]
 
@@ -76,10 +76,11 @@ class Host:
         randomness: random.Random,
         on_failure: Callable[[Replica, Exception], None],
         jobs: Runner | None = None,
+        version: ClusterVersion = OLDEST,
     ) -> None:
         self.node = node
         self.jobs = jobs or Runner(clock)
-        self.gate = VersionGate()
+        self.gate = VersionGate(version)
         self.detours = network = Detours(node, network)
         self.peers = Peers(network, clock, self._on_raft)
         self.counters = LogCounters()
@@ -124,7 +125,10 @@ class Host:
         self._unwritten_lull = Lull(longest_seconds=4 * LULL_SECONDS)  # in their sleep the sum can only fall
         self._replicas_lull = Lull(longest_seconds=DAMAGE_SECONDS)
         self.timing = options.timing
-        self.surroundings = Surroundings(clock.monotonic_ns() // 1000 + self.timing.election_timeout_us + LONGER_US_MAX)
+        self.surroundings = surroundings = Surroundings(self.gate, self.timing.election_us - self.timing.promise_us)
+        surroundings.promised_until_us = surroundings.assume_promise(
+            clock.monotonic_ns() // 1000 + self.timing.promise_us
+        )
         self.sleep = Sleep(node, self.peers, clock, options.timing, self.surroundings, self._member_of)
         self.clockwork = Clockwork(self, clock)
         self.cache_memory = CacheMemory(options.cache_bytes)

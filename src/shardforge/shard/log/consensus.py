@@ -18,7 +18,7 @@ from shardforge.ids import NodeId
 from shardforge.raft.config import Config
 from shardforge.raft.messages import ConfState, Entry, EntryKind, HardState, Snapshot
 from shardforge.raft.rawnode import RawNode
-from shardforge.raft.surroundings import LONGER_US_MAX, Surroundings
+from shardforge.raft.surroundings import COUNTED_US_MAX, FIRST_PROMISE_US, LONGER_US_MAX, Surroundings
 from shardforge.shard.log.log import ShardLog
 from shardforge.shard.state.command import Applied, applied_of, encode_applied
 from shardforge.storage import mvcc
@@ -76,12 +76,14 @@ def found(engine: Engine, log: ShardLog, voters: Sequence[NodeId]) -> Applied:
 _KIND = {kind: bytes((kind,)) for kind in EntryKind}
 
 
-STRETCH = 3
-"""An election timeout lasts this many times as long as a lease.
+PROMISES_A_TIMEOUT = 3
+"""An election timeout lasts this many times as long as a promise, on which the lease rests.
 
-An event loop may be busy with one long step, such as a commit of a hundred thousand rows, and a needless election would
-disturb every session.
+The followers of a process that has ended elect as soon as their promises end. A silent leader gets longer, because its
+event loop may be busy with one long step, and a needless election would disturb every session.
 """
+IDLE_HEARTBEATS_MIN = 6
+"""An idle node leaves heartbeats out only if the election timeout lasts this many."""
 LARGE_BYTES = 1 << 20
 TOLD_EVERY_US = 50_000
 """How late other members hear that an entry is committed, unless somebody is about to read it there."""
@@ -97,14 +99,25 @@ class Timing(NamedTuple):
     heartbeat_ticks: int
 
     @property
-    def election_timeout_us(self) -> int:
-        """For how long a follower refuses votes after it has heard its leader. The leader's lease rests on this."""
-        return self.tick_ms * self.election_ticks * 1000 // STRETCH
+    def election_us(self) -> int:
+        """The election timeout."""
+        return 1000 * self.tick_ms * self.election_ticks
+
+    @property
+    def promise_us(self) -> int:
+        """For how long a follower refuses votes after it has heard its leader: two heartbeats at least."""
+        ticks = max(self.election_ticks // PROMISES_A_TIMEOUT, 2 * self.heartbeat_ticks)
+        return min(1000 * self.tick_ms * ticks, COUNTED_US_MAX)
+
+    @property
+    def may_skip_heartbeats(self) -> bool:
+        """Whether followers are patient enough for the rarer heartbeats of an idle node."""
+        return self.election_ticks >= IDLE_HEARTBEATS_MIN * self.heartbeat_ticks
 
     def longer_us(self, round_trip_ms: float) -> int:
         """By how much a promise has to be longer, so that a lease lasts from one answer to the next."""
         needed_us = round(1000 * (2 * round_trip_ms + self.tick_ms * self.heartbeat_ticks))
-        return min(max(0, needed_us - self.election_timeout_us), LONGER_US_MAX)
+        return min(max(0, needed_us - self.promise_us), LONGER_US_MAX)
 
     def round_trip_ticks(self, round_trip_ms: float) -> int:
         """The ticks that campaigns allow for a round trip. The usual pauses are enough for two."""
@@ -116,7 +129,7 @@ class Timing(NamedTuple):
         """Make the timing for the given settings. A tick is half a heartbeat, so that a late one costs little."""
         tick = max(1, heartbeat_ms // 2)
         heartbeat = max(1, round(heartbeat_ms / tick))
-        return cls(tick, STRETCH * max(heartbeat, -(-election_ms // tick)), heartbeat)
+        return cls(tick, max(2 * heartbeat, -(-election_ms // tick)), heartbeat)
 
 
 class LogReader:
@@ -228,7 +241,7 @@ def make_node(
     *,
     is_new: bool,
 ) -> RawNode:
-    """Make the Raft node that continues from what `reader` holds. If it `is_new`, it has never promised anything."""
+    """Make the Raft node that continues from what `reader` holds. If it `is_new`, it has no earlier promise to keep."""
     return RawNode(
         Config(
             node_id=node,
@@ -237,9 +250,9 @@ def make_node(
             applied=applied,
             election_ticks=timing.election_ticks,
             heartbeat_ticks=timing.heartbeat_ticks,
-            election_timeout_us=timing.election_timeout_us,
+            election_timeout_us=timing.promise_us,
             now_us=now_us,
-            promised_until_us=0 if is_new else surroundings.promised_until_us,
+            promised_until_us=now_us + FIRST_PROMISE_US if is_new else surroundings.promised_until_us,
             surroundings=surroundings,
             inflight_bytes_max=INFLIGHT_BYTES_MAX,
             told_every_us=TOLD_EVERY_US,

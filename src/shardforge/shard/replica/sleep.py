@@ -47,8 +47,8 @@ class _Link:
         """The list of a beat that names exactly these groups; empty after a change."""
         self.beat_us = 0
         """When the followers' promise to refuse votes began. A leader notes when it sent the last answered beat."""
-        self.longer_us = 0
-        """By how much the promise in that answer is longer than usual. Only a leader notes this."""
+        self.longer_us = self.promised_us = 0
+        """What that answer says of its promise, as in `Message`. Only a leader notes this."""
         self.silent_ticks = 0
         self.lost = False
         """Whether the followers suspect the leader's node."""
@@ -114,10 +114,6 @@ class Sleep:
         member.asleep = False
         self.changes += 1
 
-    def _send(self, kind: MessageKind, to: int, run: int, sent_at: int, shards: bytes, longer_us: int = 0) -> None:
-        message = Message(kind, to, self._node, index=run, context=shards, sent_at=sent_at, longer_us=longer_us)
-        self._peers.add(META_SHARD, [message])
-
     # ---- as the leader's node --------------------------------------------------------------------
 
     def beat(self, awake: Iterable[GroupMember], *, still: bool) -> None:
@@ -129,7 +125,7 @@ class Sleep:
         self._owes_beats = still and not self._owes_beats
         if not self._owes_beats:
             self._send_beats(now_us)
-        silent_before_us = now_us - 1000 * self._timing.tick_ms * self._timing.election_ticks
+        silent_before_us = now_us - self._timing.election_us
         for member in awake:
             idle = member.id != META_SHARD and member.is_leader and member.idle_us(now_us) >= IDLE_US
             if idle and rules.leader_may_sleep(member.raft, silent_before_us):
@@ -150,7 +146,8 @@ class Sleep:
     def _send_beats(self, now_us: int) -> None:
         for node, link in self._followers.items():
             link.named = link.named or encode([_name_for(node, member) for member in link.members.values()])
-            self._send(MessageKind.BEAT, node, self._run, now_us, link.named)
+            beat = Message(MessageKind.BEAT, node, self._node, index=self._run, context=link.named, sent_at=now_us)
+            self._peers.add(META_SHARD, [beat])
 
     def _on_echo(self, echo: Message) -> None:
         link = self._followers.get(echo.sender)
@@ -161,14 +158,14 @@ class Sleep:
                 link.members[shard].rouse()
         link.silent_ticks = 0
         if echo.sent_at > link.beat_us:
-            link.beat_us, link.longer_us = echo.sent_at, echo.longer_us
+            link.beat_us, link.longer_us, link.promised_us = echo.sent_at, echo.longer_us, echo.promised_us
 
     def extend_lease(self, member: GroupMember) -> None:
         """Count the echoes for a sleeping leader. Only the beats that were sent in its sleep have named it."""
         since_us = self.led_since_us[member.id]
         for node, known in member.raft.tracker.progress.items():
             if node != self._node and (link := self._followers[node]).beat_us > since_us:
-                member.raft.take_promise(known, link.beat_us, link.longer_us)
+                member.raft.take_promise(known, link.beat_us, link.longer_us, link.promised_us)
 
     def tick_leaders(self) -> None:
         """Wake the leaders that silent nodes leave without a quorum, so that they step down."""
@@ -190,9 +187,19 @@ class Sleep:
             refused = encode(self._follow(beat, link))
             link.named = beat.context if refused == _NONE else b""
         now_us = self._now_us()
-        longer_us = self._surroundings.lengthen(beat.sender, now_us + self._timing.election_timeout_us)
+        longer_us = self._surroundings.lengthen(beat.sender, now_us + self._timing.promise_us)
         link.beat_us, link.silent_ticks = max(link.beat_us, now_us + longer_us), 0
-        self._send(MessageKind.ECHO, beat.sender, beat.index, beat.sent_at, refused, longer_us)
+        echo = Message(
+            MessageKind.ECHO,
+            beat.sender,
+            self._node,
+            index=beat.index,
+            context=refused,
+            sent_at=beat.sent_at,
+            longer_us=self._surroundings.longer_us.get(beat.sender, 0),
+            promised_us=self._timing.promise_us + longer_us,
+        )
+        self._peers.add(META_SHARD, [echo])
 
     def _follow(self, beat: Message, link: _Link) -> list[ShardId]:
         """Let only those followers of a node sleep that its beat names. Return the shards that cannot."""
@@ -226,7 +233,7 @@ class Sleep:
         for link in list(self._leaders.values()):
             link.silent_ticks += 1
             link.lost |= link.silent_ticks >= PATIENCE * self._timing.election_ticks
-            if link.lost and self._now_us() >= link.beat_us + self._timing.election_timeout_us:
+            if link.lost and self._now_us() >= link.beat_us + self._timing.promise_us:
                 if self._waits_for_meta(link):
                     link.waited_ticks += 1
                     continue
