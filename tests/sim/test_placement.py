@@ -17,6 +17,7 @@ from shardforge.cluster.rebalance import Balance
 from shardforge.config import Config
 from shardforge.errors import ConsensusError
 from shardforge.node.controller import splits
+from shardforge.node.membership.join import JoinRequest
 from shardforge.node.shard_leaders import COPY, CUT, HAND_OVER, ORDER, SEAL
 from shardforge.rpc.calls import Method
 from shardforge.sim.cluster import SimNode
@@ -235,4 +236,4 @@ async def test_a_former_controller_admits_nobody(cluster: Cluster) -> None:
     former = cluster[1].controller
     await cluster.lead(0, 2)
     with pytest.raises(ConsensusError, match="not the controller"):
-        await cluster[1].begin(former.admit("token", "somewhere:1", former.members[0].version, 0))
+        await cluster[1].begin(former.admit(JoinRequest("token", "somewhere:1", former.members[0].version)))

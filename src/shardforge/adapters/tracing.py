@@ -11,6 +11,7 @@ import os
 from collections.abc import Callable, Sequence
 from urllib.parse import urlsplit
 
+from opentelemetry.context import Context
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
@@ -20,12 +21,12 @@ from opentelemetry.sdk.trace.export import (
     SpanExporter,
     SpanExportResult,
 )
-from opentelemetry.trace import StatusCode
+from opentelemetry.sdk.trace.sampling import ALWAYS_ON
+from opentelemetry.trace import NonRecordingSpan, SpanContext, SpanKind, StatusCode, TraceFlags, set_span_in_context
+
+from shardforge.telemetry.spans import Parent, Span
 
 log = logging.getLogger("shardforge.trace")
-
-RecordStatement = Callable[[str, str, int, int, str], None]
-"""(kind, statement text without constants, start and end in nanoseconds since 1970, SQLSTATE if it failed)."""
 
 _VARIABLES = ("OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
 _TRACES_PATH = "/v1/traces"
@@ -53,10 +54,18 @@ def _exporter(endpoint: str) -> SpanExporter | None:
     return OTLPSpanExporter() if any(os.environ.get(name) for name in _VARIABLES) else None
 
 
-def start_tracing(node_name: str, endpoint: str) -> tuple[RecordStatement, Callable[[], None]]:
+def _context(parent: Parent | None) -> Context:
+    if parent is None:
+        return Context()
+    caller = SpanContext(*parent, is_remote=True, trace_flags=TraceFlags(TraceFlags.SAMPLED))
+    return set_span_in_context(NonRecordingSpan(caller), Context())
+
+
+def start_tracing(node_name: str, endpoint: str) -> tuple[Callable[[Span], None], Callable[[], None]]:
     """A function that records a finished statement as a span, and one that flushes and stops."""
     provider = TracerProvider(
-        resource=Resource.create({"service.name": "shardforge", "service.instance.id": node_name})
+        ALWAYS_ON,  # the SDK's samplers come too late: a span that they drop has cost as much as a read by key
+        Resource.create({"service.name": "shardforge", "service.instance.id": node_name}),
     )
     exporter = _exporter(endpoint)
     provider.add_span_processor(
@@ -64,7 +73,8 @@ def start_tracing(node_name: str, endpoint: str) -> tuple[RecordStatement, Calla
     )
     tracer = provider.get_tracer("shardforge")
 
-    def record(kind: str, statement: str, start_ns: int, end_ns: int, sqlstate: str) -> None:
+    def record(ended: Span) -> None:
+        kind, statement, start_ns, end_ns, sqlstate, parent = ended
         attributes = {
             "db.system.name": "shardforge",
             "db.operation.name": kind,
@@ -72,7 +82,9 @@ def start_tracing(node_name: str, endpoint: str) -> tuple[RecordStatement, Calla
         }
         if sqlstate:
             attributes |= {"error.type": sqlstate, "db.response.status_code": sqlstate}
-        span = tracer.start_span(f"statement {kind}", start_time=start_ns, attributes=attributes)
+        span = tracer.start_span(
+            f"statement {kind}", _context(parent), SpanKind.SERVER, attributes, start_time=start_ns
+        )
         if sqlstate:
             span.set_status(StatusCode.ERROR)
         span.end(end_time=end_ns)

@@ -26,6 +26,7 @@ from shardforge.cli.comparison import compare_replicas
 from shardforge.cli.integrity import check_constraints
 from shardforge.cli.output import fail
 from shardforge.cli.remote import Remote, config_before_command, with_remote, with_tls
+from shardforge.cluster.names import resolve
 from shardforge.errors import DatabaseError, StorageError
 
 app = typer.Typer(
@@ -36,7 +37,7 @@ app = typer.Typer(
 
 JsonOption = Annotated[bool, typer.Option("--json", help="Print the status document.")]
 WatchOption = Annotated[bool, typer.Option("--watch", help="Show it again every second.")]
-NodeOption = Annotated[int, typer.Option(help="The node's id.")]
+NodeOption = Annotated[str, typer.Option(help="The node's id or name.")]
 YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask, though shards will have too few copies.")]
 
 WATCH_SECONDS = 1.0
@@ -187,9 +188,11 @@ def key(data_dir: Annotated[Path, typer.Option(help="The data directory of any m
     typer.echo(secret)
 
 
-def _take_out(remote: Remote, method: str, node: int, *, yes: bool) -> None:
+def _take_out(remote: Remote, method: str, given: str, *, yes: bool) -> None:
     """Ask for it, and show how far it is until the node is gone."""
-    if not yes and (loss := copies_lost(ask_status(remote), node)):
+    found = ask_status(remote)
+    node = resolve(found, given)
+    if not yes and (loss := copies_lost(found, node)):
         _confirm(loss)
     remote.ask(method, msgspec.msgpack.encode(node))
     with Progress() as progress:

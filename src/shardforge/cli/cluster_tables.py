@@ -120,7 +120,7 @@ def nodes(found: dict[str, Any]) -> Table:
     table = _wide("node", "address", "release", "state", "role", "alive", "ctrl", "holds", "leads", "silent", gap=1)
     for machine, node in sorted(((node.get("machine", node["id"]), node) for node in found["nodes"]), key=_order):
         table.add_row(
-            str(node["id"]) if machine == node["id"] else f"└ {node['id']}",
+            f"{node['id']} {node.get('name') or ''}".rstrip() if machine == node["id"] else f"└ {node['id']}",
             node["address"],
             node["version"] or "-",
             _state(node),

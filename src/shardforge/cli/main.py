@@ -57,6 +57,9 @@ def start(
     join: Annotated[
         list[str] | None, typer.Option(help="Nodes of the cluster, as HOST:PORT,HOST:PORT. All may have the same list.")
     ] = None,
+    await_join: Annotated[
+        bool, typer.Option("--await-join", help="Wait until a program admits this node with JoinCluster.")
+    ] = False,
     certs: Annotated[Path | None, typer.Option(help="Require TLS, with a folder of `shardforge cert node`.")] = None,
     password_file: Annotated[Path | None, typer.Option(help="The first password of role shardforge.")] = None,
     cluster_key_file: Annotated[
@@ -79,6 +82,7 @@ def start(
         ("cluster", "bind_address"): bind,
         ("cluster", "advertise_address"): advertise and with_port(advertise),
         ("cluster", "join"): join or None,
+        ("cluster", "await_join"): await_join or None,
         ("security", "certs"): None if certs is None else str(certs),
         ("security", "password_file"): None if password_file is None else str(password_file),
         ("security", "cluster_key_file"): None if cluster_key_file is None else str(cluster_key_file),

@@ -7,7 +7,9 @@ from typing import Annotated
 import msgspec
 import typer
 
+from shardforge.cli.cluster import ask_status
 from shardforge.cli.remote import Remote, config_before_command, with_remote
+from shardforge.cluster.names import resolve
 from shardforge.rpc.calls import PATIENT_SECONDS
 
 app = typer.Typer(
@@ -44,11 +46,13 @@ def split(
 def move(
     remote: Remote,
     shard: Annotated[int, typer.Option(help="The shard's id, as in `cluster shards`.")],
-    source: Annotated[int, typer.Option("--from", help="The node whose vote goes.")],
-    target: Annotated[int, typer.Option("--to", help="The node that gets it.")],
+    source: Annotated[str, typer.Option("--from", help="The id or name of the node whose vote goes.")],
+    target: Annotated[str, typer.Option("--to", help="The id or name of the node that gets it.")],
 ) -> None:
     """Give one replica of a shard another home while it serves."""
-    remote.ask("shard.move", msgspec.msgpack.encode((shard, source, target)), PATIENT_SECONDS)
+    status = ask_status(remote)
+    body = msgspec.msgpack.encode((shard, resolve(status, source), resolve(status, target)))
+    remote.ask("shard.move", body, PATIENT_SECONDS)
     typer.echo(f"shard {shard} is on node {target}, and on node {source} no more")
 
 

@@ -140,9 +140,9 @@ class Client:
         """The node's metrics as Prometheus reads them. Raises DatabaseError."""
         return str(self._call("GetMetrics", pb.GetMetricsRequest(), timeout).text)
 
-    def leave(self, node: int, *, timeout: float | None = None) -> None:
+    def leave(self, node: int | str, *, timeout: float | None = None) -> None:
         """Have a node drained and leave; it has left when `status` has it no more. Raises DatabaseError."""
-        self._call("LeaveCluster", pb.LeaveClusterRequest(node_id=node), timeout)
+        self._call("LeaveCluster", _leave_request(node), timeout)
 
     def operate(self, method: str, body: bytes, *, timeout: float | None = None) -> bytes:
         """Carry a request of the command line. Raises DatabaseError."""
@@ -268,9 +268,9 @@ class AsyncClient:
         """The node's metrics as Prometheus reads them. Raises DatabaseError."""
         return str((await self.call("GetMetrics", pb.GetMetricsRequest(), timeout)).text)
 
-    async def leave(self, node: int, *, timeout: float | None = None) -> None:
+    async def leave(self, node: int | str, *, timeout: float | None = None) -> None:
         """Have a node drained and leave; it has left when `status` has it no more. Raises DatabaseError."""
-        await self.call("LeaveCluster", pb.LeaveClusterRequest(node_id=node), timeout)
+        await self.call("LeaveCluster", _leave_request(node), timeout)
 
     async def backup(
         self,
@@ -336,3 +336,7 @@ class AsyncClient:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.close()
+
+
+def _leave_request(node: int | str) -> pb.LeaveClusterRequest:
+    return pb.LeaveClusterRequest(node_name=node) if isinstance(node, str) else pb.LeaveClusterRequest(node_id=node)

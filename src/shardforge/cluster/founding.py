@@ -30,6 +30,7 @@ class Presence(msgspec.Struct, frozen=True, array_like=True):
     members: list[NodeId] = []
     claim: int = 0
     """Its claim to the node's id (`claims.py`)."""
+    takes_invitations: bool = False
 
 
 class Decision(NamedTuple):

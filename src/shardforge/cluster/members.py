@@ -45,6 +45,8 @@ class Member(msgspec.Struct, frozen=True):
     """The number of the process on its machine."""
     left_of: int = 0
     """How many machines the cluster had when this node was taken out."""
+    name: str = ""
+    """See `names.py`."""
 
     @property
     def first(self) -> NodeId:

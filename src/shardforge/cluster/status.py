@@ -172,6 +172,7 @@ def _node(node: NodeStatus) -> dict[str, Any]:
     member = node.member
     return {
         "id": member.id,
+        "name": member.name or None,
         "address": member.address,
         "state": member.state,
         "alive": node.alive,

@@ -154,8 +154,14 @@ def checked_together(config: Config) -> Config:
     if config.cluster.processes != 1 and config.storage.engine == "memory":
         raise ConfigError(f'cluster.processes = {config.cluster.processes}: expected 1 with storage.engine = "memory"')
     cluster = config.cluster
-    if cluster.rejoin and (not cluster.join or cluster.node_id or config.storage.engine == "memory"):
-        raise ConfigError("cluster.rejoin = true: expected cluster.join, a data directory, and no cluster.node_id")
+    if cluster.await_join and cluster.join:
+        raise ConfigError("cluster.await_join and cluster.join: expected only one of them")
+    joins = cluster.join or cluster.await_join
+    if cluster.rejoin and (not joins or cluster.node_number or config.storage.engine == "memory"):
+        raise ConfigError(
+            "cluster.rejoin = true: expected cluster.join or cluster.await_join, a data directory,"
+            " and no number in cluster.node_id"
+        )
     if config.replication.factor % 2 == 0:
         raise ConfigError(f"replication.factor = {config.replication.factor}: expected an odd integer from 1 to 9")
     security = config.security

@@ -20,12 +20,17 @@ _SECONDS = values.integer(1, 86_400), "an integer from 1 to 86400"
 class ClusterConfig:
     """The node's identity and addresses."""
 
-    name: str = key("shardforge", values.name, "a name: a letter, then letters, digits, _ or -", "Name of the cluster.")
-    node_id: int = key(
+    name: str = key(
+        "",
+        lambda v: v if v == "" else values.name(v),
+        'a name: a letter, then letters, digits, _ or -; or ""',
+        "The cluster's name. A new node joins no cluster of another. Empty: it joins any, or founds shardforge.",
+    )
+    node_id: int | str = key(
         0,
-        values.integer(0, 65535),
-        "an integer from 0 to 65535",
-        "This node's id. 0: the cluster chooses one. Never use an id twice.",
+        values.node,
+        "an integer from 0 to 65535, or a name: a letter, then up to 62 letters, digits, _, - or .",
+        "This node's id, or a name that no other node has. With 0 or a name, the cluster chooses the id.",
     )
     bind_address: str = key(
         "127.0.0.1:5432",
@@ -70,6 +75,12 @@ class ClusterConfig:
         'addresses like "10.0.0.1:5432,10.0.0.2:5432", or ""',
         "Nodes of the cluster. New nodes that are all in this list, and all have it, found the cluster together.",
     )
+    await_join: bool = key(
+        False,
+        values.flag,
+        "true or false",
+        "true: a new node founds no cluster, and waits until a program admits it with JoinCluster.",
+    )
     rejoin: bool = key(
         False,
         values.flag,
@@ -104,6 +115,21 @@ class ClusterConfig:
         "false: this node ignores ALTER SYSTEM. That is the way back in when a setting has locked everybody out.",
         RELOAD,
     )
+
+    @property
+    def name_used(self) -> str:
+        """`name`, or that of a cluster which is founded without one."""
+        return self.name or "shardforge"
+
+    @property
+    def node_number(self) -> int:
+        """`node_id` if it is a number, or else 0."""
+        return 0 if isinstance(self.node_id, str) else self.node_id
+
+    @property
+    def node_name(self) -> str:
+        """`node_id` if it is a name, or else empty."""
+        return self.node_id if isinstance(self.node_id, str) else ""
 
     @property
     def seeds(self) -> list[str]:
@@ -515,7 +541,13 @@ class MonitoringConfig:
         "Whether each connection's end goes to system.log, with its length.",
         SYSTEM,
     )
-    enable_tracing: bool = key(False, values.flag, "true or false", "Make an OpenTelemetry span of each statement.")
+    enable_tracing: bool = key(False, values.flag, "true or false", "Make OpenTelemetry spans of statements.")
+    trace_sample_ratio: float = key(
+        0.001,
+        values.fraction(0, 1),
+        "a number from 0 to 1",
+        "The share of statements that get a span. For one with a traceparent, the caller decides.",
+    )
     otlp_endpoint: str = key(
         "",
         values.text,

@@ -9,6 +9,7 @@ from typing import Any
 
 MIB = 1024 * 1024
 DEFAULT_PORT = 5432
+NODE_ID_MAX = 65535
 LOCALITY_MAX = 256
 """Characters of a locality."""
 _SIZE_UNITS = {"B": 1, "KB": 1024, "MB": MIB, "GB": 1024 * MIB, "TB": 1024 * 1024 * MIB}
@@ -51,6 +52,13 @@ def name(value: Any) -> str:
     if not isinstance(value, str) or not re.fullmatch(r"[A-Za-z][A-Za-z0-9_-]{0,62}", value):
         raise ValueError
     return value
+
+
+def node(value: Any) -> int | str:
+    """A node's number or name. A name begins with a letter, so no text is both."""
+    if isinstance(value, str) and re.fullmatch(r"[A-Za-z][A-Za-z0-9._-]{0,62}", value):
+        return value
+    return integer(0, NODE_ID_MAX)(value)
 
 
 def flag(value: Any) -> bool:

@@ -25,6 +25,7 @@ from shardforge.node.controller.loop import ROUND_SECONDS, ClusterController
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.controller.splits import SPLIT_SECONDS
 from shardforge.node.lifecycle import Lifecycle
+from shardforge.node.reports import STATUS
 from shardforge.node.standby import StandbyOperations
 from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
@@ -42,7 +43,6 @@ if TYPE_CHECKING:
     from shardforge.config.live import LiveConfig
     from shardforge.sql.session.instance import Instance
 
-STATUS = Method("status", bytes, bytes)
 JOBS = Method("jobs", NOTHING, list[JobStatus], 0.5)
 LOCKS = Method("locks", bytes, bytes)
 LEAVE = Method("leave", NodeId, NOTHING)

@@ -105,7 +105,15 @@ class NodeAgent:
         holds = self._live.now.cluster.hold_version
         pinned_at, room = self.version.pinned_at, self._host.shard_room
         age, edition = self.book.age, self._reporter.edition
-        return replace(report, book=age, holds_version=holds, pinned_at=pinned_at, shard_room=room, edition=edition)
+        return replace(
+            report,
+            book=age,
+            holds_version=holds,
+            pinned_at=pinned_at,
+            shard_room=room,
+            edition=edition,
+            name=self._live.now.cluster.node_name,
+        )
 
     async def report_from(self, node: NodeId, last: NodeReport | None) -> NodeReport:
         """Ask a node for its report, as the controller. It has this node's book afterwards, unless that is outdated.

@@ -17,6 +17,7 @@ from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.siblings import Siblings
 from shardforge.sql.session.cluster.statements import begin_minute
 from shardforge.telemetry.counters import SAMPLE_SECONDS
+from shardforge.telemetry.spans import Tracing
 
 if TYPE_CHECKING:
     from shardforge.node.node import Node
@@ -73,7 +74,9 @@ class Monitoring:
         if monitoring.enable_tracing:
             from shardforge.adapters.tracing import start_tracing  # 30 MB that few nodes need
 
-            node.sessions.log.record_span, self._stop_tracing = start_tracing(str(node.id), monitoring.otlp_endpoint)
+            name = node.config.cluster.node_name or str(node.id)
+            record, self._stop_tracing = start_tracing(name, monitoring.otlp_endpoint)
+            node.sessions.log.tracing = Tracing(record, monitoring.trace_sample_ratio, node.environment.random)
 
     async def _sample(self) -> None:
         """All processes read their counters at the same moments of the wall clock."""

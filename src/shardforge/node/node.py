@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 from shardforge import __version__
 from shardforge.adapters.recursion import allow_nested_routines
+from shardforge.cluster.names import label
 from shardforge.config import Config, ConfigError
 from shardforge.config.live import LiveConfig
 from shardforge.errors import ConsensusError
@@ -124,7 +125,8 @@ class Node:
         self._reloader.watch()
 
         identity = await arrival.identity(known, environment.listening_since)
-        log.info("ShardForge %s starts as node %d of %s", __version__, self.id, identity.cluster_name)
+        own = label(self.id, self.config.cluster.node_name)
+        log.info("ShardForge %s starts as %s of %s", __version__, own, identity.cluster_name)
 
         self.parts = Parts(identity, local, self._address, self.sessions, self.jobs, environment)
         await self.parts.start()

@@ -13,7 +13,7 @@ from typing import Any, Final
 from shardforge.backup.schedule.job import backup_metrics
 from shardforge.ids import NodeId
 from shardforge.node import standby
-from shardforge.node.admin import DECOMMISSION, LEAVE, LOCKS, MERGE, MOVE, SCATTER, SPLIT, STATUS, Operations
+from shardforge.node.admin import DECOMMISSION, LEAVE, LOCKS, MERGE, MOVE, SCATTER, SPLIT, Operations
 from shardforge.node.controller.consistency_check import VERIFY, Verification
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.supervisor import Founders
@@ -29,6 +29,7 @@ from shardforge.node.membership.takeover import Claimant
 from shardforge.node.memory import memory_metrics
 from shardforge.node.metrics import MetricValues, NodeMetrics
 from shardforge.node.replication_metrics import replication_metrics
+from shardforge.node.reports import STATUS
 from shardforge.node.safety import CHECK_STOP, MAY_STOP, Safety
 from shardforge.node.space import DiskWatch
 from shardforge.rpc.calls import Method

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from shardforge.ids import NodeId
-from shardforge.node.membership.join import JoinRequest
-from shardforge.server.grpc.gateway import Cluster, Joined
+from shardforge.node.membership.invitation import Invitation
+from shardforge.server.grpc.gateway import Cluster
 
 if TYPE_CHECKING:
     from shardforge.node.node import Node
@@ -21,10 +21,8 @@ def cluster_of(node: Node) -> Cluster:
     async def leave(member: NodeId) -> None:
         await node.operations.leave(member)
 
-    async def join(token: str, address: str, version: str, wanted: int) -> Joined:
-        request = JoinRequest(token, address, version, NodeId(wanted), takes_key=True, proven=True)  # by a superuser
-        made = await node.require_parts().admitting.admit(request)
-        return Joined(made.node, made.cluster_id, made.cluster_name, made.book.nodes)
+    async def join(address: str, token: str, wanted: NodeId, name: str) -> NodeId:
+        return await node.require_parts().admitting.invite(Invitation(address, token, wanted, name))
 
     def metrics() -> str:
         from shardforge.adapters.metrics import metrics_text  # 3 MB that few nodes need

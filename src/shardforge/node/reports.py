@@ -16,6 +16,7 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.meter import UNUSED, Meter
 from shardforge.ports import Clock
 from shardforge.raft.messages import ConfState
+from shardforge.rpc.calls import Method
 from shardforge.shard.host.host import MANY_REPLICAS
 from shardforge.shard.host.rest import LULL_SECONDS, Lull
 from shardforge.shard.replica.replica import Replica
@@ -24,6 +25,8 @@ from shardforge.storage.space import Pressure, Space
 from shardforge.txn.shards.shardmap import NOBODY
 from shardforge.versions import OLDEST, Age
 
+STATUS = Method("status", bytes, bytes)
+"""Asks for the status document, as JSON; open to anybody."""
 UPKEEP_RATE = 10.0
 """The nodes themselves send a shard fewer requests a second, when they ask for closed timestamps."""
 
@@ -81,6 +84,7 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """How many more replicas its limit of open files has room for; None: any number, or it does not say."""
     edition: int = 0
     """A number that stays the same while its data shards sleep and their reports stay the same; else 0."""
+    name: str = ""
 
     @property
     def meta_shard(self) -> list[ShardReport]:
@@ -119,11 +123,15 @@ class AddressBook(msgspec.Struct, frozen=True, array_like=True):
     cluster_version: int = OLDEST
     proposed_version: int = 0
     """The version that the cluster gets when all members have pinned their directories; 0 outside a raise."""
+    names: dict[NodeId, str] = {}
 
     @property
     def members(self) -> list[Member]:
         """The members, as far as the book tells of them."""
-        return [Member(n, at, observer=n in self.observers, machine=self.machines.get(n)) for n, at in self.nodes]
+        return [
+            Member(n, at, observer=n in self.observers, machine=self.machines.get(n), name=self.names.get(n, ""))
+            for n, at in self.nodes
+        ]
 
     @property
     def age(self) -> Age:

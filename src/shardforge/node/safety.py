@@ -18,8 +18,8 @@ from shardforge.cluster.safety import Outlook
 from shardforge.config.live import LiveConfig
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
-from shardforge.node.admin import STATUS
 from shardforge.node.agent import NodeAgent
+from shardforge.node.reports import STATUS
 from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.waiting import cancel_all, spawn

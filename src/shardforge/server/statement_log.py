@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError, Reaction
@@ -17,6 +16,7 @@ from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.session import Session
 from shardforge.telemetry import ways
 from shardforge.telemetry.counters import Telemetry
+from shardforge.telemetry.spans import Span, Tracing
 from shardforge.telemetry.statement_metrics import Identity
 from shardforge.telemetry.statement_tallies import Tally
 
@@ -37,12 +37,10 @@ class StatementLog:
 
     def __init__(self, telemetry: Telemetry, clock: Clock) -> None:
         self.telemetry = telemetry
-        self.record_span: Callable[[str, str, int, int, str], None] | None = None
-        """Set when tracing is on: (kind, statement without its constants, start and end in nanoseconds since 1970,
-        SQLSTATE if it failed)."""
+        self.tracing: Tracing | None = None
         self._clock = clock
 
-    def done(self, session: Session, prepared: Prepared, seconds: float, tag: str) -> None:
+    def done(self, session: Session, prepared: Prepared, seconds: float, tag: str, traceparent: str = "") -> None:
         """Count a statement, and write it down if it is slow or log_statement asks for it."""
         kind, settings = prepared.kind, session.settings
         self.telemetry.statement_done(kind, seconds)
@@ -52,13 +50,17 @@ class StatementLog:
         if tally is None or tally.dropped or tally.user != settings.user_oid:
             tally = run_to_end(self._tally, session, prepared)
         tally.count(seconds, tag, session.take_keys_read())
-        if self.record_span is not None:
-            end_ns = self._clock.wall_us() * 1000
-            self.record_span(kind, run_to_end(redacted, session.query), end_ns - int(seconds * 1e9), end_ns, "")
+        if self.tracing is not None and self.tracing.samples(session.query, traceparent):
+            self._record(self.tracing, session, kind, self._clock.wall_us() - int(seconds * 1e6), "")
         slow = seconds >= settings.slow_seconds
         if slow or (settings.logs_statements and _is_logged(session, _executed(session, prepared))):
             took = {"milliseconds": round(seconds * 1000, 3)}
             run_to_end(_write, "slow statement" if slow else "statement", session, kind, prepared.text, took)
+
+    def _record(self, tracing: Tracing, session: Session, kind: str, start_us: int, sqlstate: str) -> None:
+        parent, end_us = tracing.parent, self._clock.wall_us()  # other statements may end while the text is redacted
+        text = run_to_end(redacted, session.query)
+        tracing.record(Span(kind, text, 1000 * start_us, 1000 * end_us, sqlstate, parent))
 
     def _tally(self, session: Session, prepared: Prepared) -> Tally:
         settings, counted = session.settings, _executed(session, prepared)
@@ -75,16 +77,15 @@ class StatementLog:
             planned.tally = tally
         return tally
 
-    def failed(self, session: Session, kind: str, error: DatabaseError) -> None:
+    def failed(self, session: Session, kind: str, error: DatabaseError, traceparent: str = "") -> None:
         """Count a statement that failed, and write down why."""
         self.telemetry.statement_failed(kind, error.sqlstate, is_standard=error.sqlstate in _STANDARD_STATES)
         session.count_failure(error)
         session.take_keys_read()  # or the next statement would get them
         if session.state == "active":
             session.worked(max(self._clock.wall_us() - session.state_us, 0))
-        if self.record_span is not None:
-            end_ns = self._clock.wall_us() * 1000
-            self.record_span(kind, redacted(session.query), session.statement_us * 1000, end_ns, error.sqlstate)
+        if self.tracing is not None and self.tracing.samples(session.query, traceparent):
+            self._record(self.tracing, session, kind, session.statement_us, error.sqlstate)
         if session.settings.logs_statements and _is_logged_kind(session, kind):
             _write("statement", session, kind, session.query, {"sqlstate": error.sqlstate})
         self.error(error, session)

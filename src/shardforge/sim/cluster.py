@@ -227,7 +227,11 @@ class SimNode:
         return replace(
             self.config,
             cluster=replace(
-                cluster, node_id=self.id, bind_address=self.address, observer=observer, data_directory=path
+                cluster,
+                node_id=cluster.node_name or self.id,
+                bind_address=self.address,
+                observer=observer,
+                data_directory=path,
             ),
         )
 

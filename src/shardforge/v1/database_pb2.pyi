@@ -221,24 +221,28 @@ class GetMetricsResponse(_message.Message):
     def __init__(self, text: _Optional[str] = ...) -> None: ...
 
 class JoinClusterRequest(_message.Message):
-    __slots__ = ("token", "address", "version", "node_id")
+    __slots__ = ("token", "address", "version", "node_id", "node_name")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    NODE_NAME_FIELD_NUMBER: _ClassVar[int]
     token: str
     address: str
     version: str
     node_id: int
-    def __init__(self, token: _Optional[str] = ..., address: _Optional[str] = ..., version: _Optional[str] = ..., node_id: _Optional[int] = ...) -> None: ...
+    node_name: str
+    def __init__(self, token: _Optional[str] = ..., address: _Optional[str] = ..., version: _Optional[str] = ..., node_id: _Optional[int] = ..., node_name: _Optional[str] = ...) -> None: ...
 
 class NodeAddress(_message.Message):
-    __slots__ = ("node_id", "address")
+    __slots__ = ("node_id", "address", "name")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     address: str
-    def __init__(self, node_id: _Optional[int] = ..., address: _Optional[str] = ...) -> None: ...
+    name: str
+    def __init__(self, node_id: _Optional[int] = ..., address: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
 
 class JoinClusterResponse(_message.Message):
     __slots__ = ("node_id", "cluster_id", "cluster_name", "nodes")
@@ -253,10 +257,12 @@ class JoinClusterResponse(_message.Message):
     def __init__(self, node_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., cluster_name: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[NodeAddress, _Mapping]]] = ...) -> None: ...
 
 class LeaveClusterRequest(_message.Message):
-    __slots__ = ("node_id",)
+    __slots__ = ("node_id", "node_name")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    NODE_NAME_FIELD_NUMBER: _ClassVar[int]
     node_id: int
-    def __init__(self, node_id: _Optional[int] = ...) -> None: ...
+    node_name: str
+    def __init__(self, node_id: _Optional[int] = ..., node_name: _Optional[str] = ...) -> None: ...
 
 class LeaveClusterResponse(_message.Message):
     __slots__ = ()

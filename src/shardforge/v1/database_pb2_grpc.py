@@ -153,7 +153,7 @@ class DatabaseServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def JoinCluster(self, request, context):
-        """Admits a node. For superusers.
+        """Admits the node that waits at an address (`shardforge start --await-join`). For superusers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

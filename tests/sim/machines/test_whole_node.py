@@ -9,9 +9,10 @@ from dataclasses import replace
 import pytest
 
 from shardforge.errors import DatabaseError
-from shardforge.node.admin import LEAVE, SPLIT, STATUS
+from shardforge.node.admin import LEAVE, SPLIT
 from shardforge.node.agent import DROP
 from shardforge.node.controller.consistency_check import VERIFY
+from shardforge.node.reports import STATUS
 from shardforge.sim.cluster import SimNode
 from shardforge.storage.files import no_space
 from shardforge.storage.layout import ClusterIdentity, DataDirectory

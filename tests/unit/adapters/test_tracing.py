@@ -1,18 +1,24 @@
-"""What a collector gets: every statement, without what it says about people, at the path where it listens."""
+"""What a collector gets: sampled statements in their callers' traces, without their constants."""
 
 from __future__ import annotations
 
 import gzip
+import random
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
+import grpc
 import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from shardforge.adapters.tracing import start_tracing, traces_url
 from shardforge.node import Node
+from shardforge.telemetry.spans import Parent, Span, Tracing
+from shardforge.v1 import database_pb2 as pb
+from shardforge.v1 import database_pb2_grpc as pb_grpc
+from tests.grpc_node import served
 from tests.wire import Wire, query, with_node
 
 
@@ -52,7 +58,8 @@ def test_a_collector_gets_each_statement(
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", address if by_environment else "http://127.0.0.1:1")
 
     async def test(node: Node) -> None:
-        node.sessions.log.record_span, stop = start_tracing("1", "" if by_environment else address)
+        record, stop = start_tracing("1", "" if by_environment else address)
+        node.sessions.log.tracing = Tracing(record, 1, random.Random(0))
         async with await Wire.connect(node) as client:
             await client.ask(query("ALTER ROLE shardforge PASSWORD 'secret'"))
             await client.ask(query("SELECT 'secret'::int"))
@@ -67,6 +74,52 @@ def test_a_collector_gets_each_statement(
     assert (bad["db.query.text"], bad["error.type"]) == ("SELECT ?::int", "22P02")
     assert [span.status.code for span in spans] == [0, 2]
     assert all(0 < span.start_time_unix_nano <= span.end_time_unix_nano for span in spans)
+
+
+def traceparent(number: int, flags: str = "01") -> str:
+    return f"00-{number:032x}-{number + 1:016x}-{flags}"
+
+
+def test_a_comment_joins_the_callers_trace_and_shares_the_plan(collector: tuple[str, dict[str, list[Any]]]) -> None:
+    address, found = collector
+
+    async def test(node: Node) -> None:
+        record, stop = start_tracing("1", address)
+        node.sessions.log.tracing = Tracing(record, 0, random.Random(0))
+        async with await Wire.connect(node) as client:
+            await client.ask(query("CREATE TABLE t (id int PRIMARY KEY)"))
+            await client.ask(query("SELECT id FROM t WHERE id = 0"))
+            hits = node.telemetry.plan_cache_hits_total
+            for number, form in enumerate(("{} /*{}*/", "{} /*{}*/;", "/*{1}*/ {0}", "{}; /*{}*/"), 1):
+                comment = f"action='%2Fa',traceparent='{traceparent(number)}',tracestate='a%3Db'"
+                await client.ask(query(form.format(f"SELECT id FROM t WHERE id = {number}", comment)))
+            assert node.telemetry.plan_cache_hits_total == hits + 4
+            await client.ask(query(f"SELECT 1 / 0 /*traceparent='{traceparent(5)}'*/"))
+            await client.ask(query(f"SELECT 1 /*traceparent='{traceparent(6, '00')}'*/"))
+        stop()
+
+    with_node(test)
+    ids = [(int.from_bytes(span.trace_id), int.from_bytes(span.parent_span_id)) for span in found["/v1/traces"]]
+    assert ids == [(number, number + 1) for number in range(1, 6)]
+
+
+async def test_the_metadata_of_a_call_joins_the_callers_trace() -> None:
+    spans: list[Span] = []
+    async with served() as (node, _), grpc.aio.insecure_channel(node.advertised) as channel:
+        node.sessions.log.tracing = Tracing(spans.append, 0, random.Random(0))
+        execute = pb_grpc.DatabaseServiceStub(channel).ExecuteQuery
+        for given in (traceparent(7), traceparent(8, "00"), traceparent(0), "nonsense"):
+            await execute(pb.ExecuteQueryRequest(sql="SELECT 1"), metadata=[("traceparent", given)])
+        await execute(pb.ExecuteQueryRequest(sql="SELECT 1"))
+    assert [span.parent for span in spans] == [Parent(7, 8)]
+
+
+@pytest.mark.parametrize("ratio", [0, 0.001, 0.1, 0.5, 1])
+def test_the_configured_share_of_statements_is_sampled(ratio: float) -> None:
+    tracing, count = Tracing(print, ratio, random.Random(1)), 100_000
+    sampled = [tracing.samples("SELECT 1", "") for _ in range(count)]
+    assert sampled[0] == bool(ratio)
+    assert abs(sum(sampled) - ratio * count) <= 4 * (count * ratio * (1 - ratio)) ** 0.5
 
 
 @pytest.mark.parametrize(

@@ -69,6 +69,6 @@ def test_alter_system_wins_over_a_reload_and_an_older_one_does_not_count():
     flags = {("sql", "max_connections"): 9, ("sql", "slow_statement_ms"): 5, ("cluster", "name"): "other"}
     live.reload(read := load(flags=flags))
     assert (live.now.sql.max_connections, live.now.sql.slow_statement_ms) == (7, 5)
-    assert (live.now.cluster.name, awaiting_restart(Config(), read)) == ("shardforge", ["cluster.name"])
+    assert (live.now.cluster.name_used, awaiting_restart(Config(), read)) == ("shardforge", ["cluster.name"])
     live.reload(load(flags=flags | {("cluster", "alter_system"): False}))
     assert (live.now.sql.max_connections, live.altered) == (9, {})

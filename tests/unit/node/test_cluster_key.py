@@ -81,8 +81,8 @@ async def test_a_node_that_asks_to_join_before_the_cluster_has_a_key_is_given_it
     async with running_node() as node:
         await until(lambda: node.controller is not None)
         asked.set()
-        admission = await node.parts.admitting.admit(
-            JoinRequest("t", "127.0.0.1:1", "9.9", observer=True, takes_key=True)
+        admission = await node.peering.calls.to_controller(
+            JOIN, JoinRequest("t", "127.0.0.1:1", "9.9", observer=True, takes_key=True)
         )
         assert admission.key.secret
 

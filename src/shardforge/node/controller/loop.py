@@ -25,7 +25,6 @@ from shardforge.cluster.members import (
     DRAINING,
     LEFT,
     Member,
-    admit,
     decommissioned,
     drained,
     former_selves,
@@ -35,12 +34,13 @@ from shardforge.cluster.members import (
     superseded,
     taken_out,
 )
+from shardforge.cluster.names import label, named
 from shardforge.cluster.placement import View
 from shardforge.cluster.plan import History, Settings, plan_of
 from shardforge.cluster.usage import Usage
 from shardforge.config import Config
 from shardforge.config.live import LiveConfig
-from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.errors import ConsensusError, DatabaseError, StorageError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.agent import REPORT, NodeAgent
 from shardforge.node.controller.merges import ShardMerger
@@ -52,6 +52,7 @@ from shardforge.node.controller.shard_moves import ShardMoves
 from shardforge.node.controller.splits import ShardSplitter
 from shardforge.node.controller.troubles import Troubles
 from shardforge.node.controller.version import VersionRaiser
+from shardforge.node.membership.join import JoinRequest
 from shardforge.node.membership.rows import MemberRows
 from shardforge.node.reports import AddressBook, NodeReport
 from shardforge.node.shard_leaders import ShardLeaders
@@ -131,6 +132,7 @@ class ClusterController:
         self._troubles = Troubles()
         self._repairs_told: dict[NodeId, list[str]] = {}
         self._roomless_told: set[NodeId] = set()
+        self._names_refused: set[tuple[NodeId, str]] = set()
         self.events: deque[dict[str, object]] = deque(maxlen=EVENTS_MAX)
         """The cluster's recent events, oldest first."""
         self._term = stored.term
@@ -207,8 +209,9 @@ class ClusterController:
         [own] = [member for member in self.members if member.id == self._host.node]
         here = self._peering.locality
         await self._put(replace(own, address=address, version=version, locality=here))
+        await self._name(own.id, self.config.cluster.node_name)
         await self._publish()
-        self.event(f"node {own.id} serves")
+        self.event(f"{self._label(own.id)} serves")
 
     async def close(self) -> None:
         """End all work. It is cancelled before anything is awaited, so a second cancellation cannot spare any."""
@@ -231,49 +234,28 @@ class ClusterController:
         version = max(self._clock.wall_us(), self._peering.book.version + 1)
         machines = {member.id: member.machine for member in present(self.members) if member.machine}
         ever = machines_ever(self.members)
-        book = AddressBook(version, self._host.node, nodes, observers, self._term, machines, ever)
+        names = {member.id: member.name for member in present(self.members) if member.name}
+        book = AddressBook(version, self._host.node, nodes, observers, self._term, machines, ever, names=names)
         raiser = self._raiser
         self._peering.learn(replace(book, cluster_version=raiser.version, proposed_version=raiser.proposed or 0))
         self._ask_all()  # at once, because leaders answer a newcomer only when they have its address
         await self._peering.keep()
         self._changed.set()
 
-    async def admit(
-        self,
-        token: str,
-        address: str,
-        version: str,
-        node: NodeId,
-        *,
-        observer: bool = False,
-        locality: str = "",
-        machine: NodeId | None = None,
-        process: int = 1,
-        reached: bool = False,
-    ) -> Member:
-        """Make a node a member. `reached`: it was found at its address. Raises StorageError F0000."""
+    async def admit(self, request: JoinRequest) -> Member:
+        """Make a node a member. One that names its `run` was found at its address. Raises StorageError F0000."""
         async with self._changing:
-            now_us = self._clock.wall_us()
-            member = admit(
-                self.members,
-                token,
-                address,
-                version,
-                node,
-                now_us,
-                observer=observer,
-                locality=locality,
-                machine=machine,
-                process=process,
-                needed=self._raiser.needed,
-            )
+            member = request.member(self.members, self._clock.wall_us(), self._raiser.needed)
             gone = superseded(self.members, member)
-            former = former_selves(self.members, member) if reached else []
+            former = former_selves(self.members, member) if request.run else []
             forgotten = [row for one in former for row in taken_out(self.members, one)]
             # A node that listens at every address may have learned its own from the newcomer's.
             own = [replace(one, address=self._peering.address()) for one in self.members if one.id == self._host.node]
-            await self._put(*own, member, *forgotten, *(replace(one, state=DRAINING) for one in gone))
-        self.event(f"node {member.id} joined at {address}")
+            rows = {one.id: one for one in (*self.members, *own, *forgotten)}
+            rows |= {one.id: replace(one, state=DRAINING) for one in gone}
+            member, *unnamed = named(rows.values(), member, request.name)
+            await self._put(*(rows | {one.id: one for one in (member, *unnamed)}).values())
+        self.event(f"{self._label(member.id)} joined at {member.address}")
         for one in former:
             self.event(f"node {one.id} is decommissioned, because node {member.id} has taken its address")
         return member
@@ -283,14 +265,29 @@ class ClusterController:
         async with self._changing:
             alive = self.sight().alive
             await self._take_out(drained(self.members, node, self._factor, alive))
-        self.event(f"node {node} is to leave")
+        self.event(f"{self._label(node)} is to leave")
 
     async def decommission(self, node: NodeId) -> None:
         """Do without a node that will not come back. Raises QueryError, ConsensusError."""
         async with self._changing:
             sight = self.sight()
             await self._take_out(decommissioned(self.members, node, self._factor, sight))
-        self.event(f"node {node} is decommissioned")
+        self.event(f"{self._label(node)} is decommissioned")
+
+    async def _name(self, node: NodeId, name: str) -> None:
+        """Give a member the name of its configuration, unless another one has it."""
+        for member in [one for one in present(self.members) if one.id == node and one.name != name]:
+            try:
+                rows = named(self.members, member, name)
+            except StorageError as refusal:
+                if member.state == ACTIVE and (node, name) not in self._names_refused:
+                    self._names_refused.add((node, name))
+                    self.event(f"node {node} is not renamed: {refusal.message}")
+            else:
+                await self._put(*rows)
+
+    def _label(self, node: NodeId) -> str:
+        return label(node, next((member.name for member in self.members if member.id == node), ""))
 
     async def _take_out(self, member: Member) -> None:
         await self._put(*taken_out(self.members, member))
@@ -387,7 +384,7 @@ class ClusterController:
         return found
 
     async def _note(self, report: NodeReport) -> None:
-        """Keep the record of a node that has another address, version or locality."""
+        """Keep the record of a node that has another address, version, locality or name."""
         async with self._changing:
             for member in self.members:
                 known = (member.address, member.version, member.locality)
@@ -396,6 +393,7 @@ class ClusterController:
                     address, version, locality = said
                     now = replace(member, address=address, version=version, locality=locality)
                     await self._put(now)
+            await self._name(report.node, report.name)
 
     async def _raise_version(self) -> None:
         """Take the next step towards the newest version that all members know."""
@@ -597,4 +595,4 @@ class ClusterController:
                     await self._put(replace(member, state=LEFT))
                     self.reports.pop(member.id, None)
                     self.liveness.forget(member.id)
-                    self.event(f"node {member.id} has left")
+                    self.event(f"{self._label(member.id)} has left")

@@ -17,10 +17,12 @@ from shardforge.config import SecurityConfig
 from shardforge.config.live import LiveConfig
 from shardforge.config.values import is_loopback
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
+from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.keyring import Keyring
 from shardforge.node.membership.discovery import WHO
+from shardforge.node.membership.invitation import Invitation, invite
 from shardforge.node.membership.join import JOIN, Admission, JoinRequest
 from shardforge.node.membership.own_address import OwnAddress
 from shardforge.ports import Clock
@@ -68,16 +70,19 @@ class AdmissionService:
     def _security(self) -> SecurityConfig:
         return self._live.now.security
 
-    async def admit(self, request: JoinRequest) -> Admission:
-        """Have the controller admit a node. Raises DatabaseError."""
-        return await self._peering.calls.to_controller(JOIN, request)
+    async def invite(self, invitation: Invitation) -> NodeId:
+        """Have a node that waits join through this one, and return its id. Raises DatabaseError."""
+        key = await self._keyring.held()
+        await self._address.locate([invitation.address])
+        from_here = replace(invitation, member=self._address(), cluster_id=self._identity.cluster_id)
+        return await invite(self._network, from_here, key.secret)
 
     async def on_stranger(self, standing: Standing, body: bytes) -> bytes:
         """Answer a node that asks this one to let it join."""
         request = replace(unpack(body, JoinRequest), proven=standing >= Standing.PROVEN)
         if not request.proven and self._security.tls_required and self._security.require_cluster_key:
             raise _key_needed(request)  # the controller's own configuration may not require TLS yet
-        admission = await self.admit(request)
+        admission = await self._peering.calls.to_controller(JOIN, request)
         if standing is Standing.PROVEN:  # it has the secret, which must not travel in the clear
             admission = replace(admission, key=replace(admission.key, secret=""))
         return pack(admission)
@@ -118,17 +123,7 @@ class AdmissionService:
         if request.run:
             await self._dial_back(request)
         await self._address.locate([request.address])
-        member = await controller.admit(
-            request.token,
-            request.address,
-            request.version,
-            request.node,
-            observer=request.observer,
-            locality=request.locality,
-            machine=request.machine,
-            process=request.process,
-            reached=bool(request.run),
-        )
+        member = await controller.admit(request)
         identity = self._identity
         return Admission(member.id, identity.cluster_id, identity.cluster_name, self._peering.book, self._keyring.key)
 

@@ -1,4 +1,4 @@
-"""A node's way into its cluster at a start: it is a member already, or it joins, or it founds one.
+"""A node's way into its cluster at a start: it is a member already, or it joins, is invited, or founds one.
 
 A node whose disk is empty, or says that it is the only voter, would serve by itself. So it first listens for members
 that dial its address: they do so twice a second while they miss a node.
@@ -11,11 +11,13 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from shardforge.cluster.founding import Presence, has_outgrown
-from shardforge.config import Config, ConfigError
+from shardforge.config import Config, ConfigError, values
+from shardforge.errors import NetworkError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.membership.discovery import WHO, asking, find_cluster, survey
 from shardforge.node.membership.identity import LocalIdentity
+from shardforge.node.membership.invitation import Invitation, Invitations
 from shardforge.node.membership.own_address import OwnAddress
 from shardforge.ports import Clock
 from shardforge.rpc.calls import pack
@@ -50,6 +52,7 @@ class Arrival:
         self._clock = clock
         self._peering = peering
         self._run = network.claims.run
+        self._invitations = Invitations(config, local)
         network.serve_strangers(WHO.name, self._on_who)
 
     def _presence(self, seeds: list[str]) -> Presence:
@@ -58,7 +61,7 @@ class Arrival:
         members = [] if peering is None else [node for node, _ in peering.book.nodes]
         observer = self._config.cluster.observer
         ids = network.cluster_id, network.node, controller or NodeId(0)
-        return Presence(self._run, seeds, observer, *ids, members, network.claims.own)
+        return Presence(self._run, seeds, observer, *ids, members, network.claims.own, self._invitations.are_taken)
 
     async def _on_who(self, _standing: Standing, _body: bytes) -> bytes:
         return pack(self._presence(self._seeds))
@@ -68,6 +71,8 @@ class Arrival:
         local, seeds = self._local, self._seeds
         if local.machine is not None:
             return known or await self._join(seeds)
+        if known is None and self._config.cluster.await_join:
+            return await self._invitations.wait(self._accept)
         if listening_since is not None and (local.votes_alone() if known else not seeds):
             callers = await self._callers(listening_since)
             seeds = await self._outgrown_by(known, [*seeds, *callers]) if known else callers
@@ -112,6 +117,14 @@ class Arrival:
                 hint="Give all nodes --certs (see `shardforge cert`), or the same --cluster-key-file.",
             )
 
-    async def _join(self, members: Sequence[str]) -> NodeIdentity:
+    async def _accept(self, invitation: Invitation) -> NodeIdentity:
+        try:
+            self._address.note_listed(values.address(invitation.address))
+            member = values.address(invitation.member)
+        except ValueError:
+            raise NetworkError("an invitation has a malformed address", "08P01") from None
+        return await self._join([member], invitation.node)
+
+    async def _join(self, members: Sequence[str], wanted: int = 0) -> NodeIdentity:
         await self._address.locate(members)
-        return await self._local.join(members, self._address())
+        return await self._local.join(members, self._address(), wanted)

@@ -83,7 +83,7 @@ class LocalIdentity:
         self._environment = environment
         self._files = environment.files
         self._logs = logs
-        self.id = NodeId(config.cluster.node_id or 1)
+        self.id = NodeId(config.cluster.node_number or 1)
         self.directory: DataDirectory | None = None
         self.book: AddressBook | None = None
         """The other nodes, as this node learned of them when it joined or founded their cluster just now."""
@@ -120,7 +120,8 @@ class LocalIdentity:
         network.claims.own, network.claims.holds = record.claim, known is None
         self._show("" if known is None else known.cluster_id)
         await self._update_format()
-        if known is None and not self.seeds and self._environment.listening_since is None:
+        joins = self.seeds or self._config.cluster.await_join
+        if known is None and not joins and self._environment.listening_since is None:
             return self.found()
         return known
 
@@ -149,13 +150,15 @@ class LocalIdentity:
             self.id, self.key = NodeId(memory.node.node_id), memory.key
             return memory.node
         path, cluster = self._path, self._config.cluster
-        made_anew = "" if path is None else make_identity_anew(path, cluster.name, cluster.node_id, self._files)
+        made_anew = (
+            "" if path is None else make_identity_anew(path, cluster.name_used, cluster.node_number, self._files)
+        )
         known = None if path is None else DataDirectory.known(path, self._files)
         stored = None if known is None else _stored_key(path, self._files)
         self.key = stored or await read_configured_key(self._config.security)
         if path is None or known is None:
             return None
-        if not cluster.node_id:
+        if not cluster.node_number:
             self.id = NodeId(known.node_id)
         directory = self._open(path, known.cluster_name, "")
         if made_anew:
@@ -196,7 +199,7 @@ class LocalIdentity:
             raise StorageError(why, "F0000", hint="Empty the directory, and start the node again.")
         log.error("%s. The node joins anew. The old files are in %s", why, directory.retire())
         self.close()
-        self.directory, self.id = None, NodeId(self._config.cluster.node_id or 1)
+        self.directory, self.id = None, NodeId(self._config.cluster.node_number or 1)
         self.network.node, self.network.cluster_id = NodeId(0), ""
         self.network.claims.own, self.network.claims.holds = 0, True
 
@@ -212,7 +215,7 @@ class LocalIdentity:
         self.key = founding.key or self.key
         if founding.nodes:
             self.book = AddressBook(0, NodeId(0), list(founding.addresses.items()))
-        identity = self._found_in_memory() if path is None else self._found_in(self._open(path, cluster.name, ""))
+        identity = self._found_in_memory() if path is None else self._found_in(self._open(path, cluster.name_used, ""))
         self._show(identity.cluster_id)
         return identity
 
@@ -238,39 +241,39 @@ class LocalIdentity:
             files_in_memory(disk.shards, shard)
         disk.key, disk.version = self.key, VersionState.at(founding.version)
         disk.record = Record(address=founding.nodes.get(self.id, ""), files=name_of_files(disk))
-        disk.node = NodeIdentity(self.id, founding.cluster_id or self._uuid(), self._config.cluster.name, founder=False)
+        disk.node = NodeIdentity(
+            self.id, founding.cluster_id or self._uuid(), self._config.cluster.name_used, founder=False
+        )
         return disk.node
 
     def _uuid(self) -> str:
         return str(uuid.UUID(self._environment.token(16), version=4))
 
-    async def join(self, members: Sequence[str], address: str) -> NodeIdentity:
-        """Join the cluster of these members. Raises DatabaseError."""
-        admission = await self._admission(members, address)
+    async def join(self, members: Sequence[str], address: str, wanted: int = 0) -> NodeIdentity:
+        """Join the cluster of these members, with the `wanted` id or else the configured one. Raises DatabaseError."""
+        admission = await self._admission(members, address, NodeId(wanted or self._config.cluster.node_number))
         check_may_join(admission)
         self.key = ClusterKey(admission.key.secret or self.key.secret, admission.key.required)
         self.id, self.book = admission.node, admission.book
         identity = NodeIdentity(admission.node, admission.cluster_id, admission.cluster_name, founder=False)
-        path, name = self._path, self._config.cluster.name
+        path = self._path
         if path is None:
             self._environment.disk.node, self._environment.disk.key = identity, self.key
         else:
             self._open(path, admission.cluster_name, admission.cluster_id)
             forget_token(self._files, path)
         self._show(admission.cluster_id)
-        if name != admission.cluster_name:
-            log.warning('this node has joined cluster "%s", though cluster.name is "%s"', admission.cluster_name, name)
         return identity
 
-    async def _admission(self, seeds: Sequence[str], address: str) -> Admission:
+    async def _admission(self, seeds: Sequence[str], address: str, wanted: NodeId) -> Admission:
         cluster, machine, network = self._config.cluster, self.machine, self.network
         folder = Path(cluster.data_directory)
         place = cluster.observer, cluster.locality, machine, 1 if machine is None else number_of(folder, self._files)
         token = self._uuid()
-        if cluster.node_id and self._path is not None:  # any other node can take the next id
+        if (wanted or cluster.node_name) and self._path is not None:  # any other node can take the next id
             token = kept_token(self._files, folder, token, address)
         request = JoinRequest(
-            token, address, __version__, NodeId(cluster.node_id), *place, takes_key=True, run=network.claims.run
+            token, address, __version__, wanted, *place, takes_key=True, run=network.claims.run, name=cluster.node_name
         )
         deadline = asyncio.get_running_loop().time() + JOIN_SECONDS
         while True:
@@ -279,7 +282,7 @@ class LocalIdentity:
             if self._config.security.require_cluster_key:
                 network.use_key(self.key)
             try:
-                return await join(network, seeds, request)
+                return await join(network, seeds, request, cluster.name if machine is None else "")
             except NetworkError as error:
                 # During an upgrade the machine's first process gets its key only after it has started.
                 if machine is None or error.sqlstate != "28000" or asyncio.get_running_loop().time() > deadline:

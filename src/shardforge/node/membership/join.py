@@ -7,18 +7,22 @@ node, after a time-out) gives the same id. Whoever is asked and is not the contr
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Sequence
 
 import msgspec
 
 from shardforge import unpatched
 from shardforge.cluster.key import ClusterKey
+from shardforge.cluster.members import Member, admit
+from shardforge.config import ConfigError
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node.membership import discovery
-from shardforge.node.reports import AddressBook
+from shardforge.node.reports import STATUS, AddressBook
 from shardforge.rpc.calls import Method, pack, unpack
 from shardforge.server.peer.endpoint import Endpoint
+from shardforge.versions import ClusterVersion
 
 PAUSE_SECONDS = 0.5
 
@@ -42,6 +46,23 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True):
     """Whether it has proved the key, or has a certificate. The member that it asks sets this."""
     run: str = ""
     """What it answers to `WHO`, by which the controller makes sure that it is at its address."""
+    name: str = ""
+
+    def member(self, members: Sequence[Member], now_us: int, needed: ClusterVersion) -> Member:
+        """The record of the node that asks, still without its name. Raises as `admit` does."""
+        return admit(
+            members,
+            self.token,
+            self.address,
+            self.version,
+            self.node,
+            now_us,
+            observer=self.observer,
+            locality=self.locality,
+            machine=self.machine,
+            process=self.process,
+            needed=needed,
+        )
 
 
 class Admission(msgspec.Struct, frozen=True, array_like=True):
@@ -59,8 +80,8 @@ JOIN = Method("join", JoinRequest, Admission, 10.0)
 """Asks for membership; open to nodes that belong to no cluster."""
 
 
-async def join(network: Endpoint, seeds: Sequence[str], request: JoinRequest) -> Admission:
-    """Ask the seeds, one after the other and again, until one admits this node.
+async def join(network: Endpoint, seeds: Sequence[str], request: JoinRequest, cluster_name: str) -> Admission:
+    """Ask the seeds, one after the other and again, until one admits this node. An empty `cluster_name` suits any.
 
     Raises DatabaseError when one refuses, NetworkError 08006 when none could be reached in `JOIN_SECONDS`.
     """
@@ -70,6 +91,8 @@ async def join(network: Endpoint, seeds: Sequence[str], request: JoinRequest) ->
     while loop.time() < deadline:
         for seed in seeds:
             try:
+                if cluster_name:
+                    await _check_name(network, seed, cluster_name)
                 answer = await network.ask(seed, JOIN.name, pack(request), JOIN.seconds)
                 return unpack(answer, Admission)
             except DatabaseError as error:
@@ -78,3 +101,13 @@ async def join(network: Endpoint, seeds: Sequence[str], request: JoinRequest) ->
                     raise
         await unpatched.sleep(PAUSE_SECONDS)
     raise discovery.nobody_answers(last)
+
+
+async def _check_name(network: Endpoint, seed: str, expected: str) -> None:
+    """The newcomer checks, because a controller of release 0.6 would admit it, and then miss it."""
+    found = json.loads(await network.ask(seed, STATUS.name, b"", JOIN.seconds))["cluster"]
+    if found != expected:
+        raise ConfigError(
+            f'cluster.name is "{expected}", but the node at {seed} belongs to cluster "{found}"',
+            hint="Check the address, or correct cluster.name.",
+        )

@@ -80,6 +80,8 @@ class Caller(NamedTuple):
     origin: Origin
     credentials: Credentials
     role: Role
+    traceparent: str
+    """From the call's metadata, or empty."""
 
 
 class StatementFailed(Exception):  # noqa: N818  # carries an error, and is none that a caller sees
@@ -208,15 +210,15 @@ async def _in_session(
         sessions.audit.log_login(session, "grpc")
         return session
 
-    return await asyncio.create_task(_worked(sessions, begin, work))  # noqa: TID251
+    return await asyncio.create_task(_worked(sessions, begin, work, caller.traceparent))  # noqa: TID251
 
 
 async def _worked(
-    sessions: Sessions, begin: Callable[[], Awaitable[Session]], work: Callable[[_Run], Awaitable[T]]
+    sessions: Sessions, begin: Callable[[], Awaitable[Session]], work: Callable[[_Run], Awaitable[T]], traceparent: str
 ) -> T:
     session = await begin()
     call = Call(sessions, session)
-    run = _Run(sessions, session, call)
+    run = _Run(sessions, session, call, traceparent)
     try:
         return await work(run)
     except asyncio.CancelledError:
@@ -235,8 +237,9 @@ async def _worked(
 class _Run:
     """A call's statements in its session."""
 
-    def __init__(self, sessions: Sessions, session: Session, call: Call) -> None:
+    def __init__(self, sessions: Sessions, session: Session, call: Call, traceparent: str) -> None:
         self._log = sessions.log
+        self._traceparent = traceparent
         self._session = session
         self._call = call
         self._parameters = ParameterDecoder(session.settings)
@@ -295,7 +298,7 @@ class _Run:
         if outcome.copy_in is not None or outcome.copy_out is not None:
             raise unsupported("COPY over gRPC", hint="Use a PostgreSQL driver.")
         result, tag = await self._collect(outcome, budget)
-        self._log.done(session, prepared, perf_counter() - begun, tag)
+        self._log.done(session, prepared, perf_counter() - begun, tag, self._traceparent)
         return result
 
     @property
@@ -370,7 +373,7 @@ class _Run:
         session = self._session
         self.failure = error
         self.failure = error = await followed_by(self._examined(error), session.fail)
-        self._log.failed(session, "grpc", error)
+        self._log.failed(session, "grpc", error, self._traceparent)
         return error
 
     async def _examined(self, error: DatabaseError) -> DatabaseError:

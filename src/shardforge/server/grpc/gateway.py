@@ -14,11 +14,11 @@ import contextlib
 import logging
 import os
 import socket
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
@@ -40,23 +40,14 @@ CONNECTIONS_PART = 8
 log = logging.getLogger("shardforge.grpc")
 
 
-class Joined(NamedTuple):
-    """The facts that a node needs once it has joined."""
-
-    node: NodeId
-    cluster_id: str
-    cluster_name: str
-    nodes: Sequence[tuple[NodeId, str]]
-
-
 @dataclass(frozen=True, slots=True)
 class Cluster:
     """A node's answers to requests about the cluster. They raise DatabaseError."""
 
     status: Callable[[], Awaitable[dict[str, Any]]]
     leave: Callable[[NodeId], Awaitable[None]]
-    join: Callable[[str, str, str, int], Awaitable[Joined]]
-    """Given a newcomer's token, address, version and the id that it wants."""
+    join: Callable[[str, str, NodeId, str], Awaitable[NodeId]]
+    """Has a waiting node join, given its address, the caller's token, and the id and name that it is to have."""
     metrics: Callable[[], str]
     operate: Callable[[str, bytes], Awaitable[bytes]]
     """Answers a request of the command line, given its name and its body."""

@@ -12,7 +12,19 @@ from shardforge.v1 import database_pb2 as pb
 PAGES: Final = frozenset({"ReadHistory", "WriteRestore"})
 """A backup or restore makes thousands of these calls, between two others that are logged."""
 _SHOWN: Final = frozenset(
-    {"destination", "full", "take_over", "name", "database", "table", "new_name", "cancel", "node_id", "address"}
+    {
+        "destination",
+        "full",
+        "take_over",
+        "name",
+        "database",
+        "table",
+        "new_name",
+        "cancel",
+        "node_id",
+        "node_name",
+        "address",
+    }
 )
 """Only these fields of a request are logged, so a new one cannot show a key by accident."""
 

@@ -17,7 +17,9 @@ from grpc.aio import ServicerContext as Context
 from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 
+from shardforge.cluster.names import resolve
 from shardforge.cluster.status import for_anybody
+from shardforge.config import values
 from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.ids import NodeId
 from shardforge.server.authentication import SUPERUSER, Attempt, check_tls, is_trusted, needs_password
@@ -36,6 +38,7 @@ from shardforge.server.grpc.health import Health
 from shardforge.server.grpc.operations import PAGES, described
 from shardforge.server.grpc.reading import REQUEST_BYTES_MAX, Reader, admit_all, admit_nobody
 from shardforge.server.grpc.requests import answer, check_superuser, read, read_large
+from shardforge.telemetry.spans import TRACEPARENT
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1.details import DETAILS, SQLSTATE, code_of, cut, details_of
 
@@ -230,19 +233,30 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
     async def _join_cluster(self, _: Instance, caller: Caller, data: bytes) -> bytes:
         check_superuser(caller, "admit a node")
         request = read(pb.JoinClusterRequest, data)
-        if not request.token or not request.address:
-            raise QueryError("a node that joins has a token and an address", "22023")
-        joined = await self._cluster.join(request.token, request.address, request.version, request.node_id)
-        nodes = [pb.NodeAddress(node_id=n, address=a) for n, a in joined.nodes]
+        try:
+            values.address(request.address)
+        except ValueError:
+            raise QueryError('the address of a node that joins is "host:port"', "22023") from None
+        if not 0 <= request.node_id <= values.NODE_ID_MAX:
+            raise QueryError(f"node_id must be between 0 and {values.NODE_ID_MAX}", "22023")
+        joined = await self._cluster.join(request.address, request.token, NodeId(request.node_id), request.node_name)
+        status = await self._cluster.status()
+        nodes = [pb.NodeAddress(node_id=n["id"], address=n["address"], name=n.get("name")) for n in status["nodes"]]
         return answer(
             pb.JoinClusterResponse(
-                node_id=joined.node, cluster_id=joined.cluster_id, cluster_name=joined.cluster_name, nodes=nodes
+                node_id=joined, cluster_id=status["cluster_id"], cluster_name=status["cluster"], nodes=nodes
             )
         )
 
     async def _leave_cluster(self, _: Instance, caller: Caller, data: bytes) -> bytes:
         check_superuser(caller, "have a node leave")
-        await self._cluster.leave(NodeId(read(pb.LeaveClusterRequest, data).node_id))
+        request = read(pb.LeaveClusterRequest, data)
+        node = NodeId(request.node_id)
+        if request.node_name:
+            node = resolve(await self._cluster.status(), request.node_name)
+            if request.node_id not in (0, node):
+                raise QueryError(f'"{request.node_name}" is node {node}, not node {request.node_id}', "22023")
+        await self._cluster.leave(node)
         return answer(pb.LeaveClusterResponse())
 
     async def _operate(self, _: Instance, caller: Caller, data: bytes) -> bytes:
@@ -290,7 +304,8 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
             instance, attempt, given.password, blocking, call.connection.ticket
         )
         self._gateway.note_login(call.connection)
-        return Caller(client, given, role)
+        traceparent = dict(tuple(call.context.invocation_metadata())).get(TRACEPARENT, "")
+        return Caller(client, given, role, str(traceparent))
 
     async def _log_in_anywhere(self, call: Call, user: str) -> None:
         """A long request names its database, but is read only for a caller who may log in to at least one."""

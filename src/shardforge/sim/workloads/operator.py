@@ -7,9 +7,10 @@ import json
 from typing import Any
 
 from shardforge.errors import DatabaseError
-from shardforge.node.admin import LOCKS, MOVE, SCATTER, STATUS
+from shardforge.node.admin import LOCKS, MOVE, SCATTER
 from shardforge.node.controller.consistency_check import VERIFY
 from shardforge.node.integrity import BEGIN_CHECK, POLL_CHECK
+from shardforge.node.reports import STATUS
 from shardforge.node.safety import CHECK_STOP, MAY_STOP
 from shardforge.sim import truth
 from shardforge.sim.clients import Client

@@ -19,6 +19,7 @@ from shardforge import __version__
 from shardforge.client import AsyncClient, connect_async
 from shardforge.errors import TransactionError
 from shardforge.node import Node
+from shardforge.scheduler.waiting import cancel_all
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1 import database_pb2_grpc as pb_grpc
 from tests.asynchronous import given_by
@@ -104,18 +105,38 @@ async def test_tls_by_alpn(tmp_path: Path) -> None:
 # ---- the cluster, health, reflection -----------------------------------------------------------------
 
 
-async def test_the_cluster_is_told_and_changed() -> None:
+async def test_the_cluster_is_told_and_changed(caplog: pytest.LogCaptureFixture) -> None:
     async def body(node: Node, client: AsyncClient) -> None:
         assert (await client.status())["cluster_id"] == (await node.operations.status())["cluster_id"]
         assert "shardforge_build_info{" in await client.metrics()
         assert (await failure(client.leave(9))).message == "there is no node 9 in the cluster"
         async with grpc.aio.insecure_channel(f"127.0.0.1:{node.address[1]}") as channel:
             stub = pb_grpc.DatabaseServiceStub(channel)
-            request = pb.JoinClusterRequest(token="t", address="127.0.0.1:1", version=__version__)
-            joined = await stub.JoinCluster(request)
-            assert (joined.node_id, joined.cluster_name) == (2, "shardforge")
-            assert (await stub.JoinCluster(request)).node_id == 2, "asked again"
-            assert [n.node_id for n in joined.nodes] == [1, 2]
+            for nobody in (f"127.0.0.1:{free_port()}", node.advertised):
+                with pytest.raises(grpc.aio.AioRpcError, match="no node waits to be joined"):
+                    await stub.JoinCluster(pb.JoinClusterRequest(address=nobody))
+            assert len((await client.status())["nodes"]) == 1
+            address = f"127.0.0.1:{free_port()}"
+            new = Node(
+                replace(MEMORY, cluster=replace(MEMORY.cluster, bind_address=address, node_id="b", await_join=True))
+            )
+            starting = asyncio.create_task(new.start())
+            try:
+                await until(lambda: "waits to be joined" in caplog.text)
+                request = pb.JoinClusterRequest(token="t", address=address, version=__version__)
+                joined = await stub.JoinCluster(request)
+                assert (joined.node_id, joined.cluster_name) == (2, "shardforge")
+                assert (await stub.JoinCluster(request)).node_id == 2, "asked again"
+                assert [(n.node_id, n.name) for n in joined.nodes] == [(1, ""), (2, "b")]
+                await until(lambda: new.sessions.serves)
+                assert (await failure(client.leave("c"))).sqlstate == "42704"
+                with pytest.raises(grpc.aio.AioRpcError, match="is node 2, not node 1"):
+                    await stub.LeaveCluster(pb.LeaveClusterRequest(node_id=1, node_name="b"))
+                await client.leave("b")
+                await new.dismissed()
+            finally:
+                await cancel_all([starting])
+                await new.stop()
             with pytest.raises(grpc.aio.AioRpcError) as raw:
                 await stub.JoinCluster(pb.JoinClusterRequest())
             assert raw.value.code() is grpc.StatusCode.INVALID_ARGUMENT

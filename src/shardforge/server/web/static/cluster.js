@@ -66,11 +66,12 @@ function roleOf(shard, node) {
 }
 
 function newCard(node) {
-  const parts = [element("span", "state"), element("strong", "", `Node ${node.id}`), element("div", "quiet facts")];
+  const parts = [element("span", "state"), element("strong"), element("div", "quiet facts")];
   return element("div", "", ...parts, element("div", "tiles"));
 }
 
 function showNode(card, node, status) {
+  setText($("strong", card), node.name ? `Node ${node.id} (${node.name})` : `Node ${node.id}`);
   const failing = (node.jobs ?? []).filter((job) => job.failing);
   const short = node.disk === "low" || node.disk === "full";
   card.className = `node ${node.alive && !node.excluded ? node.state : "down"}${short || node.clock_wrong || node.sick || failing.length ? " short" : ""}`;

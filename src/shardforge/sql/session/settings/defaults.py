@@ -43,7 +43,7 @@ def _of_the_node(config: Config) -> dict[str, str]:
     host, _, port = cluster.bind_address.rpartition(":")
     return {
         "allow_alter_system": shown_value(cluster.alter_system),
-        "cluster_name": cluster.name,
+        "cluster_name": cluster.name_used,
         "data_directory": str(Path(cluster.data_directory).absolute()),
         "fsync": shown_value(config.storage.engine != "memory"),
         "listen_addresses": host.strip("[]"),

@@ -1,0 +1,144 @@
+"""How a program adds a node: the node waits, and a member invites it on behalf of JoinCluster.
+
+An invitation only says where to join. The node then asks for admission like any other, and needs the same proof.
+Invariant: a member sends no key to the address that it was given, and does not prove the key to it, because a stranger
+could relay that proof. For the same reason a node with a key dials only where a signed invitation says.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from shardforge.cluster.founding import Presence
+from shardforge.config import Config
+from shardforge.errors import ConsensusError, DatabaseError, NetworkError
+from shardforge.ids import NodeId
+from shardforge.node.membership.discovery import WHO
+from shardforge.node.membership.identity import LocalIdentity
+from shardforge.rpc.calls import Method, pack, unpack
+from shardforge.server.peer.endpoint import Endpoint
+from shardforge.server.peer.network import KEY_HINT
+from shardforge.server.peer.opening import Standing
+from shardforge.storage.layout import NodeIdentity
+from shardforge.versions import ClusterVersion
+
+
+class Invitation(msgspec.Struct, frozen=True, array_like=True):
+    """A member's request that the node at `address` join through the one at `member`."""
+
+    address: str
+    token: str = ""
+    """The caller's. A node that has joined answers a repeated invitation with its id."""
+    node: NodeId = NodeId(0)
+    """The id that the node is to get; 0: any."""
+    name: str = ""
+    """The name that the node must have; empty: any."""
+    member: str = ""
+    cluster_id: str = ""
+    signature: bytes = b""
+
+    def signed(self, secret: str, run: str) -> Invitation:
+        """This invitation, valid only for the process that calls itself `run`."""
+        content = b"invitation\0" + pack((run, replace(self, signature=b"")))
+        return replace(self, signature=hmac.digest(secret.encode(), content, "sha256"))
+
+
+INVITE: Final = Method("join.invite", Invitation, NodeId, 30.0, since=ClusterVersion.V0_7)
+"""It goes to no member, so it need not wait for the cluster's version."""
+
+log = logging.getLogger("shardforge.cluster")
+
+
+async def invite(network: Endpoint, invitation: Invitation, secret: str) -> NodeId:
+    """Have a waiting node join, and return its id. Raises 55000 if none waits, or why it could not join."""
+    address = invitation.address
+    try:
+        there = unpack(await network.ask(address, WHO.name, b"", WHO.seconds, proves=False), Presence)
+    except DatabaseError as error:
+        raise _nobody_waits(address, error.message) from error
+    if not there.takes_invitations:
+        raise _nobody_waits(address, _why_not(there.cluster_id))
+    body = pack(invitation.signed(secret, there.run))
+    return unpack(await network.ask(address, INVITE.name, body, INVITE.seconds, proves=False), NodeId)
+
+
+def _why_not(cluster_id: str) -> str:
+    return "the node there belongs to a cluster" if cluster_id else "the node there joins by itself"
+
+
+def _nobody_waits(address: str, why: str) -> ConsensusError:
+    return ConsensusError(
+        f"no node waits to be joined at {address}: {why}",
+        "55000",
+        hint="Start the node with --await-join and an empty data directory.",
+    )
+
+
+class Invitations:
+    """The side of a node that waits to be joined."""
+
+    def __init__(self, config: Config, local: LocalIdentity) -> None:
+        self._config = config
+        self._local = local
+        self.are_taken = False
+        """Whether this process waits, or has joined by an invitation."""
+        self._offered: asyncio.Queue[tuple[Invitation, asyncio.Future[DatabaseError | None]]] = asyncio.Queue()
+        self._answering = asyncio.Lock()
+        self._accepted: Invitation | None = None
+        self._attempt: asyncio.Future[DatabaseError | None] | None = None
+
+    async def wait(self, join: Callable[[Invitation], Awaitable[NodeIdentity]]) -> NodeIdentity:
+        """Follow invitations until one leads to an admission. Raises DatabaseError if the node fails after that."""
+        self._local.network.serve_strangers(INVITE.name, self._on_invitation)
+        self.are_taken = True
+        log.warning("this node waits to be joined: call JoinCluster at a member")
+        while True:
+            invitation, attempt = await self._offered.get()
+            try:
+                identity = await join(invitation)
+            except DatabaseError as error:
+                attempt.set_result(error)
+                if self._local.book is not None:
+                    raise
+                log.warning("this node could not join through %s, and still waits: %s", invitation.member[:200], error)
+            else:
+                self._accepted = invitation
+                attempt.set_result(None)
+                return identity
+
+    async def _on_invitation(self, standing: Standing, body: bytes) -> bytes:
+        invitation = unpack(body, Invitation)
+        self._check(standing, invitation)
+        async with self._answering:
+            if self._attempt is not None:  # its caller may have gone
+                await asyncio.shield(self._attempt)
+            if self._accepted is None:
+                self._attempt = attempt = asyncio.get_running_loop().create_future()
+                self._offered.put_nowait((invitation, attempt))
+                if (error := await asyncio.shield(attempt)) is not None:
+                    raise error
+            elif not self._repeats(invitation, self._accepted):
+                raise _nobody_waits(invitation.address, _why_not(self._accepted.cluster_id))
+        return pack(self._local.id)
+
+    def _repeats(self, invitation: Invitation, accepted: Invitation) -> bool:
+        is_same = (invitation.cluster_id, invitation.token) == (accepted.cluster_id, accepted.token)
+        return is_same and invitation.node in (0, self._local.id)
+
+    def _check(self, standing: Standing, invitation: Invitation) -> None:
+        cluster, secret, address = self._config.cluster, self._local.key.secret, invitation.address
+        if secret and self._config.security.require_cluster_key and standing is not Standing.CERTIFIED:
+            expected = invitation.signed(secret, self._local.network.claims.run)
+            if not hmac.compare_digest(invitation.signature, expected.signature):
+                raise NetworkError(f"the node at {address} has another cluster key", "28000", hint=KEY_HINT)
+        if invitation.name not in ("", cluster.node_name):
+            raise _nobody_waits(address, f'the node there is not named "{invitation.name}"')
+        if cluster.node_number and invitation.node not in (0, cluster.node_number):
+            raise _nobody_waits(address, f"the node there is configured as node {cluster.node_number}")
