@@ -1,10 +1,11 @@
-"""Planning under security barriers: which orders may be produced below one, and which nodes have passed it.
+"""Planning under security barriers: which orders and subqueries may go below one, and which nodes have passed it.
 
 Conditions are held back by `rules.pushdown`. `barrier_check` verifies the finished plan.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 from itertools import takewhile
 from typing import Any, Final, TypeVar
@@ -13,6 +14,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.comparisons import is_discreet
 from shardforge.sql.plan.costs import ALL, Want
+from shardforge.sql.plan.lazy import LazyColumn, leaves
 from shardforge.sql.plan.logical import defined
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.nearest_vectors import is_leakproof_distance
@@ -36,6 +38,10 @@ _SAME_ROWS: Final[dict[type, tuple[str, ...]]] = {
     nodes.Race: ("scan", "rivals"),
 }
 """The nodes that drop no rows, with the fields that hold their inputs."""
+_BEGINS_WITH_FIRST_INPUT: Final = (
+    *(nodes.Project, nodes.Filter, nodes.Apply, nodes.Sort, nodes.TieSort, nodes.Distinct, nodes.Aggregate),
+    *(nodes.Window, nodes.IndexJoin, nodes.NestedLoop),
+)
 
 
 def hides_rows(statement: tree.BoundStatement) -> bool:
@@ -88,6 +94,37 @@ def _is_leakproof(key: tree.Expression) -> bool:
     if isinstance(key, tree.Call) and is_leakproof_distance(key):
         return all(map(is_discreet, key.args))
     return is_discreet(key)
+
+
+def subqueries_run_by_rows(barrier: tree.AllowedRows, plan: Node) -> set[tree.ColumnId]:
+    """The columns of the lazy subqueries for which a row below the barrier could decide whether they run.
+
+    An error or an effect of such a subquery would tell that a hidden row has passed the comparisons before it. One that
+    narrows an index runs when the scan begins, so it is safe unless the statement can filter an earlier scan.
+    """
+    first = plan
+    while isinstance(first, _BEGINS_WITH_FIRST_INPUT):
+        first = nodes.children(first)[0]
+    is_one_table, found = _compares_one_table(barrier), set[tree.ColumnId]()
+    for node in walk.nodes(plan):
+        if isinstance(node, nodes.TableScan):
+            keys = _subqueries(walk.nodes(node.access))
+            used = keys | _subqueries(walk.nodes(node.condition))
+            found |= used - keys if is_one_table or node is first else used
+        elif isinstance(node, Node):
+            fields = tuple(getattr(node, name) for name in walk.branches(type(node)) or ())
+            found |= _subqueries(leaf for leaf, _ in leaves(fields))
+    return found
+
+
+def _subqueries(parts: Iterable[Any]) -> set[tree.ColumnId]:
+    return {part.ref.column for part in parts if isinstance(part, LazyColumn)}
+
+
+def _compares_one_table(barrier: tree.AllowedRows) -> bool:
+    """Whether the conditions from above have reached only one side of each join."""
+    joins = (node for node in walk.nodes(barrier.input) if isinstance(node, tree.Join))
+    return not any(barrier.compared & defined(join.left) and barrier.compared & defined(join.right) for join in joins)
 
 
 def with_numbered_barriers(value: Any, numbers: dict[object, int]) -> Any:

@@ -11,7 +11,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import costs, logical, nodes, steps
-from shardforge.sql.plan.barriers import cleared, leakproof_part, sorts_too_early
+from shardforge.sql.plan.barriers import cleared, leakproof_part, sorts_too_early, subqueries_run_by_rows
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.column_order import in_order_of_columns
 from shardforge.sql.plan.context import PlanContext
@@ -34,6 +34,7 @@ from shardforge.sql.plan.paths.scans import read_table
 from shardforge.sql.plan.rules import Scope, apply_rules
 from shardforge.sql.plan.rules.inlining import inline_with
 from shardforge.sql.plan.rules.outputs import merge_without_outputs, source_without_outputs
+from shardforge.sql.plan.rules.pushdown import comparisons_for, push_below
 from shardforge.sql.plan.rules.subqueries import extract_from_assignments
 from shardforge.sql.plan.sorts import plan_limit, plan_sort
 from shardforge.sql.plan.steps import with_columns
@@ -123,6 +124,8 @@ class Builder:
                     more = ALL  # a search for duplicates mostly finds none, and hashing reads all groups faster
                 if isinstance(inner, tree.Window):
                     return steps.filtered(self.estimates, plan_window(context, inner, more, conditions), conditions)
+                if isinstance(inner, tree.AllowedRows) and (sought := self._by_subqueries(inner, conditions, want)):
+                    return sought
                 return steps.filtered(self.estimates, self.build(inner, more), conditions)
             case tree.Window():
                 return plan_window(context, relation, want)
@@ -161,6 +164,21 @@ class Builder:
         plan = self.build(barrier.input, want)
         self._barriers -= 1
         return cleared(plan, barrier.number)
+
+    def _by_subqueries(self, barrier: tree.AllowedRows, conditions: list[tree.Expression], want: Want) -> Node | None:
+        """A plan in which subqueries from above a barrier narrow an index below it, if they can do so safely."""
+        down = comparisons_for(barrier, [part for part in conditions if walk.has(part, LazyColumn)])
+        while down:
+            up = [part for part in conditions if part not in down]
+            more = Want(want.order, want.rows / max(self.estimates.share(up), 1e-9))
+            narrowed, off = push_below(barrier, down), self._off
+            self._off = off | {"rival_indexes", "rival_joins"}  # a rival would test the subquery row by row
+            plan, self._off = self.build(narrowed, more), off
+            late = subqueries_run_by_rows(narrowed, plan)
+            if late.isdisjoint(walk.references(down)):
+                return steps.filtered(self.estimates, plan, up)
+            down = [part for part in down if late.isdisjoint(walk.references(part))]
+        return None
 
     def _asked(self, relation: Relation, want: Want, keys: tuple[tree.SortKey, ...]) -> Node:
         """The plan of an input that can give only these first keys of the wanted order."""

@@ -171,3 +171,45 @@ async def test_the_check_refuses_an_unknown_node(session: Session, monkeypatch: 
 def test_the_check_knows_every_node_of_the_planner() -> None:
     kinds = {kind for kind in vars(nodes).values() if isinstance(kind, type) and issubclass(kind, nodes.Node)}
     assert kinds - barrier_check._INPUTS.keys() == {nodes.Node, nodes.Insert, nodes.Update, nodes.Delete, nodes.Merge}
+
+
+@pytest.mark.parametrize("policy", [MINE, "md5(tenant::text) = md5('1')"])
+async def test_no_hidden_row_decides_whether_a_subquery_runs(session: Session, policy: str) -> None:
+    await as_owner(
+        session,
+        f"alter policy own on notes using ({policy})",
+        "create view pairs with (security_barrier) as"
+        " select a.body, b.id from notes a join notes b on b.id = a.id - 1 where md5(a.tenant::text) = md5('1')",
+        "grant all on pairs to ann",
+    )
+    failing = "(select 1 / (tenant - 1) from members where name = 'ann')"
+    for index in ("select", "create index on notes (body)"):
+        await as_owner(session, index)
+        for statement in (
+            "select id from notes where body = {} and tenant = {}",
+            "select id from notes where body = {} and id > {}",
+            "select id from notes where body = (select {}) and {} = 1",
+            "select id from notes where body <> {} or tenant = {}",
+            "select id from pairs where body = {} and id > {}",
+            "select id from members m left join notes n on id = m.tenant + 30 and (body <> {} or n.tenant = {} + 1)",
+            "delete from own where body = {} and tenant = {}",
+        ):
+            right = await answer(session, statement.format("'the secret of bob'", failing))
+            assert right == await answer(session, statement.format("'a wrong guess'", failing)), statement
+
+
+async def test_a_subquery_still_gives_the_key_of_a_guarded_row(session: Session) -> None:
+    await as_owner(
+        session,
+        "insert into notes select i, 1, i from generate_series(32, 3000) i",
+        "create view named with (security_barrier) as select id, body, name from notes join members using (tenant)",
+        "create view outermost with (security_barrier, security_invoker) as select id, body from notes where id > 0",
+        "grant all on named, outermost to ann",
+        "analyze",
+    )
+    for source in ("notes", "own", "named", "outermost"):
+        query = f"select id from {source} where id = (select count(*) from members) and body <> (select 'x')"
+        assert await run(session, query) == [(2,)]
+        assert "Index Get using notes_pkey" in await explained(session, query), source
+    await as_owner(session, "create index on notes (tenant)", "create index by_body on notes (body)", "analyze")
+    assert "using by_body" in await explained(session, "select id from notes where body = (select '7') and id > 5")

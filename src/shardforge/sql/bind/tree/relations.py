@@ -101,6 +101,8 @@ class AllowedRows:
     input: Relation
     number: int = 0
     """Identifies the barrier in a plan. The planner assigns it."""
+    compared: frozenset[ColumnId] = frozenset()
+    """The columns below it that conditions from above have reached."""
 
 
 @tree_node

@@ -23,6 +23,7 @@ from shardforge.sql.plan.comparisons import as_comparison, equal_pairs, is_discr
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Want, cost_of_first
 from shardforge.sql.plan.joins.graph import Input
+from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import Relation, free_columns, may_be_narrowed
 from shardforge.sql.plan.materialize import keep_independent_parts
 from shardforge.sql.plan.nodes import Node
@@ -64,7 +65,7 @@ class Step:
             return None
         scan, own, barrier, late = self._table
         # Under row security, only comparisons may see the rows that the policy has not yet passed.
-        early = [c for c in self._conditions if barrier is None or is_discreet(c)]
+        early = [c for c in self._conditions if barrier is None or (is_discreet(c) and not walk.has(c, LazyColumn))]
         found = look_up(self._context, scan, own, early)
         if found is None:
             return None

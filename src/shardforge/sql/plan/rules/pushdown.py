@@ -61,12 +61,9 @@ def _push(push: Push, relation: Relation, conditions: Conditions) -> Relation:
             staying = [part for part in parts if walk.is_volatile(part)]
             moving = [part for part in parts if not walk.is_volatile(part)]
             return with_conditions(push(inner, moving + conditions), staying)
-        case tree.AllowedRows(input=inner):
-            telling = _computed_indiscreetly(inner) if conditions else set()
-            down = [part for part in conditions if is_discreet(part) and telling.isdisjoint(walk.references(part))]
-            return with_conditions(
-                replace(relation, input=push(inner, down)), [part for part in conditions if part not in down]
-            )
+        case tree.AllowedRows():
+            down = [part for part in comparisons_for(relation, conditions) if not walk.has(part, LazyColumn)]
+            return with_conditions(push_below(relation, down, push), [part for part in conditions if part not in down])
         case tree.Project(input=inner, outputs=outputs) | tree.ProjectSet(input=inner, outputs=outputs):
             down, up = _through(conditions, dict(outputs), set(dict(outputs)))
             return with_conditions(replace(relation, input=push(inner, down)), up)
@@ -146,6 +143,25 @@ def _parted(conditions: Conditions, goes_down: Callable[[Expression], bool]) -> 
     for condition in conditions:
         (down if goes_down(condition) else up).append(condition)
     return down, up
+
+
+def comparisons_for(barrier: tree.AllowedRows, conditions: Conditions) -> Conditions:
+    """The conditions that would only compare columns below a barrier. For their subqueries, see `barriers`."""
+    telling = _computed_indiscreetly(barrier.input) if conditions else set()
+    return [part for part in conditions if is_discreet(part) and telling.isdisjoint(walk.references(part))]
+
+
+def push_below(barrier: tree.AllowedRows, comparisons: Conditions, push: Push = push_into) -> tree.AllowedRows:
+    """A barrier with comparisons from above in its input."""
+    compared = walk.references(comparisons)
+    for node in walk.nodes(barrier.input) if compared else ():  # outputs come before their inputs
+        if isinstance(node, tree.Project | tree.ProjectSet | tree.Aggregate):
+            outputs = node.keys if isinstance(node, tree.Aggregate) else node.outputs
+            compared |= walk.references([value for column, value in outputs if column in compared])
+        elif isinstance(node, tree.SetOperation):
+            sides = zip(node.columns, node.left_columns, node.right_columns, strict=True)
+            compared.update([source for column, *sources in sides if column in compared for source in sources])
+    return replace(barrier, input=push(barrier.input, comparisons), compared=barrier.compared | compared)
 
 
 def _computed_indiscreetly(relation: Relation) -> set[tree.ColumnId]:
