@@ -112,13 +112,13 @@ async def test_it_gets_the_newest_version_and_refuses_a_member_that_was_missed(t
 
 
 async def test_a_new_node_does_not_stay_in_such_a_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    admit = AdmissionService.admit
+    admit = AdmissionService._admit
 
     async def as_the_previous_release(service: AdmissionService, request: JoinRequest) -> Admission:
         admission = await admit(service, request)
         return structs.replace(admission, book=structs.replace(admission.book, cluster_version=BEFORE))
 
-    monkeypatch.setattr(AdmissionService, "admit", as_the_previous_release)
+    monkeypatch.setattr(AdmissionService, "_admit", as_the_previous_release)
     async with running_node() as member:
         cluster = replace(MEMORY.cluster, data_directory=str(tmp_path / "data"))
         with pytest.raises(ConsensusError, match="cannot join a cluster whose version is before") as refused:
