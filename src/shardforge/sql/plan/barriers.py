@@ -112,7 +112,8 @@ def subqueries_run_by_rows(barrier: tree.AllowedRows, plan: Node) -> set[tree.Co
             used = keys | _subqueries(walk.nodes(node.condition))
             found |= used - keys if is_one_table or node is first else used
         elif isinstance(node, Node):
-            fields = tuple(getattr(node, name) for name in walk.branches(type(node)) or ())
+            kind: Any = type(node)
+            fields = tuple(getattr(node, name) for name in walk.branches(kind) or ())
             found |= _subqueries(leaf for leaf, _ in leaves(fields))
     return found
 
