@@ -5,6 +5,7 @@ PYTHON  ?= $(shell python3 scripts/fastest_python.py || echo python3)
 PLAIN   := .venv
 FAST    := .venv-compiled
 DOCS    := .venv-docs
+LOWEST  := build/lowest
 BIN     := $(PLAIN)/bin
 READY   := $(PLAIN)/.ready
 PIP     := $(BIN)/python -m pip install --quiet --disable-pip-version-check
@@ -15,18 +16,21 @@ LOCK    := $(BIN)/pip-compile --quiet --generate-hashes --allow-unsafe --strip-e
   --no-emit-index-url --no-emit-find-links --no-emit-trusted-host
 RUNS    := $(if $(filter plain,$(BUILD)),$(PLAIN),$(FAST))
 TESTED  := $(if $(filter compiled,$(BUILD)),$(FAST),$(PLAIN))
+CORES   := $(shell getconf _NPROCESSORS_ONLN)
 # Tests often wait, for a timeout or another process, so there are more workers than cores.
-WORKERS ?= --numprocesses=$(shell expr $$(getconf _NPROCESSORS_ONLN) + 2)
+WORKERS ?= --numprocesses=$(shell expr $(CORES) + 2)
 PYTEST  := $(TESTED)/bin/python -m pytest -q $(WORKERS)
+# The PATH has only the environment, so a test that starts a program without declaring it fails on every machine.
+quick    = PATH="$(abspath $(1)/bin)" $(1)/bin/python -m pytest -q --numprocesses=$(CORES) --suite=quick
 START   := $(if $(filter plain,$(BUILD)),$(BIN)/shardforge,$(BIN)/python -m scripts.quick_start)
 COSTS   := build/test-costs.json
-# `make test` runs the mutants of code that differs from this commit.
+# `make test-ci` runs the mutants of code that differs from this commit.
 SINCE   ?= $(shell git merge-base HEAD '@{upstream}' 2> /dev/null || echo HEAD)
 T       ?= tests/unit tests/property tests/golden
 # Without bytecode of the source and of the tests' libraries, each process of a test would take two seconds more.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run cluster help setup compiled wheel test test-all queues source-queue compiled-queue upgrade-test \
+.PHONY: run cluster help setup compiled wheel test test-ci test-all test-lowest costs queues source-queue compiled-queue upgrade-test \
   kubernetes-test check lint types layers unit search reach soak bench docs reference proto lock clean
 
 run: $(PLAIN)/.runs  ## start a node on 127.0.0.1:5432 with data in ./data, and its console
@@ -68,25 +72,38 @@ wheel: $(PLAIN)/.runs  ## a wheel in dist/: compiled for this platform and Pytho
 	$(BIN)/python -m build_backend
 	$(BIN)/hatchling build --target wheel
 
-test: ## the quick suite: everything that must hold before a commit lands
-	$(MAKE) queues CHOSEN='not slow' ON_SOURCE='interpreted or both_builds' MUTANTS='--mutants-since=$(SINCE)'
+test: lint layers  ## the quick suite, on the source: a few minutes, and no program but Python
+	$(call quick,$(PLAIN))
 
-test-all: ## every test: the slow ones, all mutants and more seeds, and most of them on both builds
+test-ci: ## the rest of what must hold before a commit lands: types, the compiled build, costly tests and real processes
+	$(MAKE) queues CHOSEN='not slow' ON_SOURCE='interpreted or both_builds' SUITE=--suite=rest \
+	  MUTANTS='--mutants-since=$(SINCE)'
+
+test-all: lint layers  ## every test: the slow ones, all mutants and more seeds, and most of them on both builds
 	$(MAKE) queues CHOSEN='(slow or not slow)' ON_SOURCE='interpreted or not simulation' SIM_SEEDS=40
 
+test-lowest: $(PLAIN)/.runs  ## the quick suite with the lowest versions of the libraries that pyproject.toml admits
+	$(PYTHON) -m venv --clear --without-pip $(LOWEST)
+	$(UV) --python $(LOWEST) --compile-bytecode --resolution lowest-direct --editable ".[build,dev]"
+	$(call quick,$(LOWEST))
+
 # The compiled build's tests cannot begin before the compiler has ended, so the others run beside it.
-queues: lint layers
+queues: $(READY)
 	mkdir -p build && rm -f $(COSTS)
 	$(MAKE) --jobs=2 $(FAST)/.ready source-queue types
 	$(MAKE) compiled-queue
 
 source-queue: $(READY)
-	$(BIN)/python -m pytest -q $(WORKERS) --costs=$(COSTS) $(MUTANTS) -m "$(CHOSEN) and ($(ON_SOURCE))" \
+	$(BIN)/python -m pytest -q $(WORKERS) --costs=$(COSTS) $(SUITE) $(MUTANTS) -m "$(CHOSEN) and ($(ON_SOURCE))" \
 	  tests/sim tests/property tests/golden tests/unit
 
 compiled-queue: $(READY) $(FAST)/.ready
 	$(FAST)/bin/python -m pytest -q $(WORKERS) --costs=$(COSTS) $(MUTANTS) -m "$(CHOSEN) and not interpreted" \
 	  tests/sim tests/e2e tests/unit tests/golden tests/property
+
+costs: $(READY)  ## measure each test, and list those that are too costly for `make test`
+	$(BIN)/python -m pytest -q --numprocesses=$(CORES) --record-costly -m "not slow and not mutant" \
+	  tests/sim tests/property tests/golden tests/unit
 
 upgrade-test: $(READY) $(RUNS)/.ready  ## three real nodes of the last release are upgraded one by one, under load
 	$(RUNS)/bin/python -m pytest -q tests/e2e/operations/test_rolling_upgrade.py

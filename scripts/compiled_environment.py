@@ -95,7 +95,7 @@ def build() -> None:
 
 @contextmanager
 def _only_build() -> Iterator[None]:
-    """Wait for any other build: `make test` may be typed while `make run` compiles in another terminal."""
+    """Wait for any other build: `make test-ci` may be typed while `make run` compiles in another terminal."""
     BUILD.mkdir(exist_ok=True)
     with (BUILD / "lock").open("w") as lock:
         try:

@@ -28,7 +28,14 @@ from tests.paths import ROOT
 from tests.peers import run
 from tests.yields import Counting
 
-pytest_plugins = ("tests.bound_names", "tests.costs", "tests.fixtures", "tests.mutants")
+pytest_plugins = (
+    "tests.bound_names",
+    "tests.costs",
+    "tests.fixtures",
+    "tests.mutants",
+    "tests.programs",
+    "tests.quick",
+)
 
 settings.register_profile("soak", max_examples=5000, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("quick", settings.get_profile("soak"), max_examples=60, derandomize=True)

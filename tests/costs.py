@@ -36,7 +36,7 @@ def processor_seconds() -> float:
 
 
 def budgets() -> dict[str, int]:
-    """The seconds that each folder may take in `make test`."""
+    """The seconds that each folder may take in `make test-ci`."""
     rows = re.findall(r"^\| `(tests/\w+)` \|.*\| (\d+) s \|$", (ROOT / "CONTRIBUTING.md").read_text(), re.MULTILINE)
     return {folder: int(seconds) for folder, seconds in rows}
 

@@ -1,4 +1,4 @@
-"""Cases that only `make test-all` runs, so that `make test` stays short."""
+"""Cases that only `make test-all` runs, so that CI stays short."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The scenes of `make test`. Record PostgreSQL's outcomes again after a change of the scenes or of the judge:
+"""The sample of scenes. Record PostgreSQL's outcomes again after a change of the scenes or of the judge:
 
 python -m tests.interleavings.sample
 """

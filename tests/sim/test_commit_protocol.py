@@ -240,6 +240,7 @@ MUTANTS: dict[str, tuple[Any, ...]] = {
 
 
 @pytest.mark.parametrize("scene", list(dict.fromkeys(scene for scene, *_ in MUTANTS.values())))
+@pytest.mark.quick
 def test_clients_see_nothing_wrong(scene: scenes.Scene) -> None:
     scenes.play(scene)
 
@@ -259,5 +260,6 @@ def test_a_build_without_the_rule_is_noticed(name: str) -> None:
         scenes.a_commit_of_unknown_outcome_was_never_received,
     ],
 )
+@pytest.mark.quick
 def test_an_error_tells_the_client_what_to_do(scene: scenes.Scene) -> None:
     scenes.play(scene)

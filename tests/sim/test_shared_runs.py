@@ -1,4 +1,4 @@
-"""The random runs of the quick suite: every workload once, among all faults.
+"""The random runs of CI: every workload once, among all faults.
 
 Splits, merges, moves, snapshots, disks and membership share these runs. Their own searches are in `make test-all`.
 """
@@ -6,6 +6,8 @@ Splits, merges, moves, snapshots, disks and membership share these runs. Their o
 from __future__ import annotations
 
 from collections import Counter
+
+import pytest
 
 from shardforge.sim.faults import KINDS
 from shardforge.sim.run import simulate
@@ -26,6 +28,13 @@ PROBES = {
     "a node was told to leave": lambda _, drained: len(drained),
 }
 TIMES_MIN = 2
+
+
+@pytest.mark.quick
+def test_nothing_is_wrong_in_one_run_under_all_faults() -> None:
+    report = simulate(0, minutes=MINUTES, workload="bank+append")
+    assert not report.violations, report
+    assert min(report.answers["ok"], report.faults) > 0, report
 
 
 def test_nothing_is_wrong_in_runs_that_reach_every_probe() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,14 +10,14 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from bench.servers import Running, postgres_folder, start_postgres
+from bench.servers import Running, start_postgres
 from tests.e2e.servers import ServerProcess
 from tests.golden.record import statements
 from tests.paths import ROOT
 
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.skipif(shutil.which("pg_dump") is None, reason="pg_dump is not installed"),
+    pytest.mark.needs("pg_dump", "pg_dumpall", "pg_restore", "psql"),
 ]
 
 SHOP = """
@@ -106,8 +105,6 @@ SELECT nextval('alone');
 @pytest.fixture(scope="module")
 def postgres() -> Iterator[Running]:
     """A PostgreSQL server of the tests."""
-    if postgres_folder() is None:
-        pytest.skip("PostgreSQL's server programs are not installed")
     running = start_postgres()
     yield running
     running.stop()
@@ -127,6 +124,7 @@ def dump_of(port: int, database: str) -> str:
     return re.sub(r"(?m)^(-- Dumped from .*|\\(un)?restrict .*)\n", "", text)
 
 
+@pytest.mark.needs("initdb")
 def test_a_database_goes_to_postgresql_and_back(server: ServerProcess, postgres: Running, tmp_path: Path) -> None:
     with psycopg.connect(server.dsn, autocommit=True) as connection:
         connection.execute("CREATE DATABASE shop")
@@ -149,6 +147,7 @@ def test_a_database_goes_to_postgresql_and_back(server: ServerProcess, postgres:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("script", ["changed_values", "keys_without_case"])
+@pytest.mark.needs("initdb")
 def test_a_dump_restores_after_changes_of_values(server: ServerProcess, postgres: Running, script: str) -> None:
     """Each statement that would break a constraint has failed, so the rows pass all of them again."""
     program("createdb", server.port, script)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 import subprocess
 
 import pytest
@@ -12,7 +11,7 @@ from tests.e2e.servers import ServerProcess
 
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.skipif(shutil.which("pgbench") is None, reason="pgbench is not installed"),
+    pytest.mark.needs("pgbench"),
 ]
 
 

@@ -133,6 +133,7 @@ def change_many_rows(cluster: ClusterProcesses, table: str) -> None:
         assert found == (60000, 1800030000)
 
 
+@pytest.mark.quick
 def test_kills_of_the_controller_lose_nothing_acknowledged(cluster: ClusterProcesses) -> None:
     played = play(*soaks_of("failover", "rounds=3", "limits="), cluster)
     assert len(played.times[FAILOVER]) == 3

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 
 import pytest
@@ -16,7 +15,7 @@ from tests.e2e.partitions import Proxies
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 
-@pytest.mark.skipif(shutil.which("cc") is None, reason="it takes a C compiler")
+@pytest.mark.needs("cc")
 def test_a_controller_whose_disk_hangs_hands_over_and_is_named(tmp_path: Path) -> None:
     disks, ports = Disks(tmp_path), {number: free_port() for number in (1, 2, 3)}
     with ClusterProcesses(tmp_path, settings=disks.settings) as cluster:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -29,7 +28,7 @@ from tests.property.table_kinds import SHAPES, features_of, script_of
 
 pytestmark = [
     pytest.mark.e2e,
-    pytest.mark.skipif(shutil.which("pgbench") is None, reason="pgbench is not installed"),
+    pytest.mark.needs("pgbench"),
 ]
 
 SECONDS_MAX = 120.0
@@ -179,7 +178,7 @@ def _answers(address: str) -> bool:
     return True
 
 
-@pytest.mark.skipif(shutil.which("pg_dump") is None, reason="pg_dump is not installed")
+@pytest.mark.needs("pg_dump")
 def test_pg_dump_finds_the_same_in_a_restored_database(fresh: ServerProcess, tmp_path: Path) -> None:
     fresh.start()
     with fresh.connect() as connection:
@@ -190,7 +189,7 @@ def test_pg_dump_finds_the_same_in_a_restored_database(fresh: ServerProcess, tmp
     assert _dump(fresh, "copy") == _dump(fresh, "shardforge")
 
 
-@pytest.mark.skipif(shutil.which("pg_dump") is None, reason="pg_dump is not installed")
+@pytest.mark.needs("pg_dump")
 @pytest.mark.parametrize(
     "shape", [pytest.param(one, marks=() if one == "partitioned" else pytest.mark.slow) for one in SHAPES]
 )

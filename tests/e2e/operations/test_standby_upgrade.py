@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 
 import pytest
@@ -45,7 +44,7 @@ def catch_up(standby: ClusterProcesses, primary: ClusterProcesses) -> dict:
     return status
 
 
-@pytest.mark.skipif(shutil.which("pg_dump") is None, reason="pg_dump is not installed")
+@pytest.mark.needs("pg_dump")
 def test_nothing_is_lost_and_the_standby_need_not_compare(tmp_path: Path) -> None:
     old, place = STEADY | {"PYTHONPATH": str(source_of(PREVIOUS_RELEASE, tmp_path))}, tmp_path / "place"
     primary, standby = (ClusterProcesses(tmp_path / name, settings=old) for name in ("primary", "standby"))

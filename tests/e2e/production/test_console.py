@@ -20,7 +20,7 @@ from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.commands import command, command_at
 from tests.e2e.servers import ServerProcess, free_port
 
-CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
+CHROMIUM = shutil.which("chromium")
 MARKUP = "<script>window.broken=1</script><img src=x onerror=broken=1>"
 SHOW_EQUAL_ROWS = """async () => {
   const { element, showRows } = await import("./static/page.js"), list = element("div");
@@ -28,7 +28,7 @@ SHOW_EQUAL_ROWS = """async () => {
   return list.children.length;
 }"""
 
-pytestmark = [pytest.mark.e2e, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("chromium")]
 
 
 @pytest.fixture

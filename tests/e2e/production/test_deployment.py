@@ -1,4 +1,4 @@
-"""The files of `deploy/`, by their own linters where those are installed; and postgres_exporter."""
+"""The files of `deploy/`, by their own linters; and postgres_exporter."""
 
 from __future__ import annotations
 
@@ -21,13 +21,9 @@ pytestmark = pytest.mark.e2e
 DEPLOY = ROOT / "deploy"
 
 
-def installed(program: str) -> str:
-    return shutil.which(program) or pytest.skip(f"{program} is not installed")
-
-
 def check(program: str, *arguments: object) -> str:
     variables = {**os.environ, "PASSWORD": "a", "CLUSTER_KEY": "b"}
-    words = [installed(program), *map(str, arguments)]
+    words = [program, *map(str, arguments)]
     done = subprocess.run(words, cwd=DEPLOY, env=variables, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
@@ -38,17 +34,17 @@ def queries() -> list[str]:
     return [target["expr"].replace("$__rate_interval", "1m") for panel in panels for target in panel["targets"]]
 
 
-@pytest.mark.parametrize(
-    "line",
-    [
-        "dockerfile-utils lint Dockerfile",
-        "docker-compose -f compose.yaml config --quiet",
-        "helm lint --strict helm/shardforge",
-        "helm lint --strict helm/shardforge --set certsSecret=c,replicas=1,env.A=1,storage.className=fast",
-        "promtool check rules alerts.yml",
-        "haproxy -c -f haproxy.cfg",
-    ],
-)
+LINTERS = [
+    "dockerfile-utils lint Dockerfile",
+    "docker-compose -f compose.yaml config --quiet",
+    "helm lint --strict helm/shardforge",
+    "helm lint --strict helm/shardforge --set certsSecret=c,replicas=1,env.A=1,storage.className=fast",
+    "promtool check rules alerts.yml",
+    "haproxy -c -f haproxy.cfg",
+]
+
+
+@pytest.mark.parametrize("line", [pytest.param(line, marks=pytest.mark.needs(line.split()[0])) for line in LINTERS])
 def test_a_file_passes_its_linter(line: str) -> None:
     check(*line.split())
 
@@ -67,6 +63,7 @@ PROCESSES = "SHARDFORGE_CLUSTER_PROCESSES"
         ({PROCESSES: "1"}, "processes=8", "8"),
     ],
 )
+@pytest.mark.needs("helm")
 def test_a_new_release_uses_the_cores_and_an_upgrade_keeps_its_processes(
     variables: dict[str, str] | None, values: str, expected: str, tmp_path: Path
 ) -> None:
@@ -87,6 +84,7 @@ def rendered_with(values: dict[str, object], folder: Path) -> str:
     return check("helm", "template", "db", "helm/shardforge", "--values", folder / "values.json")
 
 
+@pytest.mark.needs("helm")
 def test_the_values_of_the_chart_reach_the_pods(tmp_path: Path) -> None:
     values: dict[str, object] = {
         "env": {"MANY": 1_000_000, "SHARE": 0.25, "OFF": False, "SHARDFORGE_CLUSTER_DRAIN_SEC": 300},
@@ -116,12 +114,14 @@ def test_the_values_of_the_chart_reach_the_pods(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("image", ["shardforge:0.4.0", "shardforge:prod", "shardforge@sha256:00"])
+@pytest.mark.needs("helm")
 def test_an_image_of_any_name_gets_nothing_that_older_nodes_refuse(image: str, tmp_path: Path) -> None:
     rendered = rendered_with({"image": image}, tmp_path)
     assert not re.findall(r"path: .?/safez|name: SHARDFORGE_(?:CLUSTER_REJOIN|MONITORING_LOG_MAX|BACKUP)", rendered)
     assert "name: OPTIONAL_SHARDFORGE_CLUSTER_REJOIN" in rendered
 
 
+@pytest.mark.needs("helm")
 def test_backups_are_refused_for_an_image_that_makes_none(tmp_path: Path) -> None:
     backup = {"destination": "s3://bucket/shop"}
     rendered_with({"image": "registry:5000/shardforge:0.10.0", "backup": backup}, tmp_path)
@@ -129,6 +129,7 @@ def test_backups_are_refused_for_an_image_that_makes_none(tmp_path: Path) -> Non
         rendered_with({"image": "registry:5000/shardforge:0.4.0", "backup": backup}, tmp_path)
 
 
+@pytest.mark.needs("helm")
 def test_the_schema_of_the_chart_refuses_a_misspelled_value(tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match="destnation"):
         rendered_with({"backup": {"destnation": "s3://bucket/shop"}}, tmp_path)
@@ -173,6 +174,7 @@ SCENES = [
 """The values of some series in 40 minutes, and the alerts that fire then."""
 
 
+@pytest.mark.needs("promtool")
 def test_alerts_fire_when_they_should_and_only_then(tmp_path: Path) -> None:
     def case(series: dict[str, str], alerts: set[str]) -> dict[str, object]:
         named = {'up{instance="a"}': "1+0x40"} | series
@@ -192,12 +194,14 @@ def test_alerts_fire_when_they_should_and_only_then(tmp_path: Path) -> None:
     check("promtool", "test", "rules", tmp_path / "alerts.json")
 
 
+@pytest.mark.needs("systemd-analyze")
 def test_the_unit_passes_systemd(tmp_path: Path) -> None:
     unit = tmp_path / "shardforge.service"  # systemd wants the program to be there
     unit.write_text((DEPLOY / unit.name).read_text().replace("/opt/shardforge/bin/shardforge", "/bin/true"))
     check("systemd-analyze", "verify", unit)
 
 
+@pytest.mark.needs("promtool")
 def test_prometheus_reads_the_queries_of_the_dashboard(tmp_path: Path) -> None:
     rules = [{"record": f"q{number}", "expr": query} for number, query in enumerate(queries())]
     (tmp_path / "rules.json").write_text(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))
@@ -213,9 +217,10 @@ def test_a_node_has_the_metrics_of_the_alerts_and_the_dashboard(fresh: ServerPro
     assert named <= set(re.findall(r"\w+", fetch(port, "/metrics")[1]))
 
 
+@pytest.mark.needs("prometheus-postgres-exporter")
 def test_postgres_exporter_scrapes_without_an_error(server: ServerProcess, tmp_path: Path) -> None:
     port, said = free_port(), tmp_path / "log"
-    words = [installed("prometheus-postgres-exporter"), f"--web.listen-address=127.0.0.1:{port}"]
+    words = [shutil.which("prometheus-postgres-exporter"), f"--web.listen-address=127.0.0.1:{port}"]
     source = {"DATA_SOURCE_NAME": f"{server.dsn} sslmode=disable"}
     with said.open("w") as log, subprocess.Popen(words, env=source, stderr=log, cwd=tmp_path) as exporter:
         try:

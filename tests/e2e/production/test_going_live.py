@@ -20,7 +20,8 @@ from tests.paths import ROOT
 pytestmark = [
     pytest.mark.e2e,
     pytest.mark.slow,
-    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("haproxy"), reason="needs root and HAProxy"),
+    pytest.mark.needs("haproxy", "ip"),
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root can make network namespaces"),
 ]
 
 NODES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")

@@ -16,12 +16,11 @@ from bench.servers import Running, postgres_folder, start_postgres
 from tests.e2e.clusters import ClusterProcesses
 
 FOLDERS = [postgres_folder(), *map(Path, filter(None, os.environ.get("POSTGRES_PROGRAMS", "").split(":")))]
+NEEDS = pytest.mark.needs("initdb", "pg_dump", "pg_restore", "pgbench", "psql")
 
 
-@pytest.fixture(params=FOLDERS, ids=lambda folder: folder and folder.parent.name)
+@pytest.fixture(params=[pytest.param(one, marks=NEEDS) for one in FOLDERS], ids=lambda one: one and one.parent.name)
 def programs(request: pytest.FixtureRequest) -> Path:
-    if request.param is None:
-        pytest.skip("PostgreSQL's server programs are not installed")
     return request.param
 
 

@@ -12,11 +12,11 @@ from bench.application.comparison import QUERIES, answers_of, load
 from bench.application.data import Data
 from bench.application.parameters import visit
 from bench.metered import MeteredSession
-from bench.servers import Running, beside_postgres, postgres_folder
+from bench.servers import Running, beside_postgres
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed"),
+    pytest.mark.needs("initdb"),
 ]
 
 

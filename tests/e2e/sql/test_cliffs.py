@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from bench.servers import postgres_folder, start_postgres
+from bench.servers import start_postgres
 from tests.e2e.servers import ServerProcess
 from tests.paths import ROOT
 from tests.plans.cliffs.cases import Case, Data, Parts, Probe
@@ -18,7 +18,7 @@ from tests.plans.cliffs.search import FEEDS, Search
 from tests.plans.compare import Server
 from tests.plans.slots import Filled
 
-needs_postgres = pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
+needs_postgres = pytest.mark.needs("initdb")
 DATA = Data(
     *(
         (

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from bench.servers import beside_postgres, postgres_folder
+from bench.servers import beside_postgres
 from tests.combinations import collations, evaluation
 from tests.combinations.compare import Answer, agrees, compare, dsn_of
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
+@pytest.mark.needs("initdb")
 @pytest.mark.parametrize("fast_paths", [True, False])
 def test_random_combinations_answer_as_postgresql_does(fast_paths: bool) -> None:
     with beside_postgres() as (postgres, shardforge):
@@ -21,7 +21,7 @@ def test_random_combinations_answer_as_postgresql_does(fast_paths: bool) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
+@pytest.mark.needs("initdb")
 @pytest.mark.parametrize("fast_paths", [True, False])
 def test_random_statements_make_the_calls_that_postgresql_makes(fast_paths: bool) -> None:
     with beside_postgres() as (postgres, shardforge):
@@ -32,7 +32,7 @@ def test_random_statements_make_the_calls_that_postgresql_makes(fast_paths: bool
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
+@pytest.mark.needs("initdb")
 def test_collations_travel_with_values_as_in_postgresql() -> None:
     with beside_postgres() as (postgres, shardforge):
         counts = collations.compare(postgres.dsn, shardforge.dsn, range(300))

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from bench.servers import postgres_folder, start_postgres, start_shardforge
+from bench.servers import start_postgres, start_shardforge
 from tests.combinations.definitions.compare import SEEDS_PER_WORLD, Pair, ask, compare, failed
 from tests.combinations.definitions.kinds import KINDS
 from tests.combinations.definitions.subjects import SUBJECTS
 from tests.combinations.definitions.worlds import COMMON_CHANGES, FUTURES, MIGRATOR, World
 
-pytestmark = pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
+pytestmark = pytest.mark.needs("initdb")
 
 
 @pytest.fixture(scope="module")

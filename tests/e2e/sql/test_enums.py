@@ -161,6 +161,7 @@ def test_sqlalchemy_creates_reflects_and_drops_enums(server: ServerProcess) -> N
     engine.dispose()
 
 
+@pytest.mark.needs("psql")
 def test_psql_describes_types_and_columns(server: ServerProcess) -> None:
     with server.connect() as connection:
         connection.execute("CREATE TYPE psql_mood AS ENUM ('sad', 'it''s ok')")

@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from bench.servers import postgres_folder, start_shardforge
+from bench.servers import start_shardforge
 from tests.interleavings.reference import Recording
 from tests.interleavings.sample import drawn_scenes, found_scenes
 from tests.interleavings.search import Report, play_all
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
+@pytest.mark.needs("initdb")
 def test_the_judge_accepts_the_outcomes_of_a_real_node(tmp_path: Path) -> None:
     scenes, node = found_scenes() + drawn_scenes(), start_shardforge()
     try:

@@ -12,7 +12,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from bench.servers import postgres_folder, start_postgres
+from bench.servers import start_postgres
 from shardforge import limits
 from tests.combinations import collations, evaluation
 from tests.combinations import compare as combinations
@@ -26,7 +26,7 @@ from tests.paths import ROOT
 from tests.plans import compare as plans
 
 pytestmark = pytest.mark.slow
-needs_postgres = pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
+needs_postgres = pytest.mark.needs("initdb")
 
 STORES_ROWS = re.compile(r"(?i)insert into|create table \w+ as")
 STORES_THOUSANDS = re.compile(r"(?i)insert.*generate_series\(1, ?\d{4}")

@@ -93,6 +93,7 @@ async def test_asyncpg_listeners(server: ServerProcess) -> None:
     await sender.close()
 
 
+@pytest.mark.needs("psql")
 def test_psql_prints_what_it_is_told(server: ServerProcess) -> None:
     script = "LISTEN x;\nNOTIFY x;\nNOTIFY x, 'text';\nSELECT 'pid', pg_backend_pid();\n"
     ran = subprocess.run(

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import pytest
 
-from bench.servers import beside_postgres, postgres_folder
+from bench.servers import beside_postgres
 from tests.e2e.servers import ServerProcess
 from tests.plans.barriers.search import search
 from tests.plans.compare import compare
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
+@pytest.mark.needs("initdb")
 def test_random_queries_answer_alike_with_every_plan_and_on_postgresql() -> None:
     with beside_postgres() as (postgres, shardforge):
         done = compare(postgres.dsn, shardforge.dsn, range(30, 90), explain_every=1)

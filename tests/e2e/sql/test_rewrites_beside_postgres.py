@@ -5,7 +5,7 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from bench.servers import postgres_folder, start_postgres
+from bench.servers import start_postgres
 from tests.inprocess import run_script, running_node, session_of
 from tests.unit.sql.plan.rewrite_cases import EDGES, SCHEMA, first_rows_of_windows, nested_subqueries, rows_of, steps_of
 
@@ -19,7 +19,7 @@ def their_rows(postgres: psycopg.Connection, query: str) -> list[list[str | None
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed")
+@pytest.mark.needs("initdb")
 async def test_rewritten_queries_answer_as_on_postgresql() -> None:
     queries = [query for query in EDGES if " -- " not in query]
     queries += [make(seed) for make in (nested_subqueries, first_rows_of_windows) for seed in range(300)]

@@ -9,7 +9,7 @@ from urllib.request import urlopen
 import psycopg
 import pytest
 
-from bench.servers import Running, postgres_folder, start_postgres, start_shardforge
+from bench.servers import Running, start_postgres, start_shardforge
 from tests.plans.compare import compare, database_with
 from tests.texts import texts
 
@@ -17,7 +17,7 @@ COUNT = 100_000
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(postgres_folder() is None, reason="PostgreSQL's server programs are not installed"),
+    pytest.mark.needs("initdb"),
 ]
 
 

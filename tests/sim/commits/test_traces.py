@@ -143,6 +143,7 @@ def traced(script: Script, seed: int = 0) -> str:
 # Odd seeds have short time slices. A leader declines a routed statement when its slice ends, which adds messages.
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 4, 6))])
 @pytest.mark.parametrize("script", SCRIPTS)
+@pytest.mark.quick
 def test_a_commit_sends_the_recorded_messages(script: Script, seed: int) -> None:
     assert traced(script, seed) == (FOLDER / f"{script.__name__}.txt").read_text()
 

@@ -28,3 +28,9 @@ def test_a_named_test_exists(file: str, name: str) -> None:
 
 def test_the_named_soaks_exist() -> None:
     assert set(SOAK.findall(PAGE)) <= {*SOAKS, *SEARCHES}
+
+
+def test_the_nightly_workflow_runs_the_slow_tests_and_the_named_soaks() -> None:
+    workflow = (ROOT / ".github" / "workflows" / "nightly.yml").read_text(encoding="utf-8")
+    assert "- .ci/run test-all\n" in workflow
+    assert set(SOAK.findall(PAGE)) <= set(re.findall(r"- SOAK=(\S+) .ci/run soak", workflow))

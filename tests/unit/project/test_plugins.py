@@ -1,6 +1,7 @@
-"""The plugins of these tests: the account of processor time, the choice of mutants, the check of patches."""
+"""The plugins of these tests: processor time, the choice of tests and mutants, programs, the check of patches."""
 
 import asyncio
+import os
 import subprocess
 import sys
 from collections import Counter
@@ -13,7 +14,7 @@ from shardforge.shard.host.lease import Lease
 from shardforge.shard.leader import garbage
 from shardforge.sql.ddl.tables import alter_options
 from shardforge.telemetry.counters import COMPILED
-from tests import costs, mutants
+from tests import costs, mutants, quick
 from tests.asynchronous import async_fixture, call_with_fixtures
 from tests.paths import ROOT
 from tests.sim import test_splits
@@ -44,6 +45,46 @@ def test_the_time_of_a_living_child_counts():
         child.stdout.readline()
         assert costs.processor_seconds() - before > 0.25
         child.communicate(b"\n")
+
+
+SAMPLE = """
+import pytest
+def test_new(): pass
+@pytest.mark.slow
+def test_slow(): pass
+@pytest.mark.needs("no-such-program")
+def test_with_a_program(): pass
+"""
+
+
+def run_sample(folder, *options, programs=""):
+    (folder / "test_sample.py").write_text(SAMPLE)
+    variables = {
+        **os.environ,
+        "PYTHONPATH": str(ROOT),
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+        "TEST_PROGRAMS": programs,
+    }
+    words = [sys.executable, "-m", "pytest", "-q", "-p", "tests.programs", "-p", "tests.quick", *options]
+    return subprocess.run(words, cwd=folder, env=variables, capture_output=True, text=True, check=False).stdout
+
+
+def test_the_quick_suite_runs_a_new_test_and_says_what_it_has_left_out(tmp_path):
+    said = run_sample(tmp_path, "--suite=quick")
+    assert "1 passed, 2 deselected" in said
+    assert "these tests: 1 with other programs.\n`make test-all` also runs 1 slow tests.\n" in said
+
+
+@pytest.mark.parametrize(("programs", "outcome"), [("", "1 skipped"), ("required", "1 error")])
+def test_a_missing_program_skips_a_test_but_fails_it_in_ci(tmp_path, programs, outcome):
+    said = run_sample(tmp_path, "--suite=rest", "-m", "not slow", programs=programs).splitlines()[-1]
+    assert outcome in said
+    assert "2 deselected" in said
+
+
+def test_the_list_of_costly_tests_goes_by_the_average_case():
+    cases = {"tests/unit/a.py::test_many": [0.01] * 500, "tests/unit/a.py::test_long": [9], "tests/golden/b.py::t": [9]}
+    assert quick.listing(cases) == "tests/unit/a.py\n  test_long\n"
 
 
 @pytest.mark.parametrize(

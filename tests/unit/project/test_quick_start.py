@@ -123,6 +123,7 @@ def test_a_source_that_was_edited_during_the_build_is_compiled_again(project):
         pytest.param(lambda process: process.stdin.close(), 0, id="the node ends"),
     ],
 )
+@pytest.mark.needs("ps")
 def test_the_compiler_ends_with_the_node_and_leaves_nothing_unfinished(project, end, status):
     process = project.start()
     assert process.stdout.readline() == "plain start\n"

@@ -1,0 +1,58 @@
+# Runs what is too long for each change. Together with ci.yml it checks every promise of docs/reference/guarantees.md.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  long:
+    name: ${{ matrix.command }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        command:
+          - .ci/run test-all
+          - make search
+          - SOAK=chaos .ci/run soak
+          - SOAK=standby .ci/run soak
+    container: # as in ci.yml
+      image: python:3.11-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Let root read the history of a checkout that another user owns
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+      - run: ${{ matrix.command }}
+
+  versions:
+    name: make ${{ matrix.target }} on ${{ matrix.python }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { python: "3.11", target: test }
+          - { python: "3.12", target: test }
+          - { python: "3.13", target: test }
+          - { python: "3.14", target: test }
+          - { python: "3.11", target: test-lowest }
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make ${{ matrix.target }} PYTHON=python
