@@ -84,7 +84,9 @@ test-all: lint layers  ## every test: the slow ones, all mutants and more seeds,
 
 test-lowest: $(PLAIN)/.runs  ## the quick suite with the lowest versions of the libraries that pyproject.toml admits
 	$(PYTHON) -m venv --clear --without-pip $(LOWEST)
-	$(UV) --python $(LOWEST) --compile-bytecode --resolution lowest-direct --editable ".[build,dev]"
+	$(UV) --python $(LOWEST) --require-hashes -r requirements.lock
+	$(UV) --python $(LOWEST) --no-deps --no-build-isolation --editable .
+	$(UV) --python $(LOWEST) --resolution lowest-direct --upgrade -r pyproject.toml
 	$(call quick,$(LOWEST))
 
 # The compiled build's tests cannot begin before the compiler has ended, so the others run beside it.

@@ -7,6 +7,8 @@ are listed in `costly.txt`, which `make costs` writes. The mark `quick` keeps a 
 from __future__ import annotations
 
 import os
+import re
+import subprocess
 from collections import Counter, defaultdict
 from functools import cache
 from statistics import mean
@@ -17,8 +19,11 @@ from tests.paths import ROOT
 from tests.programs import needed_by
 
 COSTLY = ROOT / "tests" / "costly.txt"
-CASE_SECONDS_MAX = 0.2
+CASE_SECONDS_MAX = 0.1
 """A test is costly if its cases take more processor time than this on average, on the source."""
+RECENT_COMMITS = 150
+RECENT_SECONDS_MAX = 2.0
+"""A test of the last commits may take this much in all its cases, because recent code is the likeliest to break."""
 REAL_PROCESSES = "tests/e2e/"
 ALWAYS = ("tests/golden/", "tests/unit/storage/test_format_")
 """The recorded answers, and the data of earlier releases."""
@@ -116,18 +121,22 @@ class Recorder:
 
     def pytest_sessionfinish(self) -> None:
         if self._is_main:
-            import json
-
-            (ROOT / "build" / "cases.json").write_text(json.dumps(self._cases))
-            COSTLY.write_text(listing(self._cases), encoding="utf-8")
+            COSTLY.write_text(listing(self._cases, older_tests()), encoding="utf-8")
 
 
-def listing(cases: dict[str, list[float]]) -> str:
+def older_tests() -> set[str]:
+    """The names of the tests that are not recent."""
+    words = ["git", "grep", "-h", "def test_", f"HEAD~{RECENT_COMMITS}", "--", "tests"]
+    return set(re.findall(r"def (test_\w+)", subprocess.check_output(words, cwd=ROOT, text=True)))
+
+
+def listing(cases: dict[str, list[float]], older: set[str]) -> str:
     """The text of `costly.txt`, from the seconds of each test's cases."""
     files: dict[str, list[str]] = defaultdict(list)
     for test, seconds in sorted(cases.items()):
-        if mean(seconds) > CASE_SECONDS_MAX and not test.startswith(ALWAYS):
-            file, _, name = test.partition("::")
+        file, _, name = test.partition("::")
+        is_affordable = mean(seconds) <= CASE_SECONDS_MAX or (name not in older and sum(seconds) <= RECENT_SECONDS_MAX)
+        if not is_affordable and not test.startswith(ALWAYS):
             files[file].append(f"  {name}\n")
     return "".join(f"{file}\n{''.join(names)}" for file, names in files.items())
 

@@ -11,7 +11,7 @@ from tests.interleavings.playing import KEEPER, BrokenError, Stage, index_querie
 from tests.interleavings.reference import Recorded
 from tests.interleavings.sample import OUTCOMES, drawn_scenes, found_scenes
 from tests.interleavings.scenes import Scene
-from tests.interleavings.schemas import DDL, SCHEMAS
+from tests.interleavings.schemas import COPIES, DDL, SCHEMAS
 from tests.interleavings.search import Report, play_all
 from tests.interleavings.simulated import simulate
 
@@ -47,7 +47,8 @@ def test_the_check_of_an_index_compares_its_entries_with_the_table(one_node: boo
     async def explain(stage: Stage) -> None:
         for schema in SCHEMAS.values():
             await stage.run(KEEPER, schema.creation())
-        await stage.run(KEEPER, DDL.statements["unique"])
+        for statement in (DDL.statements["unique"], *(schema.statements["index"] for schema in COPIES)):
+            await stage.run(KEEPER, statement)
         for by_index, by_table in (pair for schema in SCHEMAS.values() for pair in index_queries(schema)):
             assert "Index Only Scan" in await stage.run(KEEPER, f"EXPLAIN {by_index}"), by_index
             assert "Index" not in await stage.run(KEEPER, f"EXPLAIN {by_table}"), by_table

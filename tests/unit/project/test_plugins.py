@@ -82,9 +82,10 @@ def test_a_missing_program_skips_a_test_but_fails_it_in_ci(tmp_path, programs, o
     assert "2 deselected" in said
 
 
-def test_the_list_of_costly_tests_goes_by_the_average_case():
-    cases = {"tests/unit/a.py::test_many": [0.01] * 500, "tests/unit/a.py::test_long": [9], "tests/golden/b.py::t": [9]}
-    assert quick.listing(cases) == "tests/unit/a.py\n  test_long\n"
+def test_the_list_of_costly_tests_goes_by_the_average_case_and_spares_recent_ones():
+    seconds = {"many": [0.01] * 500, "old": [1.0], "recent": [1.0], "recent_and_long": [1.0] * 3}
+    cases = {f"tests/unit/a.py::{name}": taken for name, taken in seconds.items()} | {"tests/golden/b.py::old": [9.0]}
+    assert quick.listing(cases, {"many", "old"}) == "tests/unit/a.py\n  old\n  recent_and_long\n"
 
 
 @pytest.mark.parametrize(
