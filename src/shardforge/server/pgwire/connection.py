@@ -178,8 +178,7 @@ class Connection(asyncio.Protocol):
         self._read_on()
 
     def _refuse_long(self, error: QueryError) -> None:
-        is_whole = self.reader.long_kind in (frontend.QUERY, frontend.FUNCTION_CALL, frontend.SYNC)
-        self._end_long(frontend.REFUSED_QUERY if is_whole else frontend.REFUSED, encode_error(error))
+        self._end_long(frontend.REFUSED_AS.get(self.reader.long_kind, frontend.REFUSED), encode_error(error))
 
     def _end_long(self, kind: int, body: bytes) -> None:
         self.reader.end_long()

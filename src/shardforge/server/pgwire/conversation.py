@@ -12,7 +12,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError, internal_error
-from shardforge.rpc.refusals import decode_error
 from shardforge.scheduler import fast_paths, yielding
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.metering import metered
@@ -389,8 +388,8 @@ class Conversation:
             for piece in await yielding.preemptible(answer_call(self.session, self._parameters, body)):
                 self.output.add(piece)
             self.ready()
-        elif kind in (frontend.REFUSED, frontend.REFUSED_QUERY):
-            raise decode_error(body)
+        elif kind >= frontend.REFUSED:
+            self._extended.refuse(kind, body)
         elif kind not in (COPY_DATA, COPY_DONE, COPY_FAIL):  # the rest of a COPY that has failed
             raise NetworkError(f"invalid frontend message type {kind}", "08P01")
 

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from shardforge.errors import QueryError
+from shardforge.rpc.refusals import decode_error
 from shardforge.scheduler.yielding import run_to_end
 from shardforge.server.formats import REMEMBERED_MAX, Decoder, ParameterDecoder, decoded
 from shardforge.server.pgwire import backend, frontend
@@ -147,8 +148,7 @@ class Extended:
             message = message._replace(query=with_escapes(message.query))
         if name and (name in session.prepared or name in self.empty):
             raise QueryError(f'prepared statement "{name}" already exists', "42P05")
-        session.prepared.pop(name, None)  # the unnamed one is gone even if its successor fails
-        self.empty.discard(name)
+        self.forget(name)  # the unnamed one is gone even if its successor fails
         if len(session.prepared) >= STATEMENTS_MAX:
             raise QueryError(
                 "too many prepared statements",
@@ -164,6 +164,17 @@ class Extended:
         else:
             session.prepared[name] = prepared
         self.output.add(backend.PARSE_COMPLETE)
+
+    def refuse(self, kind: int, error: bytes) -> None:
+        """Raise the error of a message that was discarded."""
+        if kind == frontend.REFUSED_PARSE:  # its name is unknown, and a Bind must not run the statement before it
+            self.forget("")
+        raise decode_error(error)
+
+    def forget(self, name: str) -> None:
+        """Drop a prepared statement, if there is one."""
+        self.session.prepared.pop(name, None)
+        self.empty.discard(name)
 
     def _statement(self, name: str) -> Prepared | None:
         found = self.session.prepared.get(name)
@@ -468,8 +479,7 @@ class Extended:
     async def close(self, kind: str, name: str) -> None:
         """Close a statement or a portal; closing what is not there is no error."""
         if kind == "S":
-            self.session.prepared.pop(name, None)
-            self.empty.discard(name)
+            self.forget(name)
         else:
             await self.drop(name)
         self.output.add(backend.CLOSE_COMPLETE)

@@ -51,7 +51,9 @@ FUNCTION_CALL: Final = ord("F")
 COPY_DATA: Final = ord("d")
 REFUSED: Final = 256
 REFUSED_QUERY: Final = 257
+REFUSED_PARSE: Final = 258
 """They stand for a message that was discarded. The client waits for ReadyForQuery after the second kind."""
+REFUSED_AS: Final = {QUERY: REFUSED_QUERY, FUNCTION_CALL: REFUSED_QUERY, SYNC: REFUSED_QUERY, PARSE: REFUSED_PARSE}
 _DISCARDABLE: Final = (QUERY, PARSE, BIND, FUNCTION_CALL, COPY_DATA)
 """Any other message with a length beyond the maximum means that the stream is out of step."""
 

@@ -60,6 +60,17 @@ async def test_a_refusal_keeps_its_place_in_a_pipeline_and_fails_its_transaction
 
 
 @given_by(with_node)
+async def test_only_a_refused_parse_ends_the_unnamed_statement(node: Node) -> None:
+    leave(node, 8 * MB)
+    run = bind(values=[b"abc"]), execute(), SYNC
+    async with await Wire.connect(node) as client:
+        assert await client.ask(LENGTH, bind(values=[b"x" * (3 * MB)]), SYNC) == ["1", REFUSED, "Z I"]
+        assert "D 3" in await client.ask(*run)
+        assert await client.ask(parse("SELECT upper($1::text)" + " " * (3 * MB)), SYNC) == [REFUSED, "Z I"]
+        assert await client.ask(*run) == ["ERROR 26000 unnamed prepared statement does not exist", "Z I"]
+
+
+@given_by(with_node)
 async def test_a_message_beyond_the_maximum_is_refused_whatever_the_memory(node: Node) -> None:
     async with await Wire.connect(node) as client:
         answers = await client.ask(b"Q" + struct.pack("!I", frontend.MESSAGE_BYTES_MAX + 1))
