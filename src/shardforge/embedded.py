@@ -27,6 +27,8 @@ from shardforge.node import Node
 MEMORY: Final = ":memory:"
 _ADDRESSES: Final = re.compile(r"[^/]*:[0-9]+")
 _FOLDER_NAME: Final = re.compile(r"(?!localhost$)\w[\w -]*", re.IGNORECASE)
+_URL_PARTS: Final = re.compile(r"//[^/]*[:@]|\w.*(?:\?\w+=|@.*:[0-9])")
+"""What gives away a URL without its scheme: an authority, a query, or a user with a host and a port."""
 
 logging.getLogger("shardforge").addHandler(logging.NullHandler())  # what a node logs is for who asks for it
 
@@ -46,6 +48,8 @@ def _directory(place: str | Path) -> Path:
     first, slash, _ = text.partition("/")
     if not isinstance(place, str):
         is_clear = not values.is_address(text)
+    elif _URL_PARTS.match(text):
+        is_clear = False
     elif not first or first.startswith("."):
         is_clear = True
     else:

@@ -112,7 +112,7 @@ class StoredPlace:
                 self._store = self._client(is_large=False, with_checksums=self._with_checksums[0])
             elif not destination.startswith("file://") and ("://" in destination or is_address(destination)):
                 hint = f"A folder, or {', '.join(f'{scheme}://' for scheme in SCHEMES)}"
-                raise QueryError(f'"{destination}" is no place for backups', "22023", hint=hint)
+                raise QueryError("this address is no place for backups", "22023", hint=hint)  # it may hold a password
             else:
                 self._folder = Path(destination.removeprefix("file://")).expanduser().absolute()
                 if not create and not self._folder.is_dir():

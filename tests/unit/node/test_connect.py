@@ -84,6 +84,7 @@ def test_arguments_override_a_connection_string():
         *((text, "22023") for text in ("postgresql:///shop", "dbname=shop", "host=/tmp", "host=a,b port=1,2,3")),
         *((text, "22023") for text in ("host=a port=x", "host=a sslmode=on", "host=a sslcert=c", "password='secret")),
         *((text, "22023") for text in (f"jdbc:{URL}", f"{URL}?nonsense", "postgresql://ada:secret@[::1", "env=x/data")),
+        *((text, "22023") for text in ("db/shop?password=secret", "ada/secret@db:5432/shop", "//ada:secret@db/shop")),
         *((Path(text), "22023") for text in (URL, ":memory:", "127.0.0.1:5432", "host=db password=secret")),
         *((text, "0A000") for text in (f"{URL}?options=-csearch_path%3Dx", "service=shop", "host=a hostaddr=::1")),
     ],
@@ -137,6 +138,13 @@ def test_no_backup_goes_to_a_folder_named_after_an_address(address, folder):
     with fails_with("22023"):
         StoredPlace(address, create=True)
     assert list(folder.iterdir()) == []
+
+
+@pytest.mark.parametrize("address", [URL, "host=db password=secret", "ada:secret@db"])
+def test_the_refusal_of_a_place_for_backups_repeats_no_password(address):
+    with pytest.raises(DatabaseError, match="no place for backups") as refusal:
+        StoredPlace(address, create=True)
+    assert "secret" not in str(refusal.value)
 
 
 def test_a_folder_for_backups_may_have_a_time_in_its_name(folder):
