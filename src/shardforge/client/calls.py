@@ -82,7 +82,7 @@ class Target:
 
     address: str
     user: str
-    password: str | None
+    password: str | None = field(repr=False)
     database: str
     tls: bool | str | Path
     certificate: tuple[Path, Path] | None = None

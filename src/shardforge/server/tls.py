@@ -5,7 +5,9 @@ Between nodes TLS is mutual: each proves with its certificate, signed by the nod
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
+import os
 import re
 import ssl
 from collections.abc import Mapping
@@ -17,6 +19,7 @@ from asn1crypto.x509 import Certificate
 
 from shardforge.config import SecurityConfig
 from shardforge.errors import NetworkError
+from shardforge.scheduler.waiting import settle
 from shardforge.server.listener import ALPN
 
 PeerContexts = tuple[ssl.SSLContext, ssl.SSLContext]
@@ -154,3 +157,17 @@ def binding_of(certificate: bytes) -> bytes:
     except ValueError:
         return b""
     return hashlib.new("sha256" if name in ("md5", "sha1") else name, certificate).digest()
+
+
+async def until_readable(transport: asyncio.Transport) -> None:
+    """Pause a transport, and return when its socket has input, which stays unread for a handshake. Raises OSError."""
+    transport.pause_reading()
+    loop = asyncio.get_running_loop()
+    readable: asyncio.Future[None] = loop.create_future()
+    descriptor = os.dup(transport.get_extra_info("socket").fileno())  # a loop watches no descriptor of a transport
+    try:
+        loop.add_reader(descriptor, settle, readable, None)
+        await readable
+    finally:
+        loop.remove_reader(descriptor)
+        os.close(descriptor)

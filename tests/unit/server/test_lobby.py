@@ -281,3 +281,27 @@ async def test_a_connection_that_is_kept_alive_is_not_charged_for_answered_reque
             async with http.get(f"http://127.0.0.1:{node.http_port}/livez", headers={"x": "y" * 4000}) as answer:
                 assert await answer.text() == "live\n"
         assert (len(node.sessions.lobby), node.sessions.lobby.used) == (1, PLAIN_BYTES)
+
+
+async def test_each_round_trip_of_a_tls_login_renews_its_place(monkeypatch, tmp_path):
+    """Otherwise a distant client needs two round trips within one step, and a flood evicts it every time."""
+    async with guarded(monkeypatch, tmp_path) as node:
+        reader, writer = await asyncio.open_connection(*node.address)
+        writer.write(SSL_REQUEST)
+        assert await reader.readexactly(1) == b"S"
+        [ticket] = node.sessions.lobby._served
+        assert ticket.steps == 0
+        await writer.start_tls(ssl.create_default_context(cafile=tmp_path / "ca.pem"), server_hostname=node.address[0])
+        assert ticket.steps == 1
+        writer.transport.abort()
+
+
+async def test_a_client_that_never_begins_its_handshake_is_disconnected(monkeypatch, tmp_path):
+    async with guarded(monkeypatch, tmp_path) as node:
+        reader, writer = await asyncio.open_connection(*node.address)
+        writer.write(SSL_REQUEST)
+        assert await reader.readexactly(1) == b"S"
+        [ticket] = node.sessions.lobby._served
+        ticket.close()
+        assert await reader.read() == b""
+        writer.close()

@@ -36,7 +36,7 @@ from shardforge.server.pgwire.greeting import Closed, Greeting
 from shardforge.server.pgwire.startup import greet
 from shardforge.server.reservation import COPIES, SHORT_BYTES, TEXT_COPIES, Reservation, too_long
 from shardforge.server.sessions import Sessions, shutdown_error
-from shardforge.server.tls import ServerTls, tls_failure
+from shardforge.server.tls import ServerTls, tls_failure, until_readable
 from shardforge.sql.session.process import Origin
 
 QUEUE_BYTES_MAX = 4 * 1024 * 1024
@@ -387,6 +387,10 @@ class Connection(asyncio.Protocol):
         self.write(b"S")
         host = self.origin.host
         try:
+            await until_readable(self.transport)
+            if self.transport.is_closing():
+                raise Closed
+            self.ticket.advance()  # the ClientHello has taken a round trip, and the handshake takes another
             transport = await self.loop.start_tls(self.transport, self, self.offered_tls.context, server_side=True)
         except OSError as error:
             log.warning("TLS with a client at %s failed: %s", host, tls_failure(error))
