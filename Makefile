@@ -58,6 +58,7 @@ $(PLAIN)/.runs: requirements-run.lock pyproject.toml
 
 $(READY): $(PLAIN)/.runs requirements.lock
 	$(call install,requirements.lock)
+	-$(BIN)/python -m pytest --collect-only > /dev/null  # compiles the tests once, instead of in each worker
 	touch $@
 
 compiled: $(FAST)/.ready  ## the package as people install it, in an environment that shares the libraries of the other

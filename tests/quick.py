@@ -19,7 +19,7 @@ from tests.paths import ROOT
 from tests.programs import needed_by
 
 COSTLY = ROOT / "tests" / "costly.txt"
-CASE_SECONDS_MAX = 0.1
+CASE_SECONDS_MAX = 0.08
 """A test is costly if its cases take more processor time than this on average, on the source."""
 RECENT_COMMITS = 150
 RECENT_SECONDS_MAX = 2.0
@@ -54,6 +54,8 @@ def reason_against(item: pytest.Item) -> str:
         return "with other programs"
     if item.get_closest_marker("mutant"):
         return "mutants"
+    if item.get_closest_marker("costly"):
+        return "costly"
     if item.get_closest_marker("quick") or item.nodeid.startswith(ALWAYS):
         return ""
     if item.nodeid.startswith(REAL_PROCESSES):

@@ -25,6 +25,8 @@ from shardforge.sql.session.session import Session
 from tests.inprocess import MEMORY, run_text, running_node, session_of
 from tests.slow import slow_after
 
+pytestmark = pytest.mark.costly
+
 GOLDEN = Path(__file__).parent
 WITHOUT = replace(MEMORY, sql=replace(MEMORY.sql, statement_cache_size=0))
 

@@ -139,7 +139,7 @@ def test_a_signal_that_comes_while_a_step_is_started_ends_the_step(tmp_path):
     steps = Steps(tmp_path)
     steps.interrupt(signal.SIGTERM)
     with pytest.raises(SystemExit, match="143"):
-        steps.run("sleep", "3600")
+        steps.run(sys.executable, "-c", "import time; time.sleep(3600)")
 
 
 def test_a_build_that_came_out_plain_is_not_called_compiled(project):

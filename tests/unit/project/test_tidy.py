@@ -13,6 +13,8 @@ import pytest
 
 from tests.paths import ROOT
 
+pytestmark = pytest.mark.costly  # whichever test comes first parses all of the source
+
 SOURCE = ROOT / "src" / "shardforge"
 FILES = sorted(f for f in SOURCE.rglob("*.py") if "_pb2" not in f.name)  # those are generated
 LINES_MAX = 600

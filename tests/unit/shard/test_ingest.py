@@ -148,7 +148,7 @@ async def test_the_file_of_a_transaction_is_linked_once_that_is_committed(group)
     await prepare(group, TxnId(5))
     assert [rows(group, node) for node in (1, 2, 3)] == [0, 0, 0]
     assert await ordered(group, Link(TxnId(6), Timestamp(7), [FIRST])) is Outcome.APPLIED  # another's is not touched
-    assert intents(group, 1) == 1
+    await until(lambda: intents(group, 1) == 1 or None)  # node 1 may be a follower
     assert await ordered(group, Link(TxnId(5), Timestamp(7), [FIRST])) is Outcome.APPLIED
     await until(lambda: all(rows(group, node) == 500 and not left(group, node) for node in (1, 2, 3)) or None)
     assert not intents(group, 1)

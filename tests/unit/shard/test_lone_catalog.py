@@ -21,7 +21,7 @@ from shardforge.storage.files import OsFiles
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
-from tests.three_nodes import FAST, Three, running
+from tests.three_nodes import Three, running
 
 TABLES = 60
 FILES = OsFiles()
@@ -218,7 +218,7 @@ async def test_a_member_that_has_not_noted_its_peers_starts_with_a_damaged_catal
         session = session_of(three.nodes[1])
         for number in range(TABLES):
             await run(session, f"CREATE TABLE t{number} (v text DEFAULT '{'x' * 2000}')")
-    with closing(DataDirectory.open(tmp_path / "1", node_id=1, cluster_name=FAST.cluster.name)) as directory:
+    with closing(DataDirectory.open(tmp_path / "1", node_id=1, cluster_name="shardforge")) as directory:
         directory.write_metadata(replace(directory.read_metadata(META_SHARD), replicas=(1,)))
     damage(largest_data_file(tmp_path / "1"), 0.5)
     async with running(ThreeOnDisk(tmp_path)) as three:
