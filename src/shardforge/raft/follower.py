@@ -36,6 +36,8 @@ def on_append(raft: Raft, message: Message) -> None:
             reject=True,
             reject_hint=hint,
             sent_at=message.sent_at,
+            longer_us=raft.longer_us,
+            promised_us=raft.promised_us,
         )
     )
 

@@ -323,6 +323,27 @@ def test_a_lease_runs_from_the_sending_of_what_a_quorum_answered() -> None:
     assert len(group.reads) == 1
 
 
+@pytest.mark.parametrize("answer", ["heartbeat", "acknowledgement", "rejection"])
+def test_no_kind_of_answer_extends_a_lease_beyond_a_shorter_promise(answer: str) -> None:
+    group = with_lease()
+    group.nodes[2] = follower = group.start(2, election_timeout_us=TIMEOUT_US // 10)
+    group.at(START_US + TIMEOUT_US)
+    leader = group.elect(1)
+    if answer == "rejection":
+        group.cut_off = {2, 3}
+        leader.propose(b"lost")
+        group.settle()
+    group.cut_off = {3}
+    now_us = START_US + 5 * TIMEOUT_US
+    group.at(now_us)
+    if answer == "heartbeat":
+        leader.tick()
+    else:
+        leader.propose(b"sent")
+    group.settle()
+    assert now_us < leader.lease_until_us <= follower.raft.promised_until_us
+
+
 def test_a_voter_that_heard_a_leader_helps_nobody_else_for_a_timeout() -> None:
     group = with_lease()
     group.elect(1)
