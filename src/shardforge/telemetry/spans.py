@@ -14,7 +14,8 @@ from typing import Final, NamedTuple
 TRACEPARENT: Final = "traceparent"
 _FORM: Final = r"(?!ff)[0-9a-f]{2}-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-([0-9a-f]{2})"
 _IN_METADATA: Final = re.compile(_FORM)
-_IN_COMMENT: Final = re.compile(f"{TRACEPARENT}='{_FORM}'")
+_IN_COMMENT: Final = re.compile(rf"{TRACEPARENT}='{_FORM}'(?:(?!/\*).)*?\*/", re.DOTALL)
+"""A comment must end behind it before another one begins, or it may be a column and its value."""
 _END_LENGTH: Final = 4096
 """A comment is looked for this far from both ends of a statement."""
 

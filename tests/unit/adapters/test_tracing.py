@@ -103,6 +103,15 @@ def test_a_comment_joins_the_callers_trace_and_shares_the_plan(collector: tuple[
     assert ids == [(number, number + 1) for number in range(1, 6)]
 
 
+@pytest.mark.parametrize("form", ["{}", "{} /* first */", "/* first */ {}", "/*/ first */ {} /*/ last */"])
+def test_a_value_of_a_column_named_traceparent_stays_out_of_spans(form: str) -> None:
+    statement = form.format(f"UPDATE t SET n = 1,traceparent='{traceparent(1)}'")
+    tracing = Tracing(print, 0, random.Random(0))
+    assert not tracing.samples(statement, "")
+    assert tracing.samples(f"{statement} /*traceparent='{traceparent(2)}',tracestate='a/b*'*/", "")
+    assert tracing.parent == Parent(2, 3)
+
+
 async def test_the_metadata_of_a_call_joins_the_callers_trace() -> None:
     spans: list[Span] = []
     async with served() as (node, _), grpc.aio.insecure_channel(node.advertised) as channel:
