@@ -157,6 +157,12 @@ class _Socket(unpatched.Socket):
             self.shutdown(socket.SHUT_RDWR)
 
 
+def clients_end(files_max: int = 0) -> int:
+    """The first descriptor that no client gets. A new one is always the lowest that is free."""
+    files_max = files_max or resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return files_max - min(RESERVED_MAX, files_max // 4)
+
+
 class Listener:
     """Accepts connections on one address. `silence_seconds` is what a client has for its first byte.
 
@@ -164,9 +170,7 @@ class Listener:
     """
 
     def __init__(self, callers: Protocols, lobby: Lobby, silence_seconds: float, files_max: int = 0) -> None:
-        files_max = files_max or resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-        self._clients_end = files_max - min(RESERVED_MAX, files_max // 4)
-        """The first descriptor that no client gets. A new one is always the lowest that is free."""
+        self._clients_end = clients_end(files_max)
         self._callers = callers
         self._lobby = lobby
         self._silence_seconds = silence_seconds

@@ -20,7 +20,7 @@ from asn1crypto.x509 import Certificate
 from shardforge.config import SecurityConfig
 from shardforge.errors import NetworkError
 from shardforge.scheduler.waiting import settle
-from shardforge.server.listener import ALPN
+from shardforge.server.listener import ALPN, clients_end
 
 PeerContexts = tuple[ssl.SSLContext, ssl.SSLContext]
 """For accepting, and for dialling."""
@@ -160,14 +160,18 @@ def binding_of(certificate: bytes) -> bytes:
 
 
 async def until_readable(transport: asyncio.Transport) -> None:
-    """Pause a transport, and return when its socket has input, which stays unread for a handshake. Raises OSError."""
+    """Pause a transport, and return when its socket has input, which stays unread for a handshake. Raises OSError.
+
+    The wait takes a second descriptor. It is skipped if only those of the shards are left.
+    """
     transport.pause_reading()
     loop = asyncio.get_running_loop()
     readable: asyncio.Future[None] = loop.create_future()
     descriptor = os.dup(transport.get_extra_info("socket").fileno())  # a loop watches no descriptor of a transport
     try:
-        loop.add_reader(descriptor, settle, readable, None)
-        await readable
+        if descriptor < clients_end():
+            loop.add_reader(descriptor, settle, readable, None)
+            await readable
     finally:
         loop.remove_reader(descriptor)
         os.close(descriptor)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import resource
 import ssl
 import struct
 from contextlib import asynccontextmanager
@@ -305,3 +306,15 @@ async def test_a_client_that_never_begins_its_handshake_is_disconnected(monkeypa
         ticket.close()
         assert await reader.read() == b""
         writer.close()
+
+
+async def test_the_wait_for_a_handshake_holds_no_descriptor_that_the_shards_need(monkeypatch, tmp_path):
+    async with guarded(monkeypatch, tmp_path) as node:
+        reader, writer = await asyncio.open_connection(*node.address)
+        monkeypatch.setattr(resource, "getrlimit", lambda _: (4, 4))
+        writer.write(SSL_REQUEST)
+        assert await reader.readexactly(1) == b"S"
+        [ticket] = node.sessions.lobby._served
+        assert ticket.steps == 1, "it waits for the ClientHello with a second descriptor"
+        await writer.start_tls(ssl.create_default_context(cafile=tmp_path / "ca.pem"), server_hostname=node.address[0])
+        writer.transport.abort()
