@@ -10,6 +10,7 @@ import pytest
 from shardforge.errors import DatabaseError
 from shardforge.shard.calls.commits import Decide
 from shardforge.shard.oracle.authority import Authority
+from shardforge.sim.workloads import shipments
 from shardforge.sql.bulk import choice, encoding
 from shardforge.sql.catalog.tablelocks import TableLocks
 from shardforge.sql.copy import bulk, statement
@@ -282,6 +283,8 @@ def test_the_simulator_notices_a_stale_copy_without_the_backstop():
 
 
 @pytest.mark.mutant
-def test_the_simulator_notices_locks_that_are_released_before_a_reserved_timestamp():
+def test_the_simulator_notices_locks_that_are_released_before_a_reserved_timestamp(monkeypatch):
+    """The dead loader's client hears no outcome, so only an index shows that its rows were missed."""
+    monkeypatch.setattr(shipments, "MIGRATIONS", [one for one in shipments.MIGRATIONS if "CREATE INDEX s" in str(one)])
     with mutated(*EARLY_RELEASE):
-        assert_noticed(minutes=0.15, workload="shipments", faults=("loader",), by="an index lacks")
+        assert_noticed(minutes=0.1, workload="shipments", faults=("loader",), nodes=5, by="an index lacks")

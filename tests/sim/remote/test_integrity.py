@@ -113,8 +113,12 @@ def test_ddl_does_not_wait_and_causes_no_findings(ddl, expected):
     ids=["a snapshot for each scan", "findings of old definitions"],
 )
 def test_a_broken_check_is_noticed(scene, mistake):
+    def search():
+        for seed in range(20):  # a commit has to fall between two scans
+            run_scene(scene, seed=seed)
+
     with mutated(*mistake), pytest.raises(AssertionError, match="false findings"):
-        run_scene(scene)
+        search()
 
 
 @pytest.mark.slow
