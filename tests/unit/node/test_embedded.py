@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from decimal import Decimal
 from pathlib import Path
 from unittest.mock import patch
@@ -104,7 +105,9 @@ def test_a_query_gives_a_frame_of_polars(database: Client) -> None:
 def test_a_failed_start_closes_the_replicas_and_the_next_one_succeeds(tmp_path: Path, step: str) -> None:
     with patch(f"shardforge.{step}", side_effect=StorageError("planted")), pytest.raises(StorageError) as failed:
         shardforge.connect(tmp_path)
-    assert not [one for one in Path("/proc/self/fd").glob("*") if tmp_path / "shards" in one.resolve().parents]
+    for descriptor in Path("/proc/self/fd").glob("*"):
+        with suppress(FileNotFoundError):  # another thread has just closed it
+            assert tmp_path / "shards" not in descriptor.readlink().parents
     with shardforge.connect(tmp_path) as second:
         assert second.execute("SELECT 1").rows == [(1,)]
     assert failed.match("planted")  # until now, its traceback has kept the replicas from the collector
