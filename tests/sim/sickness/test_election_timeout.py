@@ -52,6 +52,7 @@ async def is_deposed_only_after_its_lease(cluster: Cluster, shard: int) -> None:
 
 
 @pytest.mark.parametrize("timeout", [100, 150, 450, 1500])
+@pytest.mark.interpreted
 def test_an_election_starts_between_the_timeout_and_twice_that(timeout: int) -> None:
     async def scene(cluster: Cluster) -> None:
         terms = [node.host.meta.group.term for node in cluster.nodes]
@@ -161,6 +162,7 @@ def play(scene) -> None:
 
 
 @pytest.mark.parametrize("scene", MISTAKES)
+@pytest.mark.interpreted
 def test_no_lease_outlasts_the_promises(scene) -> None:
     play(scene)
 
