@@ -251,6 +251,7 @@ async def test_what_is_sent_before_a_login_is_bounded_at_every_port(monkeypatch)
             other.release()
 
 
+@pytest.mark.interpreted
 async def test_messages_behind_a_throttled_password_are_charged_and_not_read_on(monkeypatch):
     async with guarded(monkeypatch) as node:
         lobby, verdict = node.sessions.lobby, asyncio.Event()
