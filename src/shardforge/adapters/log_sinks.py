@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final, TextIO
 
 from shardforge.adapters.log_writer import HANG_SECONDS, HANGS
+from shardforge.storage.private_files import open_private
 
 _APPEND: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK
 """Without O_NONBLOCK, a named pipe would hold the thread even after it was replaced."""
@@ -72,7 +73,7 @@ class FileSink:
                 has_shrunk, self.size = named.st_size < self.size, named.st_size
                 return has_shrunk
         self.close()
-        self._descriptor = os.open(self._path, _APPEND, 0o666)
+        self._descriptor = open_private(self._path, _APPEND)
         self._opened = os.fstat(self._descriptor)
         self.size = self._opened.st_size
         self._is_torn = self.size > 0 and _ends_within_line(self._path)

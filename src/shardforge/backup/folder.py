@@ -13,6 +13,7 @@ from typing import Final
 
 from shardforge.backup.layout import HEADER, is_of_a_backup, level_of
 from shardforge.storage.files import sync_whole
+from shardforge.storage.private_files import create_file, create_folder
 
 _STAGED: Final = re.compile(r"(.*)#\d+")
 """The name of a file that is being written."""
@@ -24,11 +25,11 @@ def write(root: Path, name: str, data: bytes, publish: Callable[[Path, Path], ob
     folders = [root / folder for folder in Path(name).parents]
     for folder in reversed(folders[:-1]):
         with suppress(FileExistsError):
-            folder.mkdir(0o700)
+            create_folder(folder)
             _hand_over(root, partial(os.lchown, folder))
     staged = file.with_name(f"{file.name}#{secrets.randbits(62)}")
     try:
-        with open(staged, "xb", opener=partial(os.open, mode=0o600)) as opened:
+        with create_file(staged) as opened:
             _hand_over(root, partial(os.fchown, opened.fileno()))
             opened.write(data)
         _sync(staged)

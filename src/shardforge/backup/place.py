@@ -22,6 +22,7 @@ from shardforge.backup import folder
 from shardforge.backup.threads import on_place_thread
 from shardforge.config.values import is_address
 from shardforge.errors import QueryError, StorageError
+from shardforge.storage.private_files import create_folder
 
 SCHEMES: Final = {"s3": "AWS", "s3a": "AWS", "gs": "GOOGLE"} | dict.fromkeys(("az", "azure", "abfs", "abfss"), "AZURE")
 """The schemes of object stores, each with the prefix of its environment variables."""
@@ -117,7 +118,7 @@ class StoredPlace:
                 self._folder = Path(destination.removeprefix("file://")).expanduser().absolute()
                 if not create and not self._folder.is_dir():
                     raise NoPlaceError(f"there is no folder {self._folder}")
-                self._folder.mkdir(0o700, parents=True, exist_ok=True)
+                create_folder(self._folder, exist_ok=True)
                 self._store = LocalStore(self._folder)
 
     async def put(self, name: str, data: bytes) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import os
 import secrets
 import signal
 import time
@@ -25,6 +24,7 @@ from shardforge.cli.output import fail
 from shardforge.cli.remote import Remote, local_path, with_remote, with_tls
 from shardforge.config import values
 from shardforge.errors import DatabaseError, QueryError
+from shardforge.storage.private_files import create_file
 
 if TYPE_CHECKING:
     from shardforge.backup.archive import Archive, Backup
@@ -217,11 +217,10 @@ class _Printer:
 def key(file: Annotated[Path, typer.Argument(help="The file to make.", callback=local_path)]) -> None:
     """Make a key file for encrypted backups. Without it they cannot be read: keep a copy on another machine."""
     try:
-        descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with create_file(file) as opened:
+            opened.write(f"{secrets.token_hex(32)}\n".encode())
     except OSError as error:
         fail(QueryError(f"{file} cannot be made: {error.strerror}", "58030"))
-    with os.fdopen(descriptor, "w") as opened:
-        opened.write(secrets.token_hex(32) + "\n")
     typer.echo(f"{file}: a new key")
 
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 from pathlib import Path
 from typing import Annotated
 
@@ -19,6 +18,8 @@ import typer
 from shardforge.cli.output import fail
 from shardforge.cli.remote import local_path
 from shardforge.errors import DatabaseError, QueryError
+from shardforge.storage.files import OS_FILES, write_whole
+from shardforge.storage.private_files import create_folder
 
 app = typer.Typer(help="Make an authority, and the certificates of nodes and clients.", no_args_is_help=True)
 
@@ -36,11 +37,12 @@ def ca(folder: Folder = DEFAULT_FOLDER, days: Days = 3650) -> None:
     """Make the authority. Its keys stay here: no node needs them."""
     from shardforge.cli.signing import new_authority  # other commands need none of it
 
-    if any((folder / f"{name}.key").exists() for name in (NODE_AUTHORITY, CLIENT_AUTHORITY)):
+    names = (f"{name}.{kind}" for name in (NODE_AUTHORITY, CLIENT_AUTHORITY) for kind in ("key", "crt"))
+    if any(os.path.lexists(folder / name) for name in names):
         hint = "All that it has signed would be refused. Name another folder with --dir."
         fail(QueryError(f'"{folder}" has an authority already', "58P02", hint=hint))
     for name, whose in ((NODE_AUTHORITY, "nodes"), (CLIENT_AUTHORITY, "clients")):
-        _write(folder / name, *new_authority(f"ShardForge {whose}", days))
+        _write_pair(folder / name, *new_authority(f"ShardForge {whose}", days))
     typer.echo(f"{folder}: a new authority, for {days} days")
 
 
@@ -56,9 +58,10 @@ def node(
     """Make or renew the certificates of nodes, a folder for each. A node notices its new one by itself."""
     for host in hosts:
         own = folder / _checked(host)
+        _check_unshared(own, "client.*.key", "a role")
         _sign(folder / NODE_AUTHORITY, own / "node", host, [host, *map(_checked, name or ()), *_LOCAL_NAMES], days)
         for authority in (NODE_AUTHORITY, CLIENT_AUTHORITY):
-            shutil.copyfile(folder / f"{authority}.crt", own / f"{authority}.crt")
+            _copy_certificate(folder / authority, own)
         typer.echo(f"{own}: the folder for --certs of node {host}, for {days} days")
 
 
@@ -72,8 +75,9 @@ def client(
     if "/" in role or role.startswith(".") or not 0 < len(role.encode()) < 64:
         raise typer.BadParameter(f'"{role}" cannot be the name of a folder and of a role')
     own = folder / role
+    _check_unshared(own, "node.key", "a node")
     _sign(folder / CLIENT_AUTHORITY, own / f"client.{role}", role, [], days)
-    shutil.copyfile(folder / f"{NODE_AUTHORITY}.crt", own / f"{NODE_AUTHORITY}.crt")
+    _copy_certificate(folder / NODE_AUTHORITY, own)
     typer.echo(f"{own}: the folder for --certs of role {role}, for {days} days")
 
 
@@ -83,27 +87,44 @@ def _checked(host: str) -> str:
     return host
 
 
+def _check_unshared(own: Path, pattern: str, holder: str) -> None:
+    """A role may be named like a host. Whoever was handed their common folder would get the other's key too."""
+    if any(own.glob(pattern)):
+        fail(QueryError(f'"{own}" is the folder of {holder}', "58P02", hint="Move that folder away first."))
+
+
 def _sign(authority: Path, stem: Path, subject: str, hosts: list[str], days: int) -> None:
     from shardforge.cli.signing import signed  # other commands need none of it
 
     try:
         certificate, key = (Path(f"{authority}.{kind}").read_bytes() for kind in ("crt", "key"))
-        _write(stem, *signed(certificate, key, subject, hosts, days))
+        _write_pair(stem, *signed(certificate, key, subject, hosts, days))
     except OSError as error:
-        fail(QueryError(f"{error.filename}: {error.strerror}", "58P01", hint="`shardforge cert ca` makes it."))
+        _fail_without_authority(error)
     except DatabaseError as error:
         fail(error)
 
 
-def _write(stem: Path, certificate: bytes, key: bytes) -> None:
-    """Each file appears whole, and a key is never readable by others."""
+def _write_pair(stem: Path, certificate: bytes, key: bytes) -> None:
+    _write(Path(f"{stem}.key"), key)
+    _write(Path(f"{stem}.crt"), certificate)
+
+
+def _copy_certificate(authority: Path, own: Path) -> None:
     try:
-        stem.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        for kind, content, mode in (("key", key, 0o600), ("crt", certificate, 0o644)):
-            draft = Path(f"{stem}.{kind}.draft")
-            draft.unlink(missing_ok=True)
-            with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-                file.write(content)
-            draft.replace(f"{stem}.{kind}")
+        _write(own / f"{authority.name}.crt", Path(f"{authority}.crt").read_bytes())
+    except OSError as error:
+        _fail_without_authority(error)
+
+
+def _fail_without_authority(error: OSError) -> None:
+    fail(QueryError(f"{error.filename}: {error.strerror}", "58P01", hint="`shardforge cert ca` makes it."))
+
+
+def _write(file: Path, content: bytes) -> None:
+    """A renewal replaces the file atomically, because a node may be reading it. A link is replaced, not followed."""
+    try:
+        create_folder(file.parent, exist_ok=True)
+        write_whole(OS_FILES, file, content)
     except OSError as error:
         fail(QueryError(f"{error.filename} cannot be written: {error.strerror}", "58030"))

@@ -28,6 +28,7 @@ from shardforge.config import Config, ConfigError, entries, load, split_address
 from shardforge.config.loading import first_password
 from shardforge.config.values import with_port
 from shardforge.errors import DatabaseError
+from shardforge.storage.private_files import UMASK
 from shardforge.telemetry.counters import COMPILED
 
 app = typer.Typer(
@@ -223,4 +224,5 @@ def version() -> None:
 
 def main() -> None:
     """The entry point of the `shardforge` command."""
+    os.umask(UMASK)
     app()

@@ -19,6 +19,7 @@ import msgspec
 from shardforge.cli.cluster import ask_status
 from shardforge.cli.remote import ASK_SECONDS, Remote
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
+from shardforge.storage.private_files import create_folder, open_private
 
 READY_SECONDS_MAX = 180.0
 END_SECONDS_MAX = 20.0
@@ -69,7 +70,7 @@ class NodeProcess:
 
     def start(self) -> float:
         """Start it, and return the seconds until it is ready. Raises NetworkError."""
-        self.log.parent.mkdir(parents=True, exist_ok=True)
+        create_folder(self.log.parent, exist_ok=True)
         words = ["start", "--data-dir", str(self.data), "--bind", f"{self.bind_host}:{self.port}", *self.arguments]
         begun, said = time.monotonic(), b""
         self.process = self._launch(words)
@@ -87,7 +88,7 @@ class NodeProcess:
 
     def _launch(self, words: list[str]) -> subprocess.Popen[bytes]:
         line, env = [*self.prefix, self.python, "-m", self.module, *words], os.environ | self.settings
-        with self.log.open("ab") as log:
+        with open(self.log, "ab", opener=open_private) as log:
             return subprocess.Popen(
                 line, stdout=subprocess.PIPE, stderr=log, env=env, start_new_session=self.is_detached
             )

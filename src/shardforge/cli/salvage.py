@@ -2,31 +2,40 @@
 
 from __future__ import annotations
 
+import csv
+import io
 from collections.abc import Iterator
-from functools import partial
+from contextlib import contextmanager
+from itertools import count
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import psycopg
 import typer
 from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 from rich.console import Console
+from rich.markup import escape
 from rich.progress import track
 
 from shardforge.cli.output import fail
 from shardforge.cli.remote import Remote, local_path, with_remote
 from shardforge.errors import StorageError
+from shardforge.storage.private_files import OutputFolder, create_file
 
 MISSING = "missing.txt"
+TABLES = "tables.csv"
 EXIT_MISSING = 1
+PIECE_BYTES = 4 << 20
 
 _DATABASES = "SELECT datname FROM pg_catalog.pg_database WHERE NOT datistemplate ORDER BY 1"
 _TABLES = """
 SELECT n.nspname, c.relname FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
 WHERE c.relkind = 'r' AND n.nspname NOT IN ('pg_catalog', 'information_schema') ORDER BY 1, 2"""
+_LARGE_OBJECTS = "SELECT oid FROM pg_catalog.pg_largeobject_metadata ORDER BY 1"
+_PIECE = "SELECT pg_catalog.lo_get(%s::oid, %s::int8, %s::int4)"
 
-Connection = psycopg.Connection[tuple[str, ...]]
+Connection = psycopg.Connection[tuple[Any, ...]]
 
 
 @with_remote
@@ -39,12 +48,9 @@ def salvage(
 
     Exit code 1 when some are.
     """
-    console = Console(stderr=True)
     server = remote.dsn(dsn)
     try:
-        out.mkdir(parents=True)
-        missing = list(_missing(server, out, quiet=not console.is_terminal))
-        (out / MISSING).write_text("".join(f"{line}\n" for line in missing), encoding="utf-8")
+        missing = _Salvage(out).run(server)
     except FileExistsError:
         fail(StorageError(f'"{out}" exists already', "58P02"))
     except (psycopg.Error, OSError) as error:
@@ -55,32 +61,62 @@ def salvage(
     raise typer.Exit(EXIT_MISSING if missing else 0)
 
 
-def _missing(dsn: str, out: Path, *, quiet: bool) -> Iterator[str]:
-    """Write every table of every database; a line for each gap."""
-    with psycopg.connect(dsn, autocommit=True) as connection:
-        databases = [name for (name,) in connection.execute(_DATABASES).fetchall()]
-    for database in databases:
-        gaps: list[str] = []
-        with psycopg.connect(make_conninfo(dsn, dbname=database), autocommit=True) as connection:
-            connection.add_notice_handler(partial(_note, gaps))
-            connection.execute("SET shardforge.skip_damaged = on")
-            connection.execute("SET shardforge.columnar = off")
-            tables = connection.execute(_TABLES).fetchall()
-            for schema, table in track(tables, database, console=Console(stderr=True), disable=quiet):
-                try:
-                    _write(connection, schema, table, out / database / f"{schema}.{table}.csv")
-                except psycopg.errors.DataCorrupted as error:
-                    gaps.append(f'table "{schema}.{table}" could not be read to its end: {error.diag.message_primary}')
-        yield from (f"{database}: {gap}" for gap in gaps)
+class _Salvage:
+    """Writes all tables and large objects of all databases."""
 
+    def __init__(self, out: Path) -> None:
+        """Raises FileExistsError."""
+        self._out = OutputFolder(out)
+        self._missing: list[str] = []
+        self._tables = io.StringIO()
+        self._listing = csv.writer(self._tables)
+        self._listing.writerow(("database", "schema", "table", "file"))
 
-def _note(gaps: list[str], notice: psycopg.errors.Diagnostic) -> None:
-    gaps.append(notice.message_primary or "")
+    def run(self, dsn: str) -> list[str]:
+        """Return a line for each gap."""
+        with psycopg.connect(dsn, autocommit=True) as connection:
+            databases = [name for (name,) in connection.execute(_DATABASES).fetchall()]
+        for database in databases:
+            with psycopg.connect(make_conninfo(dsn, dbname=database), autocommit=True) as connection:
+                self._database(connection, database)
+        for name, text in ((TABLES, self._tables.getvalue()), (MISSING, "".join(f"{gap}\n" for gap in self._missing))):
+            with create_file(self._out.path / name) as file:
+                file.write(text.encode())
+        return self._missing
 
+    def _database(self, connection: Connection, database: str) -> None:
+        connection.add_notice_handler(lambda notice: self._missing.append(f"{database}: {notice.message_primary}"))
+        connection.execute("SET search_path = ''")  # the database's owner could shadow an operator of these queries
+        connection.execute("SET row_security = off")  # a policy would hide rows, and run its functions as this user
+        connection.execute("SET shardforge.skip_damaged = on")
+        connection.execute("SET shardforge.columnar = off")
+        console, tables = Console(stderr=True), connection.execute(_TABLES).fetchall()
+        for schema, table in track(tables, escape(database), console=console, disable=not console.is_terminal):
+            with self._past_corruption(database, f'table "{schema}.{table}"'):
+                self._table(connection, database, schema, table)
+        with self._past_corruption(database, "the list of large objects"):
+            for (oid,) in connection.execute(_LARGE_OBJECTS).fetchall():
+                with self._past_corruption(database, f"large object {oid}"):
+                    self._large_object(connection, database, oid)
 
-def _write(connection: Connection, schema: str, table: str, file: Path) -> None:
-    file.parent.mkdir(exist_ok=True)
-    statement = SQL("COPY {} TO STDOUT (FORMAT csv, HEADER)").format(Identifier(schema, table))
-    with file.open("wb") as written, connection.cursor() as cursor, cursor.copy(statement) as rows:
-        for piece in rows:
-            written.write(piece)
+    @contextmanager
+    def _past_corruption(self, database: str, what: str) -> Iterator[None]:
+        try:
+            yield
+        except psycopg.errors.DataCorrupted as error:
+            self._missing.append(f"{database}: {what} could not be read to its end: {error.diag.message_primary}")
+
+    def _table(self, connection: Connection, database: str, schema: str, table: str) -> None:
+        path, file = self._out.create([database], [schema, table], ".csv")
+        self._listing.writerow((database, schema, table, path))
+        statement = SQL("COPY {} TO STDOUT (FORMAT csv, HEADER)").format(Identifier(schema, table))
+        with file, connection.cursor() as cursor, cursor.copy(statement) as rows:
+            file.writelines(rows)
+
+    def _large_object(self, connection: Connection, database: str, oid: int) -> None:
+        _, file = self._out.create([database, "large_objects"], [str(oid)])
+        with file:
+            for offset in count(0, PIECE_BYTES):
+                [(piece,)] = connection.execute(_PIECE, (oid, offset, PIECE_BYTES), binary=True).fetchall()
+                if file.write(piece) < PIECE_BYTES:
+                    break

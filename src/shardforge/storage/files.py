@@ -21,6 +21,7 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 
 from shardforge.errors import StorageError
 from shardforge.ports import Blocking
+from shardforge.storage.private_files import create_folder, open_private
 
 T = TypeVar("T")
 
@@ -124,7 +125,7 @@ class OsFiles:
     def open(self, path: Path, *, create: bool = False) -> int:
         """A descriptor for reading and writing; with `create` the file must not exist."""
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0)
-        return os.open(path, flags, 0o600)
+        return open_private(path, flags)
 
     def write(self, descriptor: int, data: bytes, offset: int) -> None:
         """Write all of `data` at `offset`."""
@@ -185,7 +186,7 @@ class OsFiles:
 
     def make_folder(self, path: Path) -> None:
         """Make a folder and those above it, as far as they are missing."""
-        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        create_folder(path, exist_ok=True)
 
     def remove_folder(self, path: Path) -> None:
         """Remove a folder with all that is in it."""
@@ -221,7 +222,7 @@ class OsFiles:
 
     def lock(self, path: Path) -> int:
         """A descriptor that holds a file's lock. The file names the process. Raises BlockingIOError if it is held."""
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        descriptor = open_private(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             os.ftruncate(descriptor, 0)

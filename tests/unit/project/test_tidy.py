@@ -274,6 +274,17 @@ def test_transactions_and_sql_do_not_reach_past_the_door_of_a_leader() -> None:
     assert [file.name for file, text in texts.items() if re.search(r"\.leader\b", text)] == []
 
 
+def test_files_are_created_by_private_files() -> None:
+    """The exceptions write below a private folder of the node, under names that no user chooses, or into /proc."""
+    exempt = ("storage/", "sim/", "sql/bulk/", "sql/vectors/", "sql/columnar/", "node/recovery.py", "cli/machine.py")
+    creating = re.compile(
+        r"\.(write_text|write_bytes|mkdir|makedirs)\(|shutil\.(copy|move)|os\.open\(.*(O_CREAT|0o\d)"
+        r"""|\bopen\((?!.*opener=open_private)(.*, )?(mode=)?"[wax][bt+]*"[,)]"""
+    )
+    found = [name_of(file) for file in FILES if creating.search(file.read_text("utf-8"))]
+    assert [name for name in found if not name.startswith(exempt)] == []
+
+
 def test_only_a_few_modules_start_bare_tasks() -> None:
     """These await their tasks, and handle any exception. The linter does not see the method of a loop."""
     allowed = """adapters/upstreams cli/backup cli/serve scheduler/waiting server/grpc/execution server/peer/incoming

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from errno import ENOSPC
 from pathlib import Path
@@ -14,12 +13,12 @@ from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.roles import memberships
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.session.results.outcome import CopyIn, CopyOut, Outcome
+from shardforge.storage.private_files import open_private
 
 T = TypeVar("T")
 
 PIECE: Final = 1 << 18
 """The number of bytes that are read at once."""
-MODE: Final = 0o644
 _READERS, _WRITERS, _EXECUTERS = 4569, 4570, 4571
 """Roles whose members may use files and programs of the server."""
 _STATES: Final = {FileNotFoundError: "58P01", PermissionError: "42501", IsADirectoryError: "42809"}
@@ -52,8 +51,7 @@ def opened_to_write(path: str) -> IO[bytes]:
     """Open the file of a COPY TO, and empty it. Raises: 42602, 58P01, 42501, 42809."""
     if not Path(path).is_absolute():
         raise QueryError("relative path not allowed for COPY to file", "42602")
-    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
-    return _opened(path, "writing", "COPY TO", "write", lambda: os.fdopen(os.open(path, flags, MODE), "wb"))
+    return _opened(path, "writing", "COPY TO", "write", lambda: open(path, "wb", opener=open_private))
 
 
 def _opened(path: str, purpose: str, command: str, verb: str, opening: Callable[[], IO[bytes]]) -> IO[bytes]:

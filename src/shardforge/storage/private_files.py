@@ -1,0 +1,69 @@
+"""Creates the files and folders that operators see: only their owner can read them, and none replaces another.
+
+Libraries such as RocksDB choose their own modes. Their files lie in private folders, and the program sets `UMASK`.
+All calls block, and raise OSError.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from typing import BinaryIO, Final
+
+FILE_MODE: Final = 0o600
+FOLDER_MODE: Final = 0o700
+UMASK: Final = 0o077
+_STEM_BYTES_MAX: Final = 230
+"""File systems allow 255 bytes, which must also hold a number and a suffix."""
+_SPECIAL: Final = re.compile(r"[\x00-\x1f\x7f%./\\]")
+
+
+def open_private(path: str | Path, flags: int) -> int:
+    """`os.open`, by which a new file is private. It also serves as the `opener` of `open`."""
+    return os.open(path, flags, FILE_MODE)
+
+
+def create_file(path: Path) -> BinaryIO:
+    """Open a new file for writing. Raises FileExistsError if the name is taken, even by a dangling link."""
+    return open(path, "xb", opener=open_private)
+
+
+def create_folder(path: Path, *, exist_ok: bool = False) -> None:
+    """Create a private folder, and any missing folders above it."""
+    path.mkdir(FOLDER_MODE, parents=True, exist_ok=exist_ok)
+
+
+class OutputFolder:
+    """A new folder whose files are named after objects of a database. Any role may have chosen those names."""
+
+    def __init__(self, path: Path) -> None:
+        """Raises FileExistsError."""
+        create_folder(path)
+        self.path = path
+
+    def create(self, folders: Sequence[str], names: Sequence[str], suffix: str = "") -> tuple[Path, BinaryIO]:
+        """Open the new file FOLDER/.../NAME.NAME...SUFFIX, and return its relative path too.
+
+        Distinct names can still collide when they are truncated, or where the file system ignores case.
+        The later file then gets a number.
+        """
+        folder = Path()
+        for name in folders:
+            folder /= _stem([name])
+            create_folder(self.path / folder, exist_ok=True)
+        stem, numbers = _stem(names), count(2)
+        path = folder / f"{stem}{suffix}"
+        while True:
+            with suppress(FileExistsError):
+                return path, create_file(self.path / path)
+            path = folder / f"{stem}~{next(numbers)}{suffix}"
+
+
+def _stem(names: Sequence[str]) -> str:
+    """One component of a path. Separators and control characters are percent-encoded, as in a URL."""
+    escaped = ".".join(_SPECIAL.sub(lambda found: f"%{ord(found[0]):02X}", name) for name in names)
+    return escaped.encode()[:_STEM_BYTES_MAX].decode(errors="ignore")
