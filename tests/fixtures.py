@@ -11,6 +11,7 @@ import pytest
 
 from shardforge.config import Config
 from shardforge.node import Node
+from shardforge.server.failed_logins import FailedLogins
 from shardforge.sql.session.session import Session
 from tests.asynchronous import async_fixture
 from tests.audit_lines import Trail
@@ -53,6 +54,12 @@ async def store() -> AsyncIterator[LoneStore]:
         figures = store.metrics()
         for name in ("locks_held", "locks_waiting", "snapshots_active", "transactions_active"):
             assert figures[name] == 0, name
+
+
+@pytest.fixture
+def unthrottled(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Failed logins delay no others."""
+    monkeypatch.setattr(FailedLogins, "pause", lambda *_: 0.0)
 
 
 @pytest.fixture

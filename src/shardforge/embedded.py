@@ -6,6 +6,7 @@ import asyncio
 import logging
 import os
 import re
+import secrets
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -22,7 +23,7 @@ from shardforge.client.addresses import DEFAULT_USER, is_connection_string
 from shardforge.client.calls import Target
 from shardforge.config import Config, values
 from shardforge.errors import QueryError
-from shardforge.node import Node
+from shardforge.node import Environment, Node
 
 MEMORY: Final = ":memory:"
 _ADDRESSES: Final = re.compile(r"[^/]*:[0-9]+")
@@ -61,7 +62,10 @@ def _directory(place: str | Path) -> Path:
 
 
 class EmbeddedClient(Client):
-    """A client of a node that runs on a thread of this process, until `close`. `directory` None: in memory."""
+    """A client of a node that runs on a thread of this process, until `close`. `directory` None: in memory.
+
+    The node is private: other users of the machine reach its port, but lack the secret that `dsn` carries.
+    """
 
     def __init__(self, directory: Path | None, user: str, database: str, extensions: Path | None = None) -> None:
         unpatched.require_threads()
@@ -69,6 +73,7 @@ class EmbeddedClient(Client):
         cluster = replace(config.cluster, bind_address="127.0.0.1:0", data_directory=str(directory or ""))
         storage = config.storage if directory else replace(config.storage, engine="memory")
         monitoring = replace(config.monitoring, log_level="warning")  # its log goes to the user's terminal too
+        self._secret = secrets.token_hex(16)
         self._node: Future[Node] = Future()
         self._end: Callable[[], object] = lambda: None
         sql = replace(config.sql, extension_directory=str(extensions or ""))
@@ -77,13 +82,13 @@ class EmbeddedClient(Client):
         self._thread = threading.Thread(target=uvloop.run, args=(self._run(config),), name="shardforge", daemon=True)
         self._thread.start()
         host, port = self._node.result().address
-        super().__init__(Target(f"{host}:{port}", user, None, database, tls=False))
+        super().__init__(Target(f"{host}:{port}", user, self._secret, database, tls=False))
 
     async def _run(self, config: Config) -> None:
         """The node's life."""
         ended, loop = asyncio.Event(), asyncio.get_running_loop()
         self._end = lambda: loop.call_soon_threadsafe(ended.set)
-        node = Node(config)
+        node = Node(config, Environment(secret=self._secret))
         try:
             await node.start()
         except BaseException as error:  # noqa: BLE001  # raised where the client is made
@@ -95,9 +100,9 @@ class EmbeddedClient(Client):
 
     @property
     def dsn(self) -> str:
-        """Where any PostgreSQL driver reaches the node."""
+        """Where any PostgreSQL driver reaches the node. Its password is new at each start, and suits every role."""
         host, port = self._node.result().address
-        return f"host={host} port={port} user=shardforge dbname=shardforge"
+        return f"host={host} port={port} user=shardforge password={self._secret} dbname=shardforge"
 
     def close(self) -> None:
         """End the connection, and stop the node."""

@@ -12,9 +12,12 @@ from typing import Final
 
 from shardforge.client.calls import Target
 from shardforge.config import join_address, values
+from shardforge.config.login_rules import SECRET_MARK
 from shardforge.errors import QueryError, unsupported
 
 DEFAULT_USER: Final = "shardforge"
+OWN_SECRETS: Final[dict[str, str]] = {}
+"""The secrets of the test clusters that run in this process, by the addresses of their nodes."""
 _URL: Final = re.compile(r"\s*postgres(?:ql)?(?:\+\w+)?://", re.IGNORECASE)
 """SQLAlchemy's URLs name a driver after the plus sign."""
 _KEYWORD: Final = re.compile(r"\s*\w+\s*=")
@@ -35,17 +38,24 @@ def is_connection_string(text: str) -> bool:
 def target_of(address: str, user: str, password: str | None, database: str, tls: bool | str | Path) -> Target:
     """The target of `connect`, whose other arguments override a connection string. Raises QueryError 22023, 0A000."""
     if not is_connection_string(address):
-        return Target(_checked(address), user or DEFAULT_USER, password, database, tls)
+        addresses = _checked(address)
+        return Target(addresses, user or DEFAULT_USER, _password(password, addresses), database, tls)
     options = _options(address)
-    tls = tls or _tls(options)
+    tls, addresses = tls or _tls(options), _checked(_addresses(options))
     return Target(
-        _checked(_addresses(options)),
-        user or options.get("user", DEFAULT_USER),
-        options.get("password") if password is None else password,
+        addresses,
+        user or options.get("user", DEFAULT_USER).removesuffix(SECRET_MARK + options.get("password", "")),
+        _password(options.get("password") if password is None else password, addresses),
         database or options.get("dbname", ""),
         tls,
         _certificate(options, tls),
     )
+
+
+def _password(given: str | None, addresses: str) -> str | None:
+    """The password that is given, or else the secret of the test cluster to which all addresses belong."""
+    own = {OWN_SECRETS.get(address) for address in addresses.split(",")}
+    return own.pop() if given is None and len(own) == 1 else given
 
 
 def _invalid(message: str) -> QueryError:

@@ -71,7 +71,7 @@ def _implied(security: SecurityConfig) -> dict[str, Any]:
     """The defaults that other keys bring with them."""
     found: dict[str, Any] = {}
     if security.password or security.password_file:
-        found["authentication"] = "scram-sha-256"  # through a proxy on the machine, everybody comes from loopback
+        found["authentication"] = "scram-sha-256"  # also if a restore or a standby's primary removes the password
     if security.certs:
         found |= _certificate_files(Path(security.certs))
         found["tls_required"] = not security.mixed_tls

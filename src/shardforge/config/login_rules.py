@@ -20,12 +20,17 @@ PASSWORD: Final = "scram-sha-256"
 CERTIFICATE: Final = "cert"
 _METHODS: Final = {TRUST: TRUST, REJECT: REJECT, PASSWORD: PASSWORD, "md5": PASSWORD, CERTIFICATE: CERTIFICATE}
 """As in PostgreSQL, md5 means SCRAM for a password that is stored for SCRAM, and all are."""
+TRUST_LOOPBACK: Final = "trust-loopback"
+AUTOMATIC: Final = "auto"
+"""The default of security.authentication: `PASSWORD` for a role that a password protects, else `TRUST_LOOPBACK`."""
 AUTHENTICATIONS: Final = {
-    "trust-loopback": "host all all 127.0.0.0/8 trust; host all all ::1/128 trust; host all all all scram-sha-256",
-    "scram-sha-256": "host all all all scram-sha-256",
-    "trust": "host all all all trust",
+    TRUST_LOOPBACK: "host all all 127.0.0.0/8 trust; host all all ::1/128 trust; host all all all scram-sha-256",
+    PASSWORD: "host all all all scram-sha-256",
+    TRUST: "host all all all trust",
 }
-"""The rules that each value of security.authentication stands for."""
+"""The rules that each other value of security.authentication stands for."""
+SECRET_MARK: Final = "~secret~"
+"""In a user name, it separates the role from a private node's secret, for clients that are given no password."""
 _TYPES: Final = ("host", "hostssl", "hostnossl")
 _CLIENT_CERTIFICATES: Final = ("clientcert=verify-ca", "clientcert=verify-full")
 _TOKEN: Final = re.compile(r'#.*|;|(?:"[^"]*"|,\s*|[^\s";#,])+|"')

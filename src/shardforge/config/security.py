@@ -6,7 +6,15 @@ from dataclasses import dataclass
 
 from shardforge.config import values
 from shardforge.config.keys import RELOAD, SECRET, SYSTEM, key
-from shardforge.config.login_rules import AUTHENTICATIONS, Rule, checked_rules, rules_in
+from shardforge.config.login_rules import (
+    AUTHENTICATIONS,
+    AUTOMATIC,
+    PASSWORD,
+    TRUST_LOOPBACK,
+    Rule,
+    checked_rules,
+    rules_in,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,10 +22,10 @@ class SecurityConfig:
     """The settings that decide who may connect, and how."""
 
     authentication: str = key(
-        "trust-loopback",
-        values.choice(*AUTHENTICATIONS),
-        '"trust-loopback", "scram-sha-256" or "trust"',
-        "Who needs a password. trust-loopback: all but clients on this machine. A first password makes it everybody.",
+        AUTOMATIC,
+        values.choice(AUTOMATIC, *AUTHENTICATIONS),
+        '"auto", "trust-loopback", "scram-sha-256" or "trust"',
+        "Who needs a password. auto: remote clients, roles that have one, and everybody once role shardforge has one.",
         SYSTEM,
     )
     rules: str = key(
@@ -78,6 +86,12 @@ class SecurityConfig:
     )
 
     @property
-    def rules_in_force(self) -> tuple[Rule, ...]:
-        """`rules`, or those that `authentication` stands for."""
+    def is_automatic(self) -> bool:
+        """Whether the roles' passwords decide who is trusted, because no setting does."""
+        return not self.rules and self.authentication == AUTOMATIC
+
+    def rules_for(self, *, protected: bool) -> tuple[Rule, ...]:
+        """`rules`, or those that `authentication` stands for. `protected`: a password protects the client's role."""
+        if self.is_automatic:
+            return rules_in(AUTHENTICATIONS[PASSWORD if protected else TRUST_LOOPBACK])
         return rules_in(self.rules or AUTHENTICATIONS[self.authentication])

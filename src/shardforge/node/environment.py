@@ -63,6 +63,8 @@ class Environment:
     """Lets clients and other nodes reach a server, and returns its address."""
     listening_since: float | None = None
     """When the address was opened, by the monotonic clock, if members may have dialled it before the node's start."""
+    secret: str = field(default="", repr=False)
+    """Makes the node private: it trusts no address, and accepts this in place of any role's password."""
     upstreams: Upstreams = field(default_factory=LibpqUpstreams)
 
     # ---- storage ---------------------------------------------------------------------------------

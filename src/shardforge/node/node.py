@@ -34,7 +34,7 @@ from shardforge.node.parts import Parts
 from shardforge.node.public import cluster_of
 from shardforge.node.reloading import Reloader, read_first_password
 from shardforge.scheduler.jobs import Runner
-from shardforge.server.authentication import is_trusted, origin_of
+from shardforge.server.authentication import origin_of
 from shardforge.server.grpc.gateway import Gateway
 from shardforge.server.server import Server
 from shardforge.server.sessions import Sessions
@@ -77,7 +77,9 @@ class Node:
         self.jobs = Runner(self.clock)
         self.machine = machine
         self.telemetry = Telemetry()
-        self.sessions = Sessions(self.live, self.telemetry, self.clock, budget_of(config), environment.siblings)
+        self.sessions = Sessions(
+            self.live, self.telemetry, self.clock, budget_of(config), environment.siblings, environment.secret
+        )
         self.parts: Parts | None = None
         """None until the node knows its id, and after it has stopped."""
         self._logs = NodeLogs(self.live, self.sessions.audit.log, self.clock, self.jobs)
@@ -112,6 +114,7 @@ class Node:
         self._threads = environment.open_threads()
         self.network = network = environment.open_network(NodeId(0), "", environment.random)
         network.own_address, network.trusts = self._address, self._trusts
+        network.is_private = self.sessions.logins.is_private
         network.own_problem = lambda: reloader.certificates.problem(machine.wall_us())
         self.server = Server(config, self.sessions, network, Gateway(self.sessions, self._threads, cluster_of(self)))
         reloader.users.append(self._use_certificates)
@@ -152,7 +155,7 @@ class Node:
             return False
         local = origin.server is not None and origin.host == origin.server[0]
         is_open = bool(instances) and not instances[0].catalog.has_passwords
-        return is_trusted(self.live.now.security, origin) or (local and is_open)
+        return self.sessions.trusts(origin) or (local and is_open)
 
     # ---- running ---------------------------------------------------------------------------------
 

@@ -2,6 +2,9 @@
 
 A password that is given as it is, as gRPC and the console do, is checked against the role's SCRAM verifier on a thread,
 and once for each password: what was right is remembered as a keyed digest.
+
+A *private* node runs inside a program, which gives it a random secret. It trusts no address, whatever the rules say,
+and accepts the secret in place of any role's password.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from shardforge.config import SecurityConfig
-from shardforge.config.login_rules import CERTIFICATE, PASSWORD, REJECT, Login, rule_for
+from shardforge.config.login_rules import CERTIFICATE, PASSWORD, REJECT, SECRET_MARK, TRUST, Login, Rule, rule_for
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ports import Blocking, Clock
 from shardforge.server.audit import AccessAudit
@@ -25,6 +28,7 @@ from shardforge.server.lobby import NO_TICKET, PATIENCE_SECONDS_MIN, Ticket
 from shardforge.server.statement_log import StatementLog
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import ITERATIONS, SALT_BYTES, Verifier, derive, usable_verifier
+from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.session.cluster.system_settings import read_settings
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import Origin
@@ -76,10 +80,15 @@ def check_tls(security: SecurityConfig, origin: Origin, hint: str) -> None:
         raise NetworkError("connection requires TLS", "28000", hint=hint)
 
 
-def needs_password(security: SecurityConfig, attempt: Attempt, groups: frozenset[str]) -> bool:
-    """Whether the rules ask for a password. Raises NetworkError 28000 if they refuse the login in any case."""
+def _rule_of(security: SecurityConfig, catalog: CatalogStore, attempt: Attempt) -> Rule | None:
     origin, user, database = attempt
-    rule = rule_for(security.rules_in_force, Login(origin.host, origin.tls, user, groups, database))
+    login = Login(origin.host, origin.tls, user, catalog.groups_of(user), database)
+    return rule_for(security.rules_for(protected=catalog.is_protected(user)), login)
+
+
+def _method(rule: Rule | None, attempt: Attempt) -> str:
+    """The method of the rule that decides. Raises NetworkError 28000 if it refuses the login with any password."""
+    origin, user, database = attempt
     if rule is None or rule.method == REJECT:
         encryption = "SSL encryption" if origin.tls else "no encryption"
         who = f'host "{origin.host}", user "{user}", database "{database}", {encryption}'
@@ -89,29 +98,26 @@ def needs_password(security: SecurityConfig, attempt: Attempt, groups: frozenset
         raise NetworkError("connection requires a valid client certificate", "28000")
     if (rule.method == CERTIFICATE or "clientcert=verify-full" in rule.options) and origin.certified != user:
         raise NetworkError(f'certificate authentication failed for user "{user}"', "28000")
-    return rule.method == PASSWORD
+    return rule.method
 
 
-def system_user(security: SecurityConfig, attempt: Attempt, groups: frozenset[str]) -> str | None:
+def system_user(instance: Instance, attempt: Attempt) -> str | None:
     """SQL's SYSTEM_USER after a login that has succeeded."""
-    origin, user, database = attempt
-    rule = rule_for(security.rules_in_force, Login(origin.host, origin.tls, user, groups, database))
+    origin, user, _ = attempt
+    rule = _rule_of(instance.config.security, instance.catalog, attempt)
     identities = {PASSWORD: f"{PASSWORD}:{user}", CERTIFICATE: f"{CERTIFICATE}:CN={origin.certified}"}
     return None if rule is None else identities.get(rule.method)
-
-
-def is_trusted(security: SecurityConfig, origin: Origin) -> bool:
-    """Whether a client would be the superuser without a password."""
-    try:
-        return not needs_password(security, Attempt(origin, SUPERUSER, ""), frozenset({SUPERUSER}))
-    except NetworkError:
-        return False
 
 
 class Logins:
     """The logins of one node."""
 
-    def __init__(self, errors: StatementLog, audit: AccessAudit, clock: Clock) -> None:
+    def __init__(self, errors: StatementLog, audit: AccessAudit, clock: Clock, secret: str = "") -> None:
+        """`secret` makes the node private."""
+        self.is_private = bool(secret)
+        self._secret = secret
+        self._secret_verifiers: dict[Verifier | None, Verifier] = {}
+        """The secret's verifier, by the role's own one, whose salt it shares."""
         self._errors = errors
         self._audit = audit
         self._clock = clock
@@ -124,10 +130,55 @@ class Logins:
         self._derivations = asyncio.Semaphore(DERIVATIONS_MAX)
 
     async def needs_password(self, instance: Instance, attempt: Attempt) -> bool:
-        """See the function."""
+        """Whether a client must prove a password. Raises NetworkError 28000 if the rules refuse it in any case."""
         if instance.is_stale:  # this node may not have been a member since the last ALTER SYSTEM
             await read_settings(instance)
-        return needs_password(instance.config.security, attempt, instance.catalog.groups_of(attempt.user))
+        return self._asks(_rule_of(instance.config.security, instance.catalog, attempt), attempt)
+
+    def _asks(self, rule: Rule | None, attempt: Attempt) -> bool:
+        method = _method(rule, attempt)
+        return method == PASSWORD or (method == TRUST and self.is_private)
+
+    def trusts(self, security: SecurityConfig, origin: Origin, superuser: Role | None) -> bool:
+        """Whether a client would be the superuser without a password. This needs no majority.
+
+        `superuser` None: the node has not read the role yet, so it may have a password.
+        """
+        protected = superuser is None or superuser.verifier is not None or not superuser.login
+        rule = rule_for(
+            security.rules_for(protected=protected), Login(origin.host, origin.tls, SUPERUSER, {SUPERUSER}, "")
+        )
+        try:
+            return not self._asks(rule, Attempt(origin, SUPERUSER, ""))
+        except NetworkError:
+            return False
+
+    def is_secret(self, password: str | None) -> bool:
+        """Whether this is the secret of a private node."""
+        return self.is_private and hmac.compare_digest((password or "").encode(), self._secret.encode())
+
+    def identify(self, name: str) -> tuple[str, bool]:
+        """The role that a user name stands for, and whether the name carries the secret of a private node."""
+        user, _, secret = name.partition(SECRET_MARK)
+        return (user, True) if self.is_secret(secret) else (name, False)
+
+    async def verifiers(self, instance: Instance, role: Role | None) -> tuple[Verifier, ...]:
+        """The verifiers of the passwords that a role accepts now. They share a salt, so one exchange tests them all."""
+        own = usable_verifier(role, instance.clock.wall_us())
+        found = () if own is None else (own,)
+        if not self.is_private:
+            return found
+        if own not in self._secret_verifiers:
+            salt, iterations = (own.salt, own.iterations) if own else (secrets.token_bytes(SALT_BYTES), ITERATIONS)
+            async with self._derivations:
+                made = await instance.blocking.run(partial(derive, self._secret, salt, iterations))
+            self._secret_verifiers.setdefault(own, made)  # another login may have been faster
+        return (*found, self._secret_verifiers[own])
+
+    async def check_secret(self, attempt: Attempt, password: str, ticket: Ticket) -> None:
+        """Raises NetworkError 28P01 unless this is the node's secret. Nobody can guess that, so it never waits."""
+        if not self.is_secret(password):
+            await self.judged(attempt, partial(_require, False, attempt.user), ticket)
 
     async def judged(self, attempt: Attempt, judge: Callable[[], T], ticket: Ticket = NO_TICKET) -> T:
         """The outcome of a proof, which raises 28P01 if it is wrong. After failures it has to wait for its turn.
@@ -161,7 +212,7 @@ class Logins:
         """The role of a client that gives its password as it is. Raises NetworkError."""
         role = instance.catalog.role_named(attempt.user)
         try:
-            if await self.needs_password(instance, attempt):
+            if await self.needs_password(instance, attempt) and not self.is_secret(password):
                 verifier = usable_verifier(role, instance.clock.wall_us())
                 with ticket.delayed():
                     await self._check_password(attempt, verifier, password, blocking, ticket)

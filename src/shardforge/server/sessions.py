@@ -20,7 +20,7 @@ from shardforge.errors import ConsensusError, DatabaseError, NetworkError, Query
 from shardforge.ports import Clock
 from shardforge.scheduler.budget import Budget
 from shardforge.server.audit import AccessAudit
-from shardforge.server.authentication import Attempt, Logins, system_user
+from shardforge.server.authentication import SUPERUSER, Attempt, Logins, system_user
 from shardforge.server.lobby import Lobby
 from shardforge.server.lock_wait_log import LockWaitLog
 from shardforge.server.redaction import redacted
@@ -33,7 +33,7 @@ from shardforge.sql.catalog.roles import session_defaults
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.session.process import Process
+from shardforge.sql.session.process import Origin, Process
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.defaults import defaults_of
 from shardforge.sql.session.settings.parameters import usable
@@ -109,7 +109,13 @@ class Sessions:
     """The sessions of one node."""
 
     def __init__(
-        self, live: LiveConfig, telemetry: Telemetry, clock: Clock, budget: Budget, siblings: Siblings | None = None
+        self,
+        live: LiveConfig,
+        telemetry: Telemetry,
+        clock: Clock,
+        budget: Budget,
+        siblings: Siblings | None = None,
+        secret: str = "",
     ) -> None:
         self.live = live
         self.budget = budget
@@ -119,7 +125,7 @@ class Sessions:
         self.telemetry = telemetry
         self.log = StatementLog(telemetry, clock)
         self.audit = AccessAudit(live, clock, lambda: self.instances)
-        self.logins = Logins(self.log, self.audit, clock)
+        self.logins = Logins(self.log, self.audit, clock, secret)
         self.stopping = False
         """Whether this node is about to stop, and wants no new clients."""
         self.instance: Instance | None = None
@@ -139,6 +145,8 @@ class Sessions:
         self._served: asyncio.Future[None] | None = None
         """Done when this node next begins to serve; None while nobody waits for that."""
         self._login_key = b""
+        self._last_superuser: Role | None = None
+        """The superuser as the last incarnation knew it."""
         self._lock_waits = LockWaitLog()
         self._siblings = siblings
         if siblings is not None:
@@ -208,6 +216,12 @@ class Sessions:
                 self._served = loop.create_future()
             await asyncio.wait([self._served], timeout=min(LEASE_TICK_SECONDS, deadline - loop.time()))
 
+    def trusts(self, origin: Origin) -> bool:
+        """Whether a client would be the superuser without a password, as far as this node knows without waiting."""
+        instances = self.instances
+        superuser = instances[0].catalog.role_named(SUPERUSER) if instances else self._last_superuser
+        return self.logins.trusts(self.config.security, origin, superuser)
+
     # ---- beginning -------------------------------------------------------------------------------
 
     async def log_in(
@@ -268,8 +282,7 @@ class Sessions:
         settings = Settings(dict(defaults, **{name: settings.show(name) for name in given}))
         settings.inherited, settings.chosen = inherited, frozenset((*chosen, *given))
         self._attach(instance)
-        proved = system_user(instance.config.security, attempt, instance.catalog.groups_of(user))
-        origin = origin._replace(system_user=proved)
+        origin = origin._replace(system_user=system_user(instance, attempt))
         session = Session(instance, user=user, database=database, secret=secret, origin=origin, settings=settings)
         session.timer.terminate = partial(self._terminate, session)
         if as_role != NO_ROLE:
@@ -322,6 +335,7 @@ class Sessions:
         """End every session of the instance that served, telling its client why."""
         instance, self.instance = self.instance, None
         if instance is not None:
+            self._last_superuser = instance.catalog.role_named(SUPERUSER)
             await self.end_sessions(instance, reason)
 
     async def end_sessions(self, instance: Instance, reason: TransactionError) -> None:

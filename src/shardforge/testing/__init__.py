@@ -6,6 +6,7 @@ restart and partition nodes. The pytest plugin `shardforge.testing.plugin` offer
 Invariants:
 - The nodes run on a thread of their own, so a test may use blocking drivers.
 - The nodes keep their data in memory and listen on loopback.
+- They are private: a client needs the cluster's secret or a role's own password, and no other node joins.
 - A killed node loses the data that it had not made durable, as in a crash, and finds the rest when it restarts.
 """
 

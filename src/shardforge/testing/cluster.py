@@ -23,8 +23,10 @@ from urllib.parse import quote
 import uvloop
 
 from shardforge import unpatched
+from shardforge.client.addresses import OWN_SECRETS
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import Config
+from shardforge.config.login_rules import SECRET_MARK
 from shardforge.node import Environment, Founding, Node
 from shardforge.node.memory_disk import MemoryDisk
 from shardforge.testing.partitions import Cuts, CuttableNetwork
@@ -46,6 +48,8 @@ class Cluster:
         self._disks = {number: MemoryDisk() for number in self._ports}
         addresses = {number: self.node_address(number) for number in self._ports}
         self._founding = Founding(str(unpatched.uuid4()), addresses, ClusterKey(secrets.token_hex(32), required=True))
+        self._secret = secrets.token_hex(16)
+        OWN_SECRETS.update(dict.fromkeys(addresses.values(), self._secret))
         self._running: dict[int, Node] = {}
         self._loop = uvloop.new_event_loop()  # its timers do not read Python's clocks, which tests freeze
         self._thread = threading.Thread(target=self._loop.run_forever, name="cluster", daemon=True)
@@ -57,29 +61,38 @@ class Cluster:
     # ---- where it is -----------------------------------------------------------------------------
 
     @property
+    def password(self) -> str:
+        """The cluster's secret, which suits every role. Connection strings and URLs carry it."""
+        return self._secret
+
+    @property
     def dsn(self) -> str:
         """A connection string with every node: the driver takes the first that answers."""
         hosts = ",".join("127.0.0.1" for _ in self._ports)
         ports = ",".join(map(str, self._ports.values()))
         return (
-            f"host={hosts} port={ports} user=shardforge dbname=shardforge connect_timeout=5"
+            f"host={hosts} port={ports} user=shardforge password={self._secret} dbname=shardforge connect_timeout=5"
             " target_session_attrs=read-write"
         )
 
     def url(self, database: str = "shardforge") -> str:
-        """A URL with every node, which SQLAlchemy, asyncpg and psycopg take."""
+        """A URL with every node, which SQLAlchemy, asyncpg and psycopg take.
+
+        Its user name carries the secret too, for settings that take only the host, the port and the user from it.
+        """
         # SQLAlchemy takes several hosts only as parameters, and asyncpg knows no connect_timeout.
         hosts = ",".join("127.0.0.1" for _ in self._ports)
         ports = ",".join(map(str, self._ports.values()))
         path = quote(database, safe="")
-        return f"postgresql://shardforge@/{path}?host={hosts}&port={ports}&target_session_attrs=read-write"
+        login = f"shardforge{SECRET_MARK}{self._secret}:{self._secret}"
+        return f"postgresql://{login}@/{path}?host={hosts}&port={ports}&target_session_attrs=read-write"
 
     def node_dsn(self, node: int) -> str:
         """A connection string with one node."""
-        return f"host=127.0.0.1 port={self._ports[node]} user=shardforge dbname=shardforge"
+        return f"host=127.0.0.1 port={self._ports[node]} user=shardforge password={self._secret} dbname=shardforge"
 
     def node_address(self, node: int) -> str:
-        """Where one node is, as "host:port", for `shardforge.client`."""
+        """Where one node is, as "host:port", for `shardforge.client`. In this process, that needs no password."""
         return f"127.0.0.1:{self._ports[node]}"
 
     @property
@@ -114,7 +127,8 @@ class Cluster:
             cluster=replace(self._config.cluster, node_id=number, bind_address=self.node_address(number)),
             storage=replace(self._config.storage, engine="memory"),
         )
-        environment = Environment(open_network=partial(CuttableNetwork, self._cuts), disk=self._disks[number])
+        network = partial(CuttableNetwork, self._cuts)
+        environment = Environment(open_network=network, disk=self._disks[number], secret=self._secret)
         node = Node(config, environment, founding=self._founding)
         await node.start()
         self._running[number] = node
@@ -139,6 +153,8 @@ class Cluster:
 
     def close(self) -> None:
         """Stop everything."""
+        for node in self._ports:
+            OWN_SECRETS.pop(self.node_address(node), None)
         for node in self.nodes:
             self.stop(node)
         self._loop.call_soon_threadsafe(self._loop.stop)

@@ -188,6 +188,7 @@ def test_the_processes_end_with_their_parent_and_one_process_goes_on_with_the_da
     with machine.connect() as client:
         client.execute("INSERT INTO t VALUES (100, 100)")
         client.execute("ALTER ROLE shardforge PASSWORD 'secret'")
+    monkeypatch.setenv("PGPASSWORD", "secret")
     machine.kill()
     until(lambda: not any(map(runs, children.values())))
 
@@ -207,7 +208,6 @@ def test_the_processes_end_with_their_parent_and_one_process_goes_on_with_the_da
     machine.arguments = ("--processes", "2")
     machine.settings["SHARDFORGE_SECURITY_AUTHENTICATION"] = "scram-sha-256"
     machine.start()
-    monkeypatch.setenv("PGPASSWORD", "secret")
     monkeypatch.setenv("PGCHANNELBINDING", "require")  # the proof of the password names the server's certificate
     one, two = one_on_each(machine)
     assert two.execute("SELECT count(*) FROM t").fetchone() == (101,)

@@ -223,8 +223,9 @@ def test_a_standby_whose_place_is_lost_is_promoted_only_by_now(regions: Regions)
     regions.await_sales()
 
 
-def test_any_node_demotes_the_whole_cluster(tmp_path: Path) -> None:
+def test_any_node_demotes_the_whole_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with testing.cluster(3) as cluster:
+        monkeypatch.setenv("PGPASSWORD", cluster.password)
         asked, other = (node for node in cluster.nodes if node != cluster.serving)
         host = ("--host", cluster.node_address(asked))
         assert "no place for its last backup" in command("standby", "demote", *host).stderr

@@ -27,7 +27,7 @@ UNKNOWN = unknown_verifier("ada", b"key")
 
 
 def exchange(password: str | None, binding: bytes = b"") -> ScramExchange:
-    return ScramExchange("ada", None if password is None else parse_verifier(secret_of(password)), UNKNOWN, binding)
+    return ScramExchange("ada", [] if password is None else [parse_verifier(secret_of(password))], UNKNOWN, binding)
 
 
 def log_in(exchange: ScramExchange, password: str) -> None:
@@ -116,7 +116,7 @@ def test_a_secret_is_kept_and_what_only_looks_like_one_is_a_password() -> None:
     for text in ("SCRAM-SHA-256$nonsense", "SCRAM-SHA-256$4096:AAAA$AAAA:AAAA", kept[:-1]):
         made = secret_of(text)
         assert made != text
-        log_in(ScramExchange("ada", parse_verifier(made), UNKNOWN), text)
+        log_in(ScramExchange("ada", [parse_verifier(made)], UNKNOWN), text)
 
 
 @pytest.mark.parametrize("password", ["a\x07b", "\u0627a", "\u00ad", "x\ue000"])

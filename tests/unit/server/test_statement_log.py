@@ -34,7 +34,7 @@ async def test_statements_are_counted_without_their_constants_over_all_nodes(bot
     times = "SELECT bool_and(0 < min_exec_time AND min_exec_time <= mean_exec_time * 1.001) FROM pg_stat_statements"
     assert await there.fetchval(times)
 
-    ann = await both.connect(user="ann")
+    ann = await both.connect(user="ann", password="secret")
     others = "SELECT DISTINCT query, queryid FROM pg_stat_statements WHERE userid = 10"
     assert [tuple(row) for row in await ann.fetch(others)] == [("<insufficient privilege>", None)]
     with pytest.raises(asyncpg.InsufficientPrivilegeError):

@@ -56,7 +56,7 @@ async def find_cluster(ask: Ask, own: Presence, clock: Clock) -> Decision:
         if not decision.awaited:
             return decision
         reasons = "; ".join(sorted({error.message for error in failures.values()}))
-        refusals = [error for error in failures.values() if error.sqlstate == "28000"]
+        refusals = [error for error in failures.values() if error.sqlstate in ("28000", "42501")]
         if refusals and len(refusals) == len(own.seeds) - bool(decision.listed):
             raise refusals[0]
         if not decision.listed and clock.monotonic_ns() > deadline:

@@ -22,7 +22,7 @@ from shardforge.cluster.status import for_anybody
 from shardforge.config import values
 from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.ids import NodeId
-from shardforge.server.authentication import SUPERUSER, Attempt, check_tls, is_trusted, needs_password
+from shardforge.server.authentication import SUPERUSER, Attempt, check_tls
 from shardforge.server.follower import READ_ONLY, follower_of
 from shardforge.server.grpc.access import credentials_in
 from shardforge.server.grpc.backups import BackupCalls
@@ -181,13 +181,14 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
 
     async def _get_cluster_status(self, call: Call) -> None:
         """Open to everyone, also while no node leads. Only a superuser sees keys of rows."""
-        client = self._client(call)
+        client = await self._observer(call)
         await call.send(await self._status_for(call, client, await call.reader.only(admit_nobody)))
 
     async def _status_for(self, call: Call, client: Origin, request: bytes) -> bytes:
         try:
             given = credentials_in(tuple(call.context.invocation_metadata()))
-            if given.user == SUPERUSER and is_trusted(self._sessions.config.security, client):
+            is_owner = self._sessions.logins.is_secret(given.password)
+            if given.user == SUPERUSER and (is_owner or self._sessions.trusts(client)):
                 return _status_answer(await self._cluster.status())
             if given.password is not None:
                 instance = await self._sessions.serving()
@@ -202,7 +203,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
 
     async def _get_metrics(self, call: Call) -> None:
         """Open to everyone, as over HTTP."""
-        self._client(call)
+        await self._observer(call)
         await call.reader.only(admit_nobody)
         await call.send(answer(pb.GetMetricsResponse(text=self._cluster.metrics())))
 
@@ -273,6 +274,13 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         check_tls(self._sessions.config.security, client, "Use TLS channel credentials, or a command's --tls-ca.")
         return client
 
+    async def _observer(self, call: Call) -> Origin:
+        """The client of a call that needs a login only at a private node. Raises DatabaseError."""
+        logins = self._sessions.logins
+        if logins.is_private and not logins.is_secret(credentials_in(call.context.invocation_metadata()).password):
+            await self._log_in(call, await self._sessions.serving(), "")
+        return self._client(call)
+
     async def _serve(self, method: str, work: Work, call: Call) -> None:
         """Answer with the result of `work` for a caller who is let in. Raises what it raises, and DatabaseError."""
         sessions, client = self._sessions, self._client(call)
@@ -312,10 +320,10 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         sessions, client = self._sessions, self._client(call)
         stale = sessions.stale_reads.instance if sessions.stale_reads is not None and not sessions.serves else None
         instance = stale or await sessions.serving()
-        chosen, groups = user, instance.catalog.groups_of(user)
+        chosen = user
         for database in [one.name for one in instance.catalog.databases()]:
             try:
-                is_open = not needs_password(sessions.config.security, Attempt(client, user, database), groups)
+                is_open = not await sessions.logins.needs_password(instance, Attempt(client, user, database))
             except NetworkError:
                 continue
             chosen = database

@@ -42,6 +42,8 @@ class Endpoint(Network):
         self.own_address: Callable[[], str] = lambda: ""
         self.cluster_version: Callable[[], ClusterVersion] = lambda: OLDEST
         """Members whose releases do not know it are refused."""
+        self.is_private = False
+        """Whether every connection must prove the cluster key or show a certificate, also one that only asks."""
         self.trusts: Callable[[asyncio.BaseTransport], bool] = lambda transport: False
         """Says whether a caller without a key is an operator all the same."""
         self.callers: set[str] = set()

@@ -334,6 +334,9 @@ class PeerNetwork(Endpoint):
         codec.check_versions(Hello(self.cluster_id, self.node, lowest), hello)
         if self._closed:
             raise NetworkError(f"node {self.node} is stopping", "57P01")
+        if self.is_private and standing < Standing.PROVEN:
+            hint = "Commands need the password of its connection string in PGPASSWORD."
+            raise NetworkError("this node admits only the program that runs it", "42501", hint=hint)
         if self._demands_tls and standing is not Standing.CERTIFIED:  # a reload has come in between
             raise tls_mismatch(here=True)
         if not self.cluster_id and hello.cluster_id:

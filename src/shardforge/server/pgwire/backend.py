@@ -47,7 +47,7 @@ def header(kind: bytes, size: int) -> bytes:
 
 
 def authentication(code: int, data: bytes = b"") -> bytes:
-    """An authentication request: 10 SASL, 11 SASL continue, 12 SASL final."""
+    """An authentication request: 3 cleartext password, 10 SASL, 11 SASL continue, 12 SASL final."""
     return message(b"R", _INT32(code) + data)
 
 

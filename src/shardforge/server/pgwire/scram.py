@@ -13,6 +13,7 @@ import hmac
 import re
 import secrets
 from base64 import b64decode, b64encode
+from collections.abc import Sequence
 from typing import Final
 
 from shardforge.errors import NetworkError
@@ -34,14 +35,14 @@ def _hmac(key: bytes, message: str) -> bytes:
 class ScramExchange:
     """One server side of the exchange. A role that is unknown or has no password fails only at its end.
 
-    `verifier` None: no password is right, and `unknown` is shown instead. `binding` is what channel binding compares;
-    where it is empty, only the mechanism without it is offered.
+    The `verifiers` share a salt. Without any, no password is right, and `unknown` is shown instead. `binding` is what
+    channel binding compares; where it is empty, only the mechanism without it is offered.
     """
 
-    def __init__(self, user: str, verifier: Verifier | None, unknown: Verifier, binding: bytes = b"") -> None:
+    def __init__(self, user: str, verifiers: Sequence[Verifier], unknown: Verifier, binding: bytes = b"") -> None:
         self._user = user
-        self._known = verifier is not None
-        self._verifier = verifier or unknown
+        self._known = bool(verifiers)
+        self._verifiers = verifiers or (unknown,)
         self._binding = binding
         self._binds = False
         self._bound = b""
@@ -69,8 +70,8 @@ class ScramExchange:
         header = match[0][: match.start(2)].encode()
         self._bound = header + self._binding if self._binds else header
         self._nonce = match[3] + secrets.token_urlsafe(18)
-        salt = b64encode(self._verifier.salt).decode()
-        answer = f"r={self._nonce},s={salt},i={self._verifier.iterations}"
+        shown = self._verifiers[0]
+        answer = f"r={self._nonce},s={b64encode(shown.salt).decode()},i={shown.iterations}"
         self._messages = f"{match[2]},{answer}"
         return answer.encode()
 
@@ -101,13 +102,16 @@ class ScramExchange:
             raise _malformed() from None
         if self._binds and bound != self._bound:
             raise NetworkError("SCRAM channel binding check failed", "28000")
-        signature = _hmac(self._verifier.stored_key, messages)
-        key = bytes(a ^ b for a, b in zip(proof, signature, strict=False))
-        right = hmac.compare_digest(hashlib.sha256(key).digest(), self._verifier.stored_key)
+        right = [verifier for verifier in self._verifiers if _proves(proof, verifier, messages)]
         agreed = bound == self._bound and match[3] == self._nonce
         if not (right and agreed and self._known):
             raise failed(self._user)
-        return b"v=" + b64encode(_hmac(self._verifier.server_key, messages))
+        return b"v=" + b64encode(_hmac(right[0].server_key, messages))
+
+
+def _proves(proof: bytes, verifier: Verifier, messages: str) -> bool:
+    key = bytes(a ^ b for a, b in zip(proof, _hmac(verifier.stored_key, messages), strict=False))
+    return hmac.compare_digest(hashlib.sha256(key).digest(), verifier.stored_key)
 
 
 def _text(data: bytes) -> str:

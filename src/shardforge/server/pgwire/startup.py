@@ -15,7 +15,7 @@ from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.greeting import Greeting
 from shardforge.server.pgwire.scram import ScramExchange
 from shardforge.sql.catalog.descriptors import Role
-from shardforge.sql.catalog.passwords import unknown_verifier, usable_verifier
+from shardforge.sql.catalog.passwords import unknown_verifier
 from shardforge.sql.replication.commands import physical
 
 if TYPE_CHECKING:
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 _CONNECTION_OPTIONS = {"user", "database", "options", "replication"}
 PASSWORD_MESSAGE = ord("p")
+CLEARTEXT_PASSWORD = 3
 SECRET_BYTES = 4
 """The length of a cancel key in protocol 3.0."""
 LONG_SECRET_BYTES = 32
@@ -55,7 +56,7 @@ async def greet(connection: Connection) -> Greeting | None:
 
 async def _log_in(connection: Connection, code: int, parameters: dict[str, str]) -> Greeting:
     sessions = connection.sessions
-    user = parameters.get("user", "")
+    user, has_secret = sessions.logins.identify(parameters.get("user", ""))
     attempt = connection.attempt = Attempt(connection.origin, user, parameters.get("database") or user)
     check_tls(sessions.config.security, attempt.origin, "Connect with sslmode=require.")
     _negotiate(connection, code, parameters)
@@ -65,11 +66,13 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str])
     with connection.ticket.delayed():
         instance = await follower_of(sessions, user, attempt.database, given) or await sessions.serving()
     role = instance.catalog.role_named(user)
-    if await sessions.logins.needs_password(instance, attempt):
-        key = await sessions.login_key(instance)
-        verifier = usable_verifier(role, instance.clock.wall_us())
-        exchange = ScramExchange(user, verifier, unknown_verifier(user, key), connection.tls_binding)
-        await _authenticate(connection, attempt, exchange)
+    if await sessions.logins.needs_password(instance, attempt) and not has_secret:
+        if sessions.logins.is_private and (role is None or role.verifier is None):
+            await _ask_for_secret(connection, attempt)
+        else:
+            unknown = unknown_verifier(user, await sessions.login_key(instance))
+            verifiers = await sessions.logins.verifiers(instance, role)
+            await _authenticate(connection, attempt, ScramExchange(user, verifiers, unknown, connection.tls_binding))
     replication = _replicates(parameters.get("replication", "off"), role)
     long_secret = code >= frontend.PROTOCOL_3_2
     secret = secrets.token_bytes(LONG_SECRET_BYTES if long_secret else SECRET_BYTES)
@@ -101,6 +104,13 @@ def _negotiate(connection: Connection, code: int, parameters: dict[str, str]) ->
         return
     body = min(code, frontend.PROTOCOL_3_2).to_bytes(4, "big") + len(options).to_bytes(4, "big")
     connection.write(backend.message(b"v", body + b"".join(name.encode() + b"\0" for name in options)))
+
+
+async def _ask_for_secret(connection: Connection, attempt: Attempt) -> None:
+    """A private node listens only on loopback. SCRAM would protect nothing there, and cost each test milliseconds."""
+    connection.write(backend.authentication(CLEARTEXT_PASSWORD, b""))
+    given = (await _password_message(connection)).removesuffix(b"\0").decode(errors="replace")
+    await connection.sessions.logins.check_secret(attempt, given, connection.ticket)
 
 
 async def _authenticate(connection: Connection, attempt: Attempt, exchange: ScramExchange) -> None:

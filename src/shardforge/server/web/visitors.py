@@ -14,7 +14,7 @@ from shardforge.server.authentication import Attempt, check_tls, log_login
 from shardforge.server.lobby import Ticket
 from shardforge.server.sessions import Sessions
 from shardforge.sql.catalog.descriptors import Role
-from shardforge.sql.catalog.passwords import Verifier, usable_verifier
+from shardforge.sql.catalog.passwords import Verifier
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import Origin
 
@@ -42,8 +42,8 @@ class Visitor(NamedTuple):
 class _Login(NamedTuple):
     role_id: int
     attempt: Attempt
-    proved: Verifier | None
-    """The password that was given; None: the rules asked for none."""
+    proved: tuple[Verifier, ...]
+    """The role's passwords, of which one was given. Empty: the rules asked for none."""
     ends_ns: int
 
 
@@ -61,9 +61,9 @@ class Visitors:
         check_tls(sessions.config.security, origin, _TLS_HINT)
         instance = await sessions.serving()
         role = await sessions.logins.by_password(instance, attempt, given.password, self._blocking, ticket)
-        proved = None
+        proved: tuple[Verifier, ...] = ()
         if await sessions.logins.needs_password(instance, attempt):
-            proved = usable_verifier(role, sessions.clock.wall_us())
+            proved = await sessions.logins.verifiers(instance, role)
         elif not origin.tls and not _is_literal(site):
             # Another site can point its own name at this address, and would then be of the same origin.
             raise NetworkError("without a password, open the console by its numeric address or localhost", "28000")
@@ -95,7 +95,7 @@ class Visitors:
             instance = await sessions.serving()
             role = instance.catalog.role_named(attempt.user)
             if role is not None and role.login and role.id == login.role_id:
-                proved = login.proved is not None and login.proved == usable_verifier(role, sessions.clock.wall_us())
+                proved = bool(login.proved) and login.proved == await sessions.logins.verifiers(instance, role)
                 if not await sessions.logins.needs_password(instance, attempt) or proved:
                     return Visitor(attempt, role, instance)
         self.log_out(token)

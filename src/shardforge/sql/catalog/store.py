@@ -26,6 +26,7 @@ from shardforge.scheduler.yielding import each, run_preemptible, unbroken
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import (
     FIRST_USER_OID,
+    SUPERUSER,
     Database,
     Role,
     Schema,
@@ -281,6 +282,12 @@ class CatalogStore:
             return frozenset()
         groups = memberships(snapshot, role, inherited=False) - {DATABASE_OWNER}
         return frozenset(group.name for group in map(snapshot.role_by_id, groups) if group is not None)
+
+    def is_protected(self, name: str) -> bool:
+        """Whether a role or the first superuser has a password. By default, only other roles are trusted."""
+        snapshot = next(iter(self._current.values()), None)
+        roles = () if snapshot is None else (snapshot.role_named(name), snapshot.role_by_id(SUPERUSER))
+        return any(role is not None and role.verifier is not None for role in roles)
 
     @property
     def has_passwords(self) -> bool:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain
 
+from shardforge.config.login_rules import Rule
+from shardforge.sql.catalog.descriptors import SUPERUSER
 from shardforge.sql.catalog.relations import Details, Setting, VirtualContext
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.functions.system.system_columns import xid_of
@@ -167,7 +169,7 @@ def pg_file_settings(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_hba_file_rules")
 def pg_hba_file_rules(ctx: VirtualContext) -> Iterator[Record]:
     """The rules for logins at this node."""
-    for number, rule in enumerate(ctx.live.now.security.rules_in_force, start=1):
+    for number, rule in enumerate(_login_rules(ctx), start=1):
         yield {
             "rule_number": number,
             "line_number": rule.line,
@@ -179,6 +181,16 @@ def pg_hba_file_rules(ctx: VirtualContext) -> Iterator[Record]:
             "auth_method": rule.method,
             "options": Array(rule.options) if rule.options else None,
         }
+
+
+def _login_rules(ctx: VirtualContext) -> tuple[Rule, ...]:
+    """The automatic rules differ by role, so those for roles with a password come first, and name them."""
+    security, protected = ctx.live.now.security, [role for role in ctx.snapshot.roles() if role.verifier is not None]
+    general = security.rules_for(protected=any(role.id == SUPERUSER for role in protected))
+    strict, names = security.rules_for(protected=True), tuple(sorted(role.name for role in protected))
+    if not names or strict == general:
+        return general
+    return (*(rule._replace(roles=names) for rule in strict), *general)
 
 
 def _kind_of(setting: Setting) -> Record:

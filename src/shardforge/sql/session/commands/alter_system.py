@@ -49,7 +49,8 @@ async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, p
         changed = {known: kept for known, kept in settings.items() if name and known != name}
         changed |= {} if value is None else {name: value}
         security = instance.live.under(changed).security
-        if security.rules_in_force != instance.config.security.rules_in_force:
+        protected = instance.catalog.is_protected(instance.user_of(session))
+        if security.rules_for(protected=protected) != instance.config.security.rules_for(protected=protected):
             _check_way_back(session, security)
         return changed
 
@@ -98,7 +99,7 @@ def _check_way_back(session: SessionState, security: SecurityConfig) -> None:
     origin, catalog = session.origin, session.instance.catalog
     user = session.instance.user_of(session)
     login = Login(origin.host, origin.tls, user, catalog.groups_of(user), session.database)
-    rule, role = rule_for(security.rules_in_force, login), catalog.role_named(user)
+    rule, role = rule_for(security.rules_for(protected=catalog.is_protected(user)), login), catalog.role_named(user)
     if rule is None or rule.method == REJECT:
         why = "no rule would let it in"
     elif rule.method == PASSWORD and (role is None or role.verifier is None):

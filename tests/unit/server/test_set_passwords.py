@@ -1,0 +1,92 @@
+"""With default settings, a password that is set is asked for: at loopback, at every node and port, after a restart."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import aiohttp
+import pytest
+
+from shardforge.config import load
+from shardforge.errors import TransactionError
+from shardforge.node import Node
+from shardforge.sql.session.process import Origin
+from tests.doors import ALL_DOORS, LOGINS, open_doors
+from tests.inprocess import MEMORY, on_disk, run, run_each, running_node, session_of
+from tests.unit.server.test_web import WATCHED, Tab
+
+PROTECT = "ALTER ROLE shardforge PASSWORD 'right'"
+LOOPBACK = Origin("127.0.0.1", 1)
+
+pytestmark = pytest.mark.usefixtures("unthrottled")
+
+
+def secured(config, **settings):
+    return replace(config, security=replace(config.security, **settings))
+
+
+async def test_the_superusers_password_closes_every_door_to_all_roles_until_it_is_removed():
+    async with running_node(WATCHED) as node:
+        session = session_of(node)
+        assert await open_doors(node) == ALL_DOORS
+        await run_each(session, "CREATE ROLE deputy LOGIN SUPERUSER", PROTECT)
+        assert await open_doors(node) == await open_doors(node, "deputy") == set()
+        assert await open_doors(node, password="right") == LOGINS
+        await run(session, "ALTER ROLE shardforge VALID UNTIL '2001-01-01'")
+        assert await open_doors(node) == await open_doors(node, password="right") == set()
+        await run(session, "ALTER ROLE shardforge PASSWORD NULL")
+        assert await open_doors(node) == ALL_DOORS
+
+
+async def test_another_roles_password_is_asked_of_that_role_and_locks_nobody_out():
+    async with running_node(WATCHED) as node, aiohttp.ClientSession(f"http://127.0.0.1:{node.http_port}") as http:
+        session, tab = session_of(node), Tab(http)
+        await run_each(session, "CREATE USER app", "CREATE USER guest")
+        assert await tab.log_in("app", "") == 200
+        await run(session, "ALTER ROLE app PASSWORD 'right'")
+        assert (await tab.ask("/api/sessions"))[0] == 401
+        assert not await open_doors(node, "app") & LOGINS
+        assert await open_doors(node, "app", "right") >= LOGINS
+        assert await open_doors(node, "guest") == await open_doors(node) == ALL_DOORS
+        rules = "SELECT user_name::text, address, auth_method FROM pg_hba_file_rules"
+        assert (await run(session, rules))[:2] == [("{app}", "all", "scram-sha-256"), ("{all}", "127.0.0.0", "trust")]
+        await run(session, PROTECT)
+        assert await run(session, rules) == [("{all}", "all", "scram-sha-256")]
+
+
+async def test_a_password_is_asked_for_at_the_other_node_at_once(both):
+    await (await both.connect_to_leader()).execute(PROTECT)
+    for node in (both.node, both.other):
+        assert await open_doors(node) == set()
+
+
+async def test_the_first_password_outlives_its_option_and_the_documented_way_back_in_works(tmp_path):
+    plain = on_disk(tmp_path, WATCHED)
+    async with running_node(replace(plain, security=load(flags={("security", "password"): "lost"}).security)):
+        pass
+    async with running_node(plain) as node:
+        assert await open_doors(node) == set()
+        await run(session_of(node), "ALTER SYSTEM SET security.rules = 'host all all all scram-sha-256'")
+    way_back = replace(plain, cluster=replace(plain.cluster, alter_system=False))
+    async with running_node(secured(way_back, authentication="trust-loopback")) as node:
+        assert await open_doors(node) == ALL_DOORS
+
+
+@pytest.mark.parametrize("setting", ["authentication = 'trust-loopback'", "rules = 'host all all 127.0.0.1/32 trust'"])
+async def test_an_explicit_rule_still_trusts(setting):
+    async with running_node(WATCHED) as node:
+        await run_each(session_of(node), f"ALTER SYSTEM SET security.{setting}", PROTECT)
+        assert await open_doors(node) == ALL_DOORS
+
+
+async def test_a_node_that_has_not_read_the_roles_trusts_no_command_unless_a_rule_does():
+    assert not Node(MEMORY).sessions.trusts(LOOPBACK)
+    assert Node(secured(MEMORY, authentication="trust-loopback")).sessions.trusts(LOOPBACK)
+
+
+@pytest.mark.parametrize(("change", "trusts"), [("PASSWORD NULL", True), ("PASSWORD 'x'", False), ("NOLOGIN", False)])
+async def test_a_node_that_has_ceased_to_serve_goes_by_what_it_knew(change, trusts):
+    async with running_node() as node:
+        await run(session_of(node), f"ALTER ROLE shardforge {change}")
+        await node.sessions.end_incarnation(TransactionError("declared dead", "57P01"))
+        assert (node.sessions.instances, node.sessions.trusts(LOOPBACK)) == ([], trusts)
