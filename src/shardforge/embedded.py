@@ -6,7 +6,6 @@ import asyncio
 import logging
 import os
 import re
-import secrets
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -22,6 +21,7 @@ from shardforge.client import Client, connect
 from shardforge.client.addresses import DEFAULT_USER, is_connection_string
 from shardforge.client.calls import Target
 from shardforge.config import Config, values
+from shardforge.config.private_secrets import new_secret
 from shardforge.errors import QueryError
 from shardforge.node import Environment, Node
 
@@ -73,7 +73,7 @@ class EmbeddedClient(Client):
         cluster = replace(config.cluster, bind_address="127.0.0.1:0", data_directory=str(directory or ""))
         storage = config.storage if directory else replace(config.storage, engine="memory")
         monitoring = replace(config.monitoring, log_level="warning")  # its log goes to the user's terminal too
-        self._secret = secrets.token_hex(16)
+        self._secret = new_secret()
         self._node: Future[Node] = Future()
         self._end: Callable[[], object] = lambda: None
         sql = replace(config.sql, extension_directory=str(extensions or ""))

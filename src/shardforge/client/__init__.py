@@ -25,6 +25,7 @@ from shardforge.client import calls
 from shardforge.client.addresses import target_of
 from shardforge.client.calls import Column, Result, Statement, Target, TransactionResult
 from shardforge.client.frames import Query, load
+from shardforge.client.logins import Call, Logins
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1 import database_pb2_grpc as pb_grpc
 
@@ -89,6 +90,7 @@ class Client:
         ]
         self._stubs = [pb_grpc.DatabaseServiceStub(channel) for channel in self._channels]
         self._target = target
+        self._logins = Logins(target)
 
     def execute(
         self,
@@ -193,13 +195,18 @@ class Client:
             return thread.submit(asyncio.run, run()).result()
 
     def _call(self, method: str, request: object, timeout: float | None) -> Any:
-        failover = calls.Failover(self._stubs)
+        call = Call(self._logins, self._stubs, method, request, timeout)
         while True:
-            stub = failover.next_stub()
+            login = call.begin()
             try:
-                return getattr(stub, method)(request, timeout=timeout, metadata=self._target.metadata)
+                if login is not None:
+                    answer = call.stub.LogIn(login, timeout=call.timeout)
+                    if not answer.token:
+                        answer = call.stub.LogIn(call.prove(answer), timeout=call.timeout)
+                    call.logged_in(answer)
+                return getattr(call.stub, method)(request, timeout=call.timeout, metadata=call.metadata)
             except grpc.RpcError as error:
-                failover.failed(stub, error)
+                call.failed(error)
 
     def close(self) -> None:
         """End the connection."""
@@ -228,6 +235,7 @@ class AsyncClient:
         ]
         self._stubs = [pb_grpc.DatabaseServiceStub(channel) for channel in self._channels]
         self._target = target
+        self._logins = Logins(target)
 
     async def execute(
         self,
@@ -316,13 +324,19 @@ class AsyncClient:
 
     async def call(self, method: str, request: object, timeout: float | None) -> Any:
         """Make a call of the API, as proto/database.proto has it, and return its answer. Raises DatabaseError."""
-        failover = calls.Failover(self._stubs)
+        call = Call(self._logins, self._stubs, method, request, timeout)
         while True:
-            stub = failover.next_stub()
+            login = call.begin()
             try:
-                return await getattr(stub, method)(request, timeout=timeout, metadata=self._target.metadata)
+                if login is not None:
+                    answer = await call.stub.LogIn(login, timeout=call.timeout)
+                    if not answer.token:
+                        proof = await asyncio.to_thread(call.prove, answer)
+                        answer = await call.stub.LogIn(proof, timeout=call.timeout)
+                    call.logged_in(answer)
+                return await getattr(call.stub, method)(request, timeout=call.timeout, metadata=call.metadata)
             except grpc.RpcError as error:
-                failover.failed(stub, error)
+                call.failed(error)
 
     async def close(self) -> None:
         """End the connection."""

@@ -5,7 +5,6 @@ Invariant: an error says that nothing was done (08001, or what the server says),
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import ip_address
@@ -16,6 +15,7 @@ import grpc
 
 from shardforge.client.values import rows_of, value_of
 from shardforge.config import split_address
+from shardforge.config.values import is_loopback
 from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1.details import DETAILS, error_of
@@ -32,6 +32,7 @@ OPTIONS: Sequence[tuple[str, Any]] = (
     ("grpc.max_reconnect_backoff_ms", 2000),
     ("grpc.keepalive_time_ms", 20_000),
     ("grpc.keepalive_timeout_ms", 10_000),
+    ("grpc.enable_http_proxy", 0),  # else https_proxy would get all calls, even those for loopback
     ("grpc.use_local_subchannel_pool", 1),  # else all clients of a process share one connection, and its limit of calls
 )
 _CONNECT_TIMEOUT = "grpc.min_reconnect_backoff_ms", 2000
@@ -120,10 +121,9 @@ class Target:
         return grpc.ssl_channel_credentials(roots, key, chain)
 
     @property
-    def metadata(self) -> tuple[tuple[str, str], ...]:
-        """The caller's credentials."""
-        pair = self.user if self.password is None else f"{self.user}:{self.password}"
-        return (("authorization", "Basic " + base64.b64encode(pair.encode()).decode()),)
+    def is_loopback(self) -> bool:
+        """Whether all addresses are on loopback."""
+        return all(is_loopback(split_address(one.strip())[0]) for one in self.address.split(","))
 
 
 class Failover:
@@ -143,11 +143,24 @@ class Failover:
 
     def failed(self, stub: Any, error: grpc.RpcError) -> None:
         """Note that an attempt has failed."""
-        self._failures.append(failure_of(error))
         if is_unreachable(error):
-            self._stubs[:] = sorted(self._stubs, key=lambda one: one is stub)  # one step for other threads
+            self.pass_over(stub, error)
         else:
-            self._untried.clear()
+            self.give_up(failure_of(error))
+
+    def pass_over(self, stub: Any, error: grpc.RpcError) -> None:
+        """The call has not been sent to this node, so the next one may get it."""
+        self._failures.append(_not_connected(error))
+        self._stubs[:] = sorted(self._stubs, key=lambda one: one is stub)  # one step for other threads
+
+    def give_up(self, failure: DatabaseError) -> None:
+        """End the call with this error."""
+        self._failures.append(failure)
+        self._untried.clear()
+
+    def repeat(self, stub: Any) -> None:
+        """The node has done nothing, and gets the next attempt too."""
+        self._untried.insert(0, stub)
 
 
 # ---- requests ----------------------------------------------------------------------------------------
@@ -214,16 +227,23 @@ def transaction_result_of(response: pb.ExecuteTransactionResponse) -> Transactio
     return TransactionResult(results, response.committed_before, response.retries, _notices(response))
 
 
+def server_error_of(error: grpc.RpcError) -> DatabaseError | None:
+    """The error that a node has answered with; None if the call has failed in another way."""
+    return next((error_of(value) for name, value in error.trailing_metadata() or () if name == DETAILS), None)
+
+
+def _not_connected(error: grpc.RpcError) -> NetworkError:
+    hint = "Check the address, and that the node runs."
+    return NetworkError(f"could not connect: {error.details() or ''}", "08001", hint=hint)
+
+
 def failure_of(error: grpc.RpcError) -> DatabaseError:
     """The exception for a call that failed."""
     code, details = error.code(), error.details() or ""
-    for name, value in error.trailing_metadata() or ():
-        if name == DETAILS:
-            ours = error_of(value)
-            if ours is not None:
-                return ours
+    if (ours := server_error_of(error)) is not None:
+        return ours
     if is_unreachable(error):
-        return NetworkError(f"could not connect: {details}", "08001", hint="Check the address, and that the node runs.")
+        return _not_connected(error)
     if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
         return NetworkError(
             f"no answer came: {details}",

@@ -27,6 +27,7 @@ from shardforge.client.addresses import OWN_SECRETS
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import Config
 from shardforge.config.login_rules import SECRET_MARK
+from shardforge.config.private_secrets import new_secret
 from shardforge.node import Environment, Founding, Node
 from shardforge.node.memory_disk import MemoryDisk
 from shardforge.testing.partitions import Cuts, CuttableNetwork
@@ -48,7 +49,7 @@ class Cluster:
         self._disks = {number: MemoryDisk() for number in self._ports}
         addresses = {number: self.node_address(number) for number in self._ports}
         self._founding = Founding(str(unpatched.uuid4()), addresses, ClusterKey(secrets.token_hex(32), required=True))
-        self._secret = secrets.token_hex(16)
+        self._secret = new_secret()
         OWN_SECRETS.update(dict.fromkeys(addresses.values(), self._secret))
         self._running: dict[int, Node] = {}
         self._loop = uvloop.new_event_loop()  # its timers do not read Python's clocks, which tests freeze

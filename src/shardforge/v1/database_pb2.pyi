@@ -56,6 +56,43 @@ REACTION_TRY_AGAIN: Reaction
 REACTION_OUTCOME_UNKNOWN: Reaction
 REACTION_INTERNAL: Reaction
 
+class LogInRequest(_message.Message):
+    __slots__ = ("user", "database", "settings", "accepts_trust", "client_first", "client_final", "nonce")
+    class SettingsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    USER_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTS_TRUST_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_FIRST_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_FINAL_FIELD_NUMBER: _ClassVar[int]
+    NONCE_FIELD_NUMBER: _ClassVar[int]
+    user: str
+    database: str
+    settings: _containers.ScalarMap[str, str]
+    accepts_trust: bool
+    client_first: bytes
+    client_final: bytes
+    nonce: str
+    def __init__(self, user: _Optional[str] = ..., database: _Optional[str] = ..., settings: _Optional[_Mapping[str, str]] = ..., accepts_trust: _Optional[bool] = ..., client_first: _Optional[bytes] = ..., client_final: _Optional[bytes] = ..., nonce: _Optional[str] = ...) -> None: ...
+
+class LogInResponse(_message.Message):
+    __slots__ = ("server_first", "nonce", "server_final", "token")
+    SERVER_FIRST_FIELD_NUMBER: _ClassVar[int]
+    NONCE_FIELD_NUMBER: _ClassVar[int]
+    SERVER_FINAL_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    server_first: bytes
+    nonce: str
+    server_final: bytes
+    token: str
+    def __init__(self, server_first: _Optional[bytes] = ..., nonce: _Optional[str] = ..., server_final: _Optional[bytes] = ..., token: _Optional[str] = ...) -> None: ...
+
 class Value(_message.Message):
     __slots__ = ("null_value", "bool_value", "int64_value", "double_value", "string_value", "bytes_value", "typed_value")
     NULL_VALUE_FIELD_NUMBER: _ClassVar[int]

@@ -34,6 +34,11 @@ class DatabaseServiceStub:
         Args:
             channel: A grpc.Channel.
         """
+        self.LogIn = channel.unary_unary(
+                '/shardforge.v1.DatabaseService/LogIn',
+                request_serializer=shardforge_dot_v1_dot_database__pb2.LogInRequest.SerializeToString,
+                response_deserializer=shardforge_dot_v1_dot_database__pb2.LogInResponse.FromString,
+                _registered_method=True)
         self.ExecuteQuery = channel.unary_unary(
                 '/shardforge.v1.DatabaseService/ExecuteQuery',
                 request_serializer=shardforge_dot_v1_dot_database__pb2.ExecuteQueryRequest.SerializeToString,
@@ -123,6 +128,13 @@ class DatabaseServiceStub:
 
 class DatabaseServiceServicer:
     """Missing associated documentation comment in .proto file."""
+
+    def LogIn(self, request, context):
+        """Proves a password by SCRAM-SHA-256 in two calls on one connection, and returns a token for that connection.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
 
     def ExecuteQuery(self, request, context):
         """Runs one statement in a transaction of its own, and answers once it is committed.
@@ -249,6 +261,11 @@ class DatabaseServiceServicer:
 
 def add_DatabaseServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
+            'LogIn': grpc.unary_unary_rpc_method_handler(
+                    servicer.LogIn,
+                    request_deserializer=shardforge_dot_v1_dot_database__pb2.LogInRequest.FromString,
+                    response_serializer=shardforge_dot_v1_dot_database__pb2.LogInResponse.SerializeToString,
+            ),
             'ExecuteQuery': grpc.unary_unary_rpc_method_handler(
                     servicer.ExecuteQuery,
                     request_deserializer=shardforge_dot_v1_dot_database__pb2.ExecuteQueryRequest.FromString,
@@ -344,6 +361,33 @@ def add_DatabaseServiceServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class DatabaseService:
     """Missing associated documentation comment in .proto file."""
+
+    @staticmethod
+    def LogIn(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/shardforge.v1.DatabaseService/LogIn',
+            shardforge_dot_v1_dot_database__pb2.LogInRequest.SerializeToString,
+            shardforge_dot_v1_dot_database__pb2.LogInResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def ExecuteQuery(request,

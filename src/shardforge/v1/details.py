@@ -24,6 +24,8 @@ from shardforge.v1 import database_pb2 as pb
 
 DETAILS = "grpc-status-details-bin"
 SQLSTATE = "sqlstate"
+CHALLENGE = "www-authenticate"
+"""In the trailing metadata of a call that may be repeated after a new login (RFC 6750)."""
 
 _CODES: dict[str, int] = {
     "0A": code_pb2.UNIMPLEMENTED,

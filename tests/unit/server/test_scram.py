@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from scramp import ScramClient, ScramMechanism
 
 from shardforge.errors import NetworkError
-from shardforge.server.pgwire.scram import ScramExchange
+from shardforge.server.scram import ScramExchange
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import (
     Verifier,

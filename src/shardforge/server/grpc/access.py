@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -18,6 +17,13 @@ class Credentials(NamedTuple):
 
     user: str
     password: str | None
+    signature: str | None = None
+    """Of a token, which replaces the password."""
+
+
+def token_of(user: str, signature: str) -> str:
+    """The token that `credentials_in` reads."""
+    return base64.b64encode(f"{user}:{signature}".encode()).decode()
 
 
 def credentials_in(metadata: Iterable[tuple[str, str | bytes]]) -> Credentials:
@@ -26,15 +32,21 @@ def credentials_in(metadata: Iterable[tuple[str, str | bytes]]) -> Credentials:
     if not given:
         return Credentials(SUPERUSER, None)
     scheme, _, encoded = str(given[-1]).partition(" ")
-    if scheme.lower() != "basic":
+    if scheme.lower() not in ("basic", "bearer"):
         raise _malformed(f'the scheme "{scheme[:20]}" is not known')
     try:
-        user, colon, password = base64.b64decode(encoded.strip(), validate=True).decode().partition(":")
-    except (binascii.Error, UnicodeDecodeError):
-        raise _malformed("it is not base64 of user:password") from None
+        text = base64.b64decode(encoded.strip(), validate=True).decode()
+    except ValueError:
+        raise _malformed("it is not base64 of a text") from None
+    if scheme.lower() == "bearer":
+        user, _, signature = text.rpartition(":")
+        found = Credentials(user, None, signature)
+    else:
+        user, colon, password = text.partition(":")
+        found = Credentials(user, password if colon else None)
     if not user:
         raise _malformed("it names no user")
-    return Credentials(user, password if colon else None)
+    return found
 
 
 def _malformed(detail: str) -> NetworkError:
@@ -42,5 +54,5 @@ def _malformed(detail: str) -> NetworkError:
         "invalid authorization metadata",
         "28000",
         detail=detail.capitalize() + ".",
-        hint="Give it as: Basic <base64 of user:password>.",
+        hint="Give it as: Bearer <token of LogIn>, or Basic <base64 of user:password>.",
     )

@@ -17,6 +17,7 @@ from shardforge.scheduler.waiting import Signal
 from shardforge.server.authentication import origin_of
 from shardforge.server.grpc.frames import PREFIX_BYTES, Announcement, Frames, Messages
 from shardforge.server.grpc.pipe import End, Pipe
+from shardforge.server.grpc.tokens import Signer
 from shardforge.server.lobby import ALLOWANCE_BYTES, GRPC_BYTES, Ticket
 from shardforge.server.reservation import Reservation
 from shardforge.sql.session.process import Origin
@@ -95,6 +96,9 @@ class Connection(End):
         super().__init__(pipe)
         self.origin: Origin | None = None
         self.ticket = ticket
+        self.signer = Signer(gateway.sessions.clock)
+        self.proven_user: str | None = None
+        """The role of its last SCRAM proof, if that was right."""
         self._gateway = gateway
         self._tls = tls
         self._frames = Frames()

@@ -35,12 +35,14 @@ from shardforge.server.grpc.execution import (
 )
 from shardforge.server.grpc.frames import FRAME_BYTES_MAX, TAG
 from shardforge.server.grpc.health import Health
+from shardforge.server.grpc.login import Authenticator
 from shardforge.server.grpc.operations import PAGES, described
 from shardforge.server.grpc.reading import REQUEST_BYTES_MAX, Reader, admit_all, admit_nobody
 from shardforge.server.grpc.requests import answer, check_superuser, read, read_large
+from shardforge.server.grpc.tokens import ExpiredError
 from shardforge.telemetry.spans import TRACEPARENT
 from shardforge.v1 import database_pb2 as pb
-from shardforge.v1.details import DETAILS, SQLSTATE, code_of, cut, details_of
+from shardforge.v1.details import CHALLENGE, DETAILS, SQLSTATE, code_of, cut, details_of
 
 if TYPE_CHECKING:
     from shardforge.server.grpc.gateway import Gateway
@@ -104,6 +106,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         self._gateway = gateway
         self._sessions = gateway.sessions
         self._cluster = gateway.cluster
+        self._authenticator = Authenticator(gateway.sessions, gateway.blocking)
         self._health = Health({"", SERVICE}, lambda: self._sessions.ready)
         self._reflection = reflection.aio.ReflectionServicer((SERVICE, HEALTH, reflection.SERVICE_NAME))
         served: dict[str, Work] = {
@@ -116,6 +119,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         }
         self._methods: dict[str, Method] = {
             **{f"/{SERVICE}/{name}": partial(self._serve, name, work) for name, work in served.items()},
+            f"/{SERVICE}/LogIn": self._exchange_scram,
             f"/{SERVICE}/GetClusterStatus": self._get_cluster_status,
             f"/{SERVICE}/GetMetrics": self._get_metrics,
             f"/{HEALTH}/Check": self._check_health,
@@ -171,6 +175,11 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
 
     # ---- the calls -------------------------------------------------------------------------------
 
+    async def _exchange_scram(self, call: Call) -> None:
+        client = self._client(call)
+        request = read(pb.LogInRequest, await call.reader.only(admit_nobody))
+        await call.send(answer(await self._authenticator.log_in(call.connection, client, request)))
+
     async def _execute_query(self, instance: Instance, caller: Caller, data: bytes) -> bytes:
         return await execute_query(self._sessions, instance, caller, await read_large(pb.ExecuteQueryRequest, data))
 
@@ -190,9 +199,11 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
             is_owner = self._sessions.logins.is_secret(given.password)
             if given.user == SUPERUSER and (is_owner or self._sessions.trusts(client)):
                 return _status_answer(await self._cluster.status())
-            if given.password is not None:
+            if given.password is not None or given.signature is not None:
                 instance = await self._sessions.serving()
                 return await self._superusers_status(instance, await self._log_in(call, instance, ""), request)
+        except ExpiredError:
+            raise
         except DatabaseError as error:
             log.debug("a caller gets the status without keys: %s", error)
         return _status_answer(for_anybody(await self._cluster.status()))
@@ -307,9 +318,8 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
 
     async def _log_in(self, call: Call, instance: Instance, database: str) -> Caller:
         client, given = self._client(call), credentials_in(tuple(call.context.invocation_metadata()))
-        attempt, blocking = Attempt(client, given.user, database), self._gateway.blocking
-        role = await self._sessions.logins.by_password(
-            instance, attempt, given.password, blocking, call.connection.ticket
+        role = await self._authenticator.role_of(
+            call.connection, instance, Attempt(client, given.user, database), given
         )
         self._gateway.note_login(call.connection)
         traceparent = dict(tuple(call.context.invocation_metadata())).get(TRACEPARENT, "")
@@ -359,5 +369,7 @@ async def _refuse(context: Context, error: DatabaseError, statement: int = 0) ->
         (SQLSTATE, error.sqlstate),
         (DETAILS, details_of(error, statement)),
     ]
+    if isinstance(error, ExpiredError):
+        trailing.append((CHALLENGE, 'Bearer error="invalid_token"'))
     await context.abort(_STATUS_CODES[code_of(error.sqlstate)], cut(error.message), tuple(trailing))
     raise AssertionError("abort raises")

@@ -13,7 +13,7 @@ from shardforge.server.authentication import Attempt, check_tls, log_login
 from shardforge.server.follower import follower_of
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.greeting import Greeting
-from shardforge.server.pgwire.scram import ScramExchange
+from shardforge.server.scram import ScramExchange
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import unknown_verifier
 from shardforge.sql.replication.commands import physical

@@ -11,6 +11,7 @@ import msgspec
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ports import Blocking
 from shardforge.server.authentication import Attempt, check_tls, log_login
+from shardforge.server.cleartext import check_private
 from shardforge.server.lobby import Ticket
 from shardforge.server.sessions import Sessions
 from shardforge.sql.catalog.descriptors import Role
@@ -21,6 +22,7 @@ from shardforge.sql.session.process import Origin
 LOGIN_SECONDS: Final = 8 * 3600
 LOGINS_MAX: Final = 1000
 _TLS_HINT: Final = "Open the console with https://."
+_CLEARTEXT_HINT: Final = "Give the node a certificate and open the console with https://, or use an SSH tunnel."
 
 
 class Credentials(msgspec.Struct, frozen=True):
@@ -59,6 +61,8 @@ class Visitors:
         """A new token. `site`: the name by which the browser knows this node. Raises DatabaseError."""
         sessions, attempt = self._sessions, Attempt(origin, given.user, given.database)
         check_tls(sessions.config.security, origin, _TLS_HINT)
+        if given.password:
+            check_private(sessions.logins, attempt, _CLEARTEXT_HINT)
         instance = await sessions.serving()
         role = await sessions.logins.by_password(instance, attempt, given.password, self._blocking, ticket)
         proved: tuple[Verifier, ...] = ()

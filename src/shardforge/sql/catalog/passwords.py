@@ -13,9 +13,7 @@ from base64 import b64decode, b64encode
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-import scramp
-from scramp.utils import saslprep
-
+from shardforge.encoding.scram import keys_of
 from shardforge.errors import QueryError
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Role
@@ -56,21 +54,10 @@ def parse_verifier(text: str) -> Verifier | None:
     return Verifier(int(match[1]), salt, stored, server)
 
 
-def _prepared(password: str) -> bytes:
-    """The password as it is hashed. One that SASLprep refuses counts as it is, as for libpq and PostgreSQL."""
-    if password.isascii():
-        return password.encode()
-    try:
-        return (saslprep(password) or password).encode()
-    except scramp.ScramException:
-        return password.encode()
-
-
 def derive(password: str, salt: bytes, iterations: int) -> Verifier:
     """The secret of a password."""
-    salted = hashlib.pbkdf2_hmac("sha256", _prepared(password), salt, iterations)
-    client_key = hmac.digest(salted, b"Client Key", "sha256")
-    return Verifier(iterations, salt, hashlib.sha256(client_key).digest(), hmac.digest(salted, b"Server Key", "sha256"))
+    keys = keys_of(password, salt, iterations)
+    return Verifier(iterations, salt, keys.stored, keys.server)
 
 
 def is_empty(password: str) -> bool:

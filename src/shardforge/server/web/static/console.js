@@ -50,6 +50,11 @@ function open() {
   if (known) LOOPS.forEach(keepUp);
 }
 
+// The node would refuse the password, but only after the network has seen it. A disabled field is not sent.
+if (!isSecureContext) {
+  $("#login").elements.password.disabled = true;
+  setText($("#login-error"), "A password needs https://, or a tunnel to the node's loopback address.");
+}
 $("#login").onsubmit = async (event) => {
   event.preventDefault();
   try {

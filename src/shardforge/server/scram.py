@@ -61,15 +61,15 @@ class ScramExchange:
             raise NetworkError("client selected an invalid SASL authentication mechanism", "08P01")
         self._binds = mechanism == MECHANISM_PLUS
 
-    def first(self, data: bytes) -> bytes:
-        """The answer to the client's first message. Raises NetworkError."""
+    def first(self, data: bytes, nonce: str = "") -> bytes:
+        """The answer to the client's first message. `nonce` replaces a random one. Raises NetworkError."""
         match = _FIRST.fullmatch(_text(data))
         if match is None:
             raise _malformed()
         self._check_binding(match[1])
         header = match[0][: match.start(2)].encode()
         self._bound = header + self._binding if self._binds else header
-        self._nonce = match[3] + secrets.token_urlsafe(18)
+        self._nonce = match[3] + (nonce or secrets.token_urlsafe(18))
         shown = self._verifiers[0]
         answer = f"r={self._nonce},s={b64encode(shown.salt).decode()},i={shown.iterations}"
         self._messages = f"{match[2]},{answer}"
