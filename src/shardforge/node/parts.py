@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from shardforge.backup.schedule.job import backup_metrics
+from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId
 from shardforge.node import standby
 from shardforge.node.admin import DECOMMISSION, LEAVE, LOCKS, MERGE, MOVE, SCATTER, SPLIT, Operations
@@ -48,6 +50,8 @@ from shardforge.sql.session.process import Origin
 from shardforge.storage.layout import NodeIdentity
 from shardforge.txn.hosts import engine_memory, mirroring_on_disk, open_host
 
+ROLES_SECONDS: Final = 4.0
+"""How long a command waits for a starting node to read the roles. It is below the timeout of commands."""
 FOR_OPERATORS: Final[tuple[Method[Any, Any], ...]] = (
     *(LEAVE, DECOMMISSION, MAY_STOP, CHECK_STOP),
     *(SPLIT, MERGE, MOVE, SCATTER),
@@ -163,8 +167,16 @@ class Parts:
         IntegrityChecks(local.id, peering.calls, clock, self._instance)
         self._metrics = NodeMetrics(host, peering, local.network, operations)
         local.network.serve_strangers(STATUS.name, operations.status_for_stranger)
+        local.network.defer_trust(STATUS.name, self._await_roles_for_status)
         for method in FOR_OPERATORS:
             local.network.open_to_operators(method.name, self._audited)
+            local.network.defer_trust(method.name, partial(self._sessions.await_roles, ROLES_SECONDS))
+
+    async def _await_roles_for_status(self) -> None:
+        """The public part of the status needs no roles, and must come at once without a majority."""
+        if self.peering.controller_node() is not None:
+            with suppress(ConsensusError):
+                await self._sessions.await_roles(ROLES_SECONDS / 2)
 
     def _audited(
         self, method: str, standing: Standing, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]

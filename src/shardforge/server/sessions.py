@@ -195,13 +195,13 @@ class Sessions:
         stale = () if self.stale_reads is None else (self.stale_reads.instance, self.stale_reads.standby)
         return [one for one in (self.instance, *stale) if one is not None]
 
-    async def serving(self) -> Instance:
+    async def serving(self, seconds: float | None = None) -> Instance:
         """The instance, awaited for a while if this node does not serve yet. Raises ConsensusError 57P03.
 
         Without its lease a node admits clients only to stale reads: the others may have changed roles and passwords.
         """
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + self.serving_seconds
+        deadline = loop.time() + (seconds or self.serving_seconds)
         while True:
             reason = self.refusal()
             if reason:
@@ -218,9 +218,16 @@ class Sessions:
 
     def trusts(self, origin: Origin) -> bool:
         """Whether a client would be the superuser without a password, as far as this node knows without waiting."""
+        return self.logins.trusts(self.config.security, origin, self._superuser())
+
+    def _superuser(self) -> Role | None:
         instances = self.instances
-        superuser = instances[0].catalog.role_named(SUPERUSER) if instances else self._last_superuser
-        return self.logins.trusts(self.config.security, origin, superuser)
+        return instances[0].catalog.role_named(SUPERUSER) if instances else self._last_superuser
+
+    async def await_roles(self, seconds: float) -> None:
+        """Wait until a node that has just started can tell whom it `trusts`. Raises ConsensusError 57P03."""
+        if self.config.security.is_automatic and self._superuser() is None:
+            await self.serving(seconds)
 
     # ---- beginning -------------------------------------------------------------------------------
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 
 import aiohttp
@@ -10,9 +11,11 @@ import pytest
 from shardforge.config import load
 from shardforge.errors import TransactionError
 from shardforge.node import Node
+from shardforge.node.admin import LOCKS
 from shardforge.sql.session.process import Origin
-from tests.doors import ALL_DOORS, LOGINS, open_doors
+from tests.doors import ALL_DOORS, LOGINS, ask_as_stranger, is_admitted, open_doors
 from tests.inprocess import MEMORY, on_disk, run, run_each, running_node, session_of
+from tests.peers import until
 from tests.unit.server.test_web import WATCHED, Tab
 
 PROTECT = "ALTER ROLE shardforge PASSWORD 'right'"
@@ -82,6 +85,19 @@ async def test_an_explicit_rule_still_trusts(setting):
 async def test_a_node_that_has_not_read_the_roles_trusts_no_command_unless_a_rule_does():
     assert not Node(MEMORY).sessions.trusts(LOOPBACK)
     assert Node(secured(MEMORY, authentication="trust-loopback")).sessions.trusts(LOOPBACK)
+
+
+@pytest.mark.parametrize(("password", "is_open"), [("NULL", True), ("'x'", False)])
+async def test_a_command_waits_until_a_starting_node_has_read_the_roles(password, is_open):
+    async with running_node() as node:
+        await run(session_of(node), f"ALTER ROLE shardforge PASSWORD {password}")
+        sessions, instance = node.sessions, node.instance
+        sessions.instance = None
+        command = asyncio.create_task(is_admitted(ask_as_stranger(node, LOCKS.name)))
+        await until(lambda: command.done() or sessions._served is not None)
+        assert not command.done()
+        sessions.serve(instance)
+        assert await command == is_open
 
 
 @pytest.mark.parametrize(("change", "trusts"), [("PASSWORD NULL", True), ("PASSWORD 'x'", False), ("NOLOGIN", False)])

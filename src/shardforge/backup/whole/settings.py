@@ -18,7 +18,10 @@ def restored_settings(theirs: Mapping[str, str], live: LiveConfig) -> tuple[dict
             continue
         taken[name] = value
         if name in SYSTEM_KEYS and name.startswith("security.") and live.altered.get(name) != value:
-            way_back = "If it locks you out, start a node with cluster.alter_system = false"
+            way_back = (
+                "If it locks you out, start a node with cluster.alter_system = false"
+                ' and security.authentication = "trust-loopback"'
+            )
             notices.append(f'setting "{name}" of the backup decides the next login. {way_back}')
         elif live.altered.get(name, value) != value:
             notices.append(f'setting "{name}" is replaced by that of the backup')

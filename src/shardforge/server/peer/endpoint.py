@@ -115,6 +115,15 @@ class Endpoint(Network):
         self._handlers.watches[method.encode()] = watch
         self.serve_strangers(method, handler)
 
+    def defer_trust(self, method: str, wait: Callable[[], Awaitable[None]]) -> None:
+        """Let an unknown caller of a method `wait` until this node can tell whether it trusts the caller."""
+
+        async def trusts(transport: asyncio.BaseTransport) -> bool:
+            await wait()
+            return self.trusts(transport)
+
+        self._handlers.late_trust[method.encode()] = trusts
+
     async def operate(self, method: str, body: bytes) -> bytes:
         """Answer a method that is open to operators. Raises DatabaseError."""
         if method not in self._operations:

@@ -49,6 +49,8 @@ class Handlers:
         self.of_strangers: dict[bytes, StrangerHandler] = {}
         """These answer whoever belongs to no cluster, and decide themselves how far to believe it."""
         self.watches: dict[bytes, OperatorWatch] = {}
+        self.late_trust: dict[bytes, Callable[[asyncio.BaseTransport], Awaitable[bool]]] = {}
+        """By method: whether a caller that was unknown when it dialled is trusted after all."""
 
     def of_stranger(self, method: bytes) -> StrangerHandler:
         """The handler for a node of no cluster. Raises NetworkError."""
@@ -172,13 +174,13 @@ class Incoming(asyncio.Protocol):
         self.transport.write(frames.frame(frames.FRAME, frame))
         return True
 
-    def _answer_stranger(self, method: bytes, body: bytes) -> Awaitable[bytes]:
-        work = partial(self._handlers.of_stranger(method), self.standing, body)
-        watch = self._handlers.watches.get(method)
-        if watch is None:
-            return work()
+    async def _answer_stranger(self, handler: StrangerHandler, method: bytes, body: bytes) -> bytes:
         address = self.transport.get_extra_info("peername") or ("", 0)
-        return watch(method.decode(), self.standing, (address[0], address[1]), work)
+        standing, trusts = self.standing, self._handlers.late_trust.get(method)
+        if standing is Standing.UNKNOWN and trusts is not None and await trusts(self.transport):
+            standing = Standing.TRUSTED
+        work, watch = partial(handler, standing, body), self._handlers.watches.get(method)
+        return await (work() if watch is None else watch(method.decode(), standing, (address[0], address[1]), work))
 
     def _answer(self, call_id: int, method: bytes, body: bytes) -> None:
         try:
@@ -186,7 +188,7 @@ class Incoming(asyncio.Protocol):
                 raise NetworkError("too many answers have not been read", "53300")
             answer: bytes | Awaitable[bytes]
             if self._stranger:
-                answer = self._answer_stranger(method, body)
+                answer = self._answer_stranger(self._handlers.of_stranger(method), method, body)
             elif (handler := self._handlers.of_members.get(method)) is not None:
                 answer = handler(self.node, body)
             else:
