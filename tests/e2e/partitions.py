@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import random
+import secrets
 import shutil
 import socket
 import subprocess
@@ -61,6 +62,7 @@ class Namespaces:
         self._name = f"sf{os.getpid()}"
         self._net = f"10.{200 + os.getpid() % 50}.{os.getpid() // 50 % 250}"
         self._numbers: list[int] = []
+        self._secret = secrets.token_hex(32)
         self._cuts: set[tuple[int, int]] = set()
         _ip("link", "add", self._bridge, "type", "bridge")
         try:
@@ -98,7 +100,12 @@ class Namespaces:
         server.host, server.bind_host = self._address(number), "0.0.0.0"
         server.prefix = ("ip", "netns", "exec", space)
         advertised = f"{server.host}:{server.port}"
-        server.settings = {**server.settings, "SHARDFORGE_CLUSTER_ADVERTISE_ADDRESS": advertised}
+        server.folder.mkdir(parents=True, exist_ok=True)
+        (key_file := server.folder / "cluster.key").write_text(self._secret)
+        server.settings = server.settings | {
+            "SHARDFORGE_CLUSTER_ADVERTISE_ADDRESS": advertised,
+            "SHARDFORGE_SECURITY_CLUSTER_KEY_FILE": str(key_file),
+        }
 
     def cut_off(self, number: int, others: set[int]) -> None:
         """Each believes that the other is at a hardware address that nobody has."""

@@ -42,6 +42,7 @@ YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask, though shard
 
 WATCH_SECONDS = 1.0
 POLL_SECONDS = 0.2
+SILENCE_SECONDS = 60.0
 
 EXIT_DIFFERENT = EXIT_DECLINED = 1
 EXIT_INCOMPLETE = 3
@@ -177,7 +178,7 @@ def key(data_dir: Annotated[Path, typer.Option(help="The data directory of any m
     from shardforge.storage.layout import DataDirectory  # other commands need none of it
 
     try:
-        secret, _ = DataDirectory.key_in(data_dir)
+        secret, *_ = DataDirectory.key_in(data_dir)
     except PermissionError as error:
         fail(StorageError(f'data directory "{data_dir}" cannot be read: {error.strerror}', "42501"))
     except DatabaseError as error:
@@ -186,6 +187,30 @@ def key(data_dir: Annotated[Path, typer.Option(help="The data directory of any m
         hint = "Name the directory of a member. A cluster has its key once a node of this version has led it."
         fail(StorageError(f'data directory "{data_dir}" has no cluster key', "F0000", hint=hint))
     typer.echo(secret)
+
+
+@app.command()
+@with_remote
+def rotate_key(remote: Remote) -> None:
+    """Replace the cluster key while the nodes run. The old key, and nodes that have left, are then refused."""
+    goal, told, answered = 0, "", time.monotonic()
+    while True:
+        try:
+            goal, done, obstacle = msgspec.msgpack.decode(remote.ask("key.rotate", msgspec.msgpack.encode(goal)))[:3]
+            answered = time.monotonic()
+        except DatabaseError:  # the last step ends this connection too, and the controller may change
+            if not goal or time.monotonic() > answered + SILENCE_SECONDS:
+                raise
+            done, obstacle = False, told
+        if done:
+            break
+        if obstacle and obstacle != told:
+            typer.echo(f"waiting: {obstacle}", err=True)
+        told = obstacle
+        time.sleep(WATCH_SECONDS)
+    typer.echo("The cluster has a new key. `shardforge cluster key` prints it: replace the key files of new nodes.")
+    if remote.tls or remote.node.tls_ca:
+        typer.echo("A node's certificate still admits it. To lock that out, change the authority.")
 
 
 def _take_out(remote: Remote, method: str, given: str, *, yes: bool) -> None:

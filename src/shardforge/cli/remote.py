@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
-from functools import wraps
+from functools import partial, wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
@@ -51,8 +51,8 @@ class Remote:
     """The user's, and its key."""
     node: SecurityConfig = field(default_factory=SecurityConfig)
     """The certificates of a node, with which a command needs no password."""
-    key: str = ""
-    """The cluster key, which does the same."""
+    key: Callable[[], str] = str
+    """Reads the cluster key, which does the same. It may be rotated while a command runs."""
 
     def target(self) -> Target:
         """For a client of gRPC."""
@@ -102,7 +102,7 @@ class Remote:
         from shardforge.server.tls import peer_contexts
 
         network = PeerNetwork(NodeId(0), "", random.Random(), peer_contexts(self.node))
-        network.use_key(ClusterKey(self.key))
+        network.use_key(ClusterKey(self.key()))
         try:
             *others, last = (self.host or DEFAULT_HOST).split(",")
             for host in others:
@@ -169,7 +169,7 @@ def remote_of(
     if tls_ca is not None and not os.access(tls_ca, os.R_OK):
         raise ConfigError(f"{tls_ca}: cannot be read")
     tls = tls_ca or (Path(security.tls_ca) if security.tls_ca and (file or security.certs) else False)
-    return Remote(host, user, tls, certificate, security, _key_in(settings) if file else "")
+    return Remote(host, user, tls, certificate, security, partial(_key_in, settings) if file else str)
 
 
 def _address_in(settings: Config) -> str:

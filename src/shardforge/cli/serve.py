@@ -110,7 +110,6 @@ async def _serve(make: Callable[[], Node], ready: Callable[[Node], None]) -> boo
     say_why_slow()
     ready(node)
     dismissed = asyncio.create_task(node.dismissed(), name="dismissed")  # noqa: TID251
-    _ = tasks.spawn(node.require_parts().admitting.warn_if_open(node.address[0], node.clock), name="warning")
     budget = node.lifecycle.budget
     metering.use(metering.Meter(budget, resident_bytes))
     _ = node.jobs.start(trimming_job(budget.limit, partial(is_busy, budget)), tasks)

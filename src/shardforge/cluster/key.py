@@ -2,22 +2,33 @@
 
 The first controller that knows of keys stores one in the meta shard, and gives it to every member. The key becomes
 *required* once all members hold it. So a running cluster gets its key during an upgrade, and loses no member.
-Invariant: no node requires the key while a member lacks it.
+A rotation takes three steps, and each begins only when all members have stored the one before:
+
+    step      members prove    and also accept
+    3n        old
+    3n + 1    old              new
+    3n + 2    new              old
+    3n + 3    new
+
+Invariant: every member accepts the secret that any other member proves.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
-from shardforge.cluster.members import Member, present
+from shardforge.cluster.members import DRAINING, Member, present
 from shardforge.encoding.keys import meta_key
 from shardforge.ids import NodeId
 
 KEY_ROW: Final = meta_key("cluster", "key")
+SECRET_BYTES: Final = 32
+ROTATION_STEPS: Final = 3
 
 
 class KeyState(msgspec.Struct, frozen=True, array_like=True):
@@ -25,6 +36,7 @@ class KeyState(msgspec.Struct, frozen=True, array_like=True):
 
     digest: bytes
     required: bool
+    step: int = 0
 
 
 class ClusterKey(msgspec.Struct, frozen=True, array_like=True):
@@ -33,26 +45,61 @@ class ClusterKey(msgspec.Struct, frozen=True, array_like=True):
     secret: str = ""
     required: bool = False
     """Whether a node that does not prove the secret is refused."""
+    other: str = ""
+    """The second secret that is accepted during a rotation."""
+    step: int = 0
+    """The steps of all rotations so far. It stays 0 below cluster version 0.7, whose nodes would drop it."""
+
+    @property
+    def accepted(self) -> tuple[str, ...]:
+        """The secrets that another node may prove."""
+        return tuple(secret for secret in (self.secret, self.other) if secret)
 
     @property
     def state(self) -> KeyState:
         """The key without its secret."""
-        return KeyState(hashlib.sha256(self.secret.encode()).digest(), self.required)
+        return KeyState(hashlib.sha256(self.secret.encode()).digest(), self.required, self.step)
 
     def __repr__(self) -> str:
-        return f"ClusterKey(required={self.required})"  # the secret must not reach a log
+        return f"ClusterKey(required={self.required}, step={self.step})"  # the secret must not reach a log
 
 
 def holds(state: KeyState, key: ClusterKey) -> bool:
     """Whether a node in that state has nothing to learn from `key`."""
-    return state.digest == key.state.digest and state.required >= key.required
+    return state.digest == key.state.digest and state.required >= key.required and state.step >= key.step
 
 
 def replaces(given: ClusterKey, own: ClusterKey) -> bool:
-    """Whether a node takes the key that it is given."""
-    return given != own and given.required >= own.required  # the call of a former controller may come late
+    """Whether a node takes the key that it is given. The call of a former controller may come late."""
+    return given != own and (given.step, given.required) >= (own.step, own.required)
 
 
-def may_require(members: Iterable[Member], holders: Collection[NodeId]) -> bool:
-    """Whether the key may become required, given the nodes that have stored it."""
+def all_hold(members: Iterable[Member], holders: Collection[NodeId]) -> bool:
+    """Whether the key may take its next step, given the nodes that have stored it."""
     return all(member.id in holders for member in present(members))
+
+
+def advanced(key: ClusterKey) -> ClusterKey:
+    """The key that follows once all members hold this one. It is the same if nothing is left to do."""
+    if not key.other:
+        return replace(key, required=True)
+    if key.step % ROTATION_STEPS == 1:
+        return ClusterKey(key.other, True, key.secret, key.step + 1)
+    return ClusterKey(key.secret, True, "", key.step + 1)
+
+
+def rotation_goal(key: ClusterKey) -> int:
+    """The last step of the next rotation. One in progress does not count: a former member may know its secret."""
+    return key.step + -key.step % ROTATION_STEPS + ROTATION_STEPS
+
+
+def leaving(members: Iterable[Member]) -> list[NodeId]:
+    """The members that delay a rotation, because they would take the new secret with them."""
+    return [member.id for member in members if member.state == DRAINING]
+
+
+def begun(key: ClusterKey, goal: int, members: Iterable[Member], new_secret: Callable[[], str]) -> ClusterKey:
+    """The first step of the rotation that ends at `goal`. The key stays if that has begun, or cannot begin yet."""
+    if key.required and key.step == goal - ROTATION_STEPS and not leaving(members):
+        return ClusterKey(key.secret, True, new_secret(), key.step + 1)
+    return key

@@ -14,6 +14,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from shardforge import __version__
+from shardforge.cluster.admission import is_exposed
 from shardforge.config.live import LiveConfig
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
@@ -71,6 +72,7 @@ class NodeAgent:
         self.gate = services.host.gate
         self.timekeeper = services.timekeeper
         self._live = live
+        self._is_exposed = is_exposed(live.now.cluster)
         self._written: VersionState | None = version
         """None after a write that has failed, and may have happened."""
         self._keeping_version = asyncio.Lock()
@@ -113,6 +115,7 @@ class NodeAgent:
             shard_room=room,
             edition=edition,
             name=self._live.now.cluster.node_name,
+            is_exposed=self._is_exposed,
         )
 
     async def report_from(self, node: NodeId, last: NodeReport | None) -> NodeReport:

@@ -17,10 +17,12 @@ from shardforge.adapters.upstreams import LibpqUpstreams
 from shardforge.backup.process import Process, this_process
 from shardforge.backup.schedule.job import OpenArchive, open_stored
 from shardforge.backup.standby.source import OpenFollowed, open_source
+from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.plan import Settings
-from shardforge.config import Config
+from shardforge.config import Config, SecurityConfig
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
+from shardforge.node.keyring import read_configured_key
 from shardforge.node.memory_disk import MemoryDisk
 from shardforge.ports import Clock, Threads, Upstreams
 from shardforge.server.peer.endpoint import Endpoint
@@ -53,6 +55,8 @@ class Environment:
     """Starts the workers for bulk work. None: they are processes, or work in place under the memory engine."""
     read_config: Callable[[], Awaitable[Config]] | None = None
     """Reads the configuration again. None: a program has given it, and it stays."""
+    read_key: Callable[[SecurityConfig], Awaitable[ClusterKey]] = read_configured_key
+    """Reads the cluster key of a node whose disk has none."""
     siblings: Siblings | None = None
     """The processes of this machine, if a parent runs them all."""
 

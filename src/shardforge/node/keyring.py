@@ -6,10 +6,11 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import Final
 
-from shardforge.cluster.key import KEY_ROW, ClusterKey, KeyState, holds, may_require, replaces
+from shardforge.cluster.key import KEY_ROW, ClusterKey, KeyState, advanced, all_hold, holds, replaces
 from shardforge.cluster.members import Member, present
 from shardforge.config import SecurityConfig
 from shardforge.errors import DatabaseError, StorageError
@@ -24,6 +25,8 @@ from shardforge.txn.internal import transact
 KEY_STATE: Final = Method("key.state", NOTHING, KeyState, seconds=2.0)
 GIVE_KEY: Final = Method("key.give", ClusterKey, NOTHING, seconds=5.0)
 ROUND_SECONDS: Final = 0.5
+SILENT_ATTEMPTS: Final = 3
+"""One failure means nothing: a node that drops the old secret ends the connection before it answers."""
 SECRET_LETTERS_MIN: Final = 16
 
 log = logging.getLogger("shardforge.cluster")
@@ -66,9 +69,15 @@ class Keyring:
     ) -> None:
         """`keep` makes a key durable, and then lets the network use it."""
         self.key = key
+        self.distributed_step = -1
+        """The last step that this node, as the controller, has given to all members."""
+        self.awaited: list[NodeId] = []
+        """The members that it keeps failing to give the key to."""
+        self.changed = asyncio.Event()
+        """Makes the controller's job run again."""
         self._calls = calls
         self._keep = keep
-        self._new_secret = new_secret
+        self.new_secret = new_secret
         self._taking = asyncio.Lock()
         self._held = asyncio.Event()
         calls.answer(KEY_STATE, self._on_state)
@@ -93,31 +102,39 @@ class Keyring:
     def job(self, coordinator: Coordinator, members: Callable[[], Sequence[Member]], clock: Clock) -> Job:
         """The job that distributes the key."""
         distribute = partial(self.distribute, coordinator, members, clock)
-        return Job("cluster key", Lifetime.CONTROLLER, distribute, None, backoff=(ROUND_SECONDS, ROUND_SECONDS))
+        backoff = ROUND_SECONDS, ROUND_SECONDS
+        return Job("cluster key", Lifetime.CONTROLLER, distribute, self.changed.wait, at_once=True, backoff=backoff)
 
     async def distribute(self, coordinator: Coordinator, members: Callable[[], Sequence[Member]], clock: Clock) -> None:
-        """Return when every member requires the cluster's key. Only the controller calls this."""
-        key = await self._stored(coordinator, required=False)
-        if not key.required:
+        """Return when every member requires the key, and no rotation is in progress. Only the controller calls this."""
+        self.changed.clear()
+        key = await self.update(coordinator, lambda stored: stored)
+        while True:
             await self._give_to_all(key, members, clock)
-            key = await self._stored(coordinator, required=True)
-            log.info("all members hold the cluster key, and nodes without it are refused from now on")
-        await self._give_to_all(key, members, clock)
+            self.distributed_step = key.step
+            if advanced(key) == key:
+                return
+            key = await self.update(coordinator, partial(_advanced_from, key))
+            if key.required and not key.other:
+                log.info(
+                    "all members hold %s cluster key, and nodes without it are refused", "a new" if key.step else "the"
+                )
 
-    async def _stored(self, coordinator: Coordinator, *, required: bool) -> ClusterKey:
-        """The key in the meta shard, which this node takes. The first controller stores its own, or a new one."""
-        key = ClusterKey()
+    async def update(self, coordinator: Coordinator, change: Callable[[ClusterKey], ClusterKey]) -> ClusterKey:
+        """Change the key in the meta shard, and take it. The first controller stores its own, or a new one."""
 
-        async def write(transaction: Transaction) -> None:
-            nonlocal key
+        async def write(transaction: Transaction) -> ClusterKey:
             await transaction.lock([KEY_ROW], LockStrength.UPDATE, WaitPolicy.BLOCK)
             row = await transaction.get(KEY_ROW)
-            found = self.key if row is None else unpack(row, ClusterKey)
-            key = ClusterKey(found.secret or self._new_secret(), found.required or required)
-            if row is None or key != found:
+            stored = None if row is None else unpack(row, ClusterKey)
+            # After `shardforge recover` the row may lack steps that this node has taken.
+            found = self.key if stored is None or stored.step < self.key.step else stored
+            key = change(found if found.secret else ClusterKey(self.new_secret()))
+            if key != stored:
                 transaction.put(KEY_ROW, pack(key))
+            return key
 
-        await transact(coordinator, write)
+        key = await transact(coordinator, write)
         await self._on_give(key)
         return key
 
@@ -133,8 +150,15 @@ class Keyring:
             else:
                 holders.add(node)
 
-        while True:
+        for attempt in count(1):
             await asyncio.gather(*(give(member.id) for member in present(members()) if member.id not in holders))
-            if holders and may_require(members(), holders):
+            lacking = [member.id for member in present(members()) if member.id not in holders]
+            self.awaited = lacking if attempt >= SILENT_ATTEMPTS else []
+            if holders and all_hold(members(), holders):
                 return
             await clock.sleep(ROUND_SECONDS)
+
+
+def _advanced_from(distributed: ClusterKey, stored: ClusterKey) -> ClusterKey:
+    """Another controller may have taken the step already."""
+    return advanced(stored) if stored == distributed else stored

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from shardforge.backup.schedule.job import backup_metrics
+from shardforge.cluster.key import SECRET_BYTES
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId
 from shardforge.node import standby
@@ -27,6 +28,7 @@ from shardforge.node.membership.address import AddressAnnouncer
 from shardforge.node.membership.admission import AdmissionService
 from shardforge.node.membership.identity import LocalIdentity
 from shardforge.node.membership.own_address import OwnAddress
+from shardforge.node.membership.rotation import ROTATE_KEY, KeyRotation
 from shardforge.node.membership.takeover import Claimant
 from shardforge.node.memory import memory_metrics
 from shardforge.node.metrics import MetricValues, NodeMetrics
@@ -49,11 +51,12 @@ from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import Origin
 from shardforge.storage.layout import NodeIdentity
 from shardforge.txn.hosts import engine_memory, mirroring_on_disk, open_host
+from shardforge.txn.store import Store
 
 ROLES_SECONDS: Final = 4.0
 """How long a command waits for a starting node to read the roles. It is below the timeout of commands."""
 FOR_OPERATORS: Final[tuple[Method[Any, Any], ...]] = (
-    *(LEAVE, DECOMMISSION, MAY_STOP, CHECK_STOP),
+    *(LEAVE, DECOMMISSION, MAY_STOP, CHECK_STOP, ROTATE_KEY),
     *(SPLIT, MERGE, MOVE, SCATTER),
     *(LOCKS, VERIFY, BEGIN_CHECK, POLL_CHECK),
     *standby.METHODS,
@@ -142,10 +145,11 @@ class Parts:
         self._announcer = AddressAnnouncer(
             peering, network, clock, self._controller, self._claimant, address, live.now.cluster.seeds
         )
-        keyring = Keyring(local.key, peering.calls, local.keep_key, partial(environment.token, 32))
+        keyring = Keyring(local.key, peering.calls, local.keep_key, partial(environment.token, SECRET_BYTES))
         self.admitting = AdmissionService(
-            self._identity, live, network, address, peering, keyring, self._controller, self._instance
+            self._identity, self._sessions, network, address, peering, keyring, self._controller
         )
+        KeyRotation(keyring, peering, self._controller, self._store)
         founders = Founders(founding.addresses or {local.id: address()}, founding.observers, founding.machines)
         self.lifecycle = Lifecycle(
             self.services, peering, self._sessions, environment, founders, keyring, network.cluster_id, local.machine
@@ -195,6 +199,10 @@ class Parts:
 
     def _instance(self) -> Instance | None:
         return self._sessions.instance
+
+    def _store(self) -> Store | None:
+        incarnation = self.lifecycle.incarnation
+        return None if incarnation is None else incarnation.store
 
     # ---- running ---------------------------------------------------------------------------------
 

@@ -85,6 +85,8 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     edition: int = 0
     """A number that stays the same while its data shards sleep and their reports stay the same; else 0."""
     name: str = ""
+    is_exposed: bool = False
+    """Whether it listens beyond loopback, which its address need not show."""
 
     @property
     def meta_shard(self) -> list[ShardReport]:

@@ -39,7 +39,7 @@ class Clones:
 
     async def clone(self, node: SimNode, seconds: float) -> None:
         """Copy a node's disk, and start the copy after some seconds. Requires: no replica is damaged."""
-        # Real nodes would refuse a copy from before the cluster key, and the simulated network checks no keys.
+        # Real nodes would refuse a copy from before the cluster key.
         if self.under_way or not node.key.required:
             return
         self.under_way, self._made = True, self._made + 1

@@ -20,7 +20,7 @@ from shardforge.cluster.claims import Record
 from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.plan import Settings
 from shardforge.cluster.rebalance import Balance
-from shardforge.config import Config, split_address
+from shardforge.config import Config, SecurityConfig, split_address
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node import Environment, Founding, Node
@@ -181,6 +181,8 @@ class SimNode:
         self.failures: list[str] = []
         """Replicas that stopped and starts that failed, and why."""
         self.has_left = False
+        self.key_file: Callable[[], str] | None = (lambda: world.key.secret) if seeds else None
+        """Gives the secret in its key file, if it has one. The operator fetches it anew for each start."""
         self.on_key: Callable[[], None] = lambda: None
         self._world = world
         self._settings = settings
@@ -221,6 +223,11 @@ class SimNode:
     async def _read_config(self) -> Config:
         return self._config_now()
 
+    async def _read_key(self, _security: SecurityConfig) -> ClusterKey:
+        while self.key_file is not None and not self.key_file():  # the cluster has none yet
+            await self.clock.sleep(RESTART_SECONDS)
+        return ClusterKey("" if self.key_file is None else self.key_file())
+
     def _config_now(self) -> Config:
         cluster, path = self.config.cluster, str(self.disk.directory.path)
         observer = cluster.observer or self.id in self._founding.observers
@@ -250,6 +257,7 @@ class SimNode:
             workers=Launcher(partial(SimWorker, world)),
             open_threads=partial(SimBlocking, world, self.id, disk.files),
             read_config=self._read_config,
+            read_key=self._read_key,
             open_network=self._open_network,
             listen=self._listen,
             upstreams=SimUpstreams(world),

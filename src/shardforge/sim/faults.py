@@ -6,10 +6,12 @@ import asyncio
 import errno
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from math import inf
 from typing import Any
 
+from shardforge.cluster.key import rotation_goal
 from shardforge.cluster.leaders import Transfer
 from shardforge.cluster.links import Link
 from shardforge.cluster.members import present
@@ -18,6 +20,7 @@ from shardforge.encoding.keys import BUCKETS, bucket_boundary
 from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.admin import DECOMMISSION, LEAVE, MERGE, SPLIT
+from shardforge.node.membership.rotation import ROTATE_KEY
 from shardforge.shard.replica.replica import Replica
 from shardforge.sim.ailments import AILMENTS, far
 from shardforge.sim.clock_jumps import ClockJumps
@@ -47,6 +50,7 @@ FOUND_BY_A_START = 0.5
 LAG_SECONDS_MAX = 6.0
 """How long a node is cut off, at most, until the others' logs have gone on without it."""
 TRANSFER_SECONDS_MAX = 3.0
+ROTATION_SECONDS_MAX = 15.0
 TICK_SECONDS = 0.002
 
 
@@ -58,6 +62,8 @@ class Faults:
         self._nodes = nodes
         self._kinds = [(KINDS | OPERATIONS)[kind] for kind in kinds]
         self._is_replacing = False
+        self._key_goal = 0
+        """The last step of the key's rotation that is in progress, or 0."""
         self.has_replaced = False
         self._clocks = ClockJumps(world, nodes)
         self.injected = 0
@@ -80,6 +86,7 @@ class Faults:
         end = asyncio.get_running_loop().time() + seconds
         await asyncio.gather(*(self._inject_until(end) for _ in range(AT_A_TIME)))
         await self.heal()
+        await self._rotate_for(ROTATION_SECONDS_MAX)
 
     async def _inject_until(self, end: float) -> None:
         loop, choice = asyncio.get_running_loop(), self._world.random
@@ -240,7 +247,7 @@ class Faults:
 
     async def clone(self, node: SimNode, seconds: float) -> None:
         """A copy of a node's disk is started elsewhere. A stale copy beside a damaged replica could lose commits."""
-        if self._is_all_sound() and not self._is_replacing:
+        if self._is_all_sound() and not self._is_replacing and not self._key_goal:
             await self.clones.clone(node, seconds)
 
     def _is_all_sound(self) -> bool:
@@ -354,7 +361,8 @@ class Faults:
     async def replacement(self, old: SimNode, seconds: float) -> None:
         """A new machine joins. If that leaves enough, an old one is told to leave, or is lost and decommissioned."""
         nodes, choice = self._nodes, self._world.random
-        if self._is_replacing or self.clones.under_way or self._world.machines or old.node.config.cluster.observer:
+        is_busy = self._is_replacing or self.clones.under_way or self._key_goal
+        if is_busy or self._world.machines or old.node.config.cluster.observer:
             return
         self._is_replacing = True
         seeds = [node.address for node in nodes]
@@ -375,6 +383,24 @@ class Faults:
             self.has_replaced = True
             await end_all([old])
         self._is_replacing = False
+
+    async def rotation(self, _node: SimNode, seconds: float) -> None:
+        """The cluster key is replaced, unless that would lock out a copy of a disk, or a node that is to stop."""
+        if not self.clones.under_way and not self._is_replacing:
+            self._key_goal = self._key_goal or rotation_goal(self._world.key)
+            await self._rotate_for(seconds)
+
+    async def _rotate_for(self, seconds: float) -> None:
+        loop = asyncio.get_running_loop()
+        end = loop.time() + seconds
+        while (goal := self._key_goal) and loop.time() < end:
+            with suppress(DatabaseError):
+                progress = await self._world.random.choice(self._nodes).ask(ROTATE_KEY, goal)
+                if progress.done and goal == self._key_goal:
+                    self._key_goal = 0
+                    if any(node.key.step < goal for node in self._nodes):
+                        self.mistakes.append("a node accepts the old cluster key after a rotation")
+            await asyncio.sleep(PAUSE_SECONDS[0])
 
     async def partition_off(self, node: SimNode, seconds: float) -> None:
         """One node hears nobody and is not heard."""
@@ -420,7 +446,12 @@ KINDS: dict[str, Callable[[Faults, SimNode, float], Awaitable[None]]] = {
     "snapshot": Faults.snapshot,
 }
 """The faults by the names that --faults takes."""
-OPERATIONS = {"restart": Faults.restart, "reload": Faults.reload, "replace": Faults.replacement}
+OPERATIONS = {
+    "restart": Faults.restart,
+    "reload": Faults.reload,
+    "replace": Faults.replacement,
+    "rotate-key": Faults.rotation,
+}
 """An operator's changes of nodes. A run has them only if it names them."""
 
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from shardforge.cluster.key import ClusterKey
+from shardforge.cluster.key import ClusterKey, replaces
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, refused
@@ -59,8 +59,13 @@ class _Call(NamedTuple):
     method: str
     body: bytes
     answer: asyncio.Future[bytes]
-    by_address: bool = False
-    """Whether it is for whichever process is at an address, so that no claims are compared."""
+    standing: Standing | None = None
+    """What the asker has proved, if it calls by address."""
+
+    @property
+    def by_address(self) -> bool:
+        """Whether it is for whichever process is at an address, so that no claims are compared."""
+        return self.standing is not None
 
     def settle(self, outcome: bytes | BaseException) -> None:
         """Give the caller the outcome, unless it has given up."""
@@ -81,7 +86,7 @@ class _Call(NamedTuple):
 
 
 class SimNetwork(Endpoint):
-    """The network as one process sees it. It has no handshake: members have the key, and others are trusted."""
+    """The network as one process sees it. It has no handshake, but compares the keys that one would prove."""
 
     def __init__(self, world: World, address: str, run: str = "", on_key: Callable[[], None] = lambda: None) -> None:
         super().__init__(NodeId(0), "", run)
@@ -103,6 +108,8 @@ class SimNetwork(Endpoint):
 
     def use_key(self, key: ClusterKey) -> None:
         """The node has stored a key."""
+        if self.cluster_id and key.secret and replaces(key, self._world.key):
+            self._world.key = key
         super().use_key(key)
         self._on_key()
 
@@ -153,7 +160,14 @@ class SimNetwork(Endpoint):
         mine, theirs = self.claims, other.claims
         if not (mine.holds and theirs.holds and self.node and other.node) or self._is_apart(other):
             return False
+        if not (self._accepts(other) and other._accepts(self)):
+            return False
         return theirs.admit(self.node, mine.own) and mine.admit(other.node, theirs.own)
+
+    def _accepts(self, other: SimNetwork) -> bool:
+        """Whether the other's secret is right. A member that has none yet passes, and `sim.run` judges that."""
+        mine, theirs = self._key, other._key.secret
+        return theirs in (mine.secret, mine.other) or not (mine.secret and theirs)
 
     def _is_apart(self, other: SimNetwork | None) -> bool:
         apart = self._world.apart
@@ -309,7 +323,10 @@ class SimNetwork(Endpoint):
         to = self._world.networks.get(address)
         if self._closed or to is None:
             raise NetworkError(f"{address} cannot be reached", "08006")
-        call = _Call(self, to.node, method, body, asyncio.get_running_loop().create_future(), by_address=True)
+        if proves and not to._accepts(self):
+            raise NetworkError(f"the cluster at {address} has another key", "28000")
+        standing = Standing.PROVEN if proves and (self.cluster_id or self._key.secret) else Standing.TRUSTED
+        call = _Call(self, to.node, method, body, asyncio.get_running_loop().create_future(), standing)
         return await self._call(call, to, timeout)
 
     def _call(self, call: _Call, to: SimNetwork | None, seconds: float) -> asyncio.Future[bytes]:
@@ -335,9 +352,8 @@ class SimNetwork(Endpoint):
 
     def _handle(self, call: _Call) -> bytes | Awaitable[bytes]:
         method = call.method.encode()
-        if call.by_address:
-            standing = Standing.PROVEN if call.asker.cluster_id else Standing.TRUSTED
-            return self._handlers.of_stranger(method)(standing, call.body)
+        if call.standing is not None:
+            return self._handlers.of_stranger(method)(call.standing, call.body)
         if method not in self._handlers.of_members:
             raise unknown(method)
         return self._handlers.of_members[method](call.asker.node, call.body)

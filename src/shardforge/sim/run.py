@@ -345,8 +345,8 @@ class _Cluster:
     def _check_keys(self) -> None:
         """A node has stored a cluster key."""
         keys = [node.key for node in self._nodes]
-        if any(key.required for key in keys) and len({key.secret for key in keys}) > 1:
-            self._report.violations.append("a node requires the cluster key while a member lacks it")
+        if any(key.required and other.secret not in key.accepted for key in keys for other in keys):
+            self._report.violations.append("a node refuses the cluster key of a member")
 
     async def decided(self) -> None:
         """Return when the commits have ended whose clients did not wait. A judge's statements have to see one state."""
@@ -379,7 +379,7 @@ class _Cluster:
         wrong += leftovers(self._nodes)
         wrong += [] if self._upgrade is None else self._upgrade.unfinished()
         keys = {node.key for node in self._nodes}
-        if len(keys) > 1 or not keys.pop().required:
+        if len(keys) > 1 or any(key.other or not key.required for key in keys):
             wrong.append("not all nodes require the same cluster key")
         for shard, copies in sorted(replicas.items()):
             applied = [replica.machine.applied for replica in copies]

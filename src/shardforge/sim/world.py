@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from shardforge.backup.archive import Archive
+from shardforge.cluster.key import ClusterKey
 from shardforge.ids import NodeId
 from shardforge.ports import Synced
 from shardforge.sim.files import Fails, Operation, SimFiles
@@ -56,6 +57,8 @@ class World:
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
         self.cluster_id = f"simulated-{seed}"
+        self.key = ClusterKey()
+        """The newest cluster key that a member has stored."""
         self.time = TrueTime()
         self.weather = Weather()
         self.places: dict[str, Callable[[], Awaitable[Archive]]] = {}

@@ -48,6 +48,7 @@ _SHARD_FORMAT: Final = 3
 """A shard gets it when it is opened. In format 3, logs hold reclaims and rosters.
 From format 2 on, metadata.toml names the engine's folder, and logs tell where a write began."""
 CLUSTER_FILE: Final = "cluster/cluster.toml"
+_KEY_FILE: Final = "cluster/key.toml"
 LOCK_FILE: Final = "cluster/lock"
 _OURS: Final = frozenset(("cluster", "shards", "logs", "former", "lost+found"))
 _LEFTOVERS: Final = (".draft", ".removed")
@@ -140,7 +141,7 @@ class DataDirectory:
         node_id: int,
         cluster_name: str,
         joined: str = "",
-        key: tuple[str, bool] = ("", False),
+        key: tuple[str, bool, str, int] = ("", False, "", 0),
         founded: tuple[str, ClusterVersion] = ("", NEWEST),
         files: Files = OS_FILES,
     ) -> DataDirectory:
@@ -259,14 +260,14 @@ class DataDirectory:
         return node["node_id"], node["cluster_id"]
 
     @classmethod
-    def key_in(cls, path: Path, files: Files = OS_FILES) -> tuple[str, bool]:
-        """The cluster key in a directory, and whether it is required; "" where there is none. Raises StorageError."""
-        found = cls(path, -1, files)._read_optional(path / "cluster" / "key.toml")
-        return (found["secret"], bool(found["required"])) if found else ("", False)
+    def key_in(cls, path: Path, files: Files = OS_FILES) -> tuple[str, bool, str, int]:
+        """The fields of the cluster key in a directory; the secret is "" where there is none. Raises StorageError."""
+        found = cls(path, -1, files)._read_optional(path / _KEY_FILE)
+        return found.get("secret", ""), bool(found.get("required")), found.get("other", ""), found.get("step", 0)
 
-    def write_key(self, secret: str, required: bool) -> None:
+    def write_key(self, secret: str, required: bool, other: str, step: int) -> None:
         """Replace key.toml."""
-        self._write(self.path / "cluster" / "key.toml", {"secret": secret, "required": int(required)})
+        self._write(self.path / _KEY_FILE, {"secret": secret, "required": int(required), "other": other, "step": step})
 
     @property
     def version(self) -> VersionState:

@@ -10,11 +10,14 @@ from typing import Any
 import msgspec
 import pytest
 
+from shardforge import __version__
 from shardforge.cluster import names
+from shardforge.cluster.admission import beyond_loopback
 from shardforge.errors import DatabaseError
 from shardforge.node.admin import DECOMMISSION
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.membership import join
+from shardforge.node.membership.arrival import Arrival
 from shardforge.node.membership.invitation import INVITE, Invitation, Invitations
 from shardforge.node.public import cluster_of
 from shardforge.node.reports import STATUS
@@ -27,9 +30,10 @@ def set_keys(node: SimNode, **keys: Any) -> None:
     node.config = replace(node.config, cluster=replace(node.config.cluster, **keys))
 
 
-def new_node(cluster: Cluster, **keys: Any) -> SimNode:
+def new_node(cluster: Cluster, *, has_key: bool = True, secret: str = "", **keys: Any) -> SimNode:
     seeds = [] if keys.get("await_join") else [cluster[2].address]
     cluster.nodes.append(node := SimNode(cluster.world, len(cluster.nodes) + 1, 3, seeds=seeds))
+    node.key_file = (lambda: secret or cluster[1].key.secret) if has_key else None
     set_keys(node, **keys)
     node.start()
     return node
@@ -122,9 +126,25 @@ async def a_program_admits_only_a_node_that_waits(cluster: Cluster) -> None:
     assert other.is_starting
 
 
-async def a_node_without_the_key_gets_none(cluster: Cluster) -> None:
-    await (await cluster.session(1)).run("ALTER ROLE shardforge PASSWORD 'secret'")
-    new = new_node(cluster, await_join=True)
+async def a_node_without_the_key_neither_joins_nor_waits(cluster: Cluster) -> None:
+    for keys in ({}, {"observer": True}, {"await_join": True}):
+        assert "beyond loopback needs the cluster key" in await refusal_of(new_node(cluster, has_key=False, **keys))
+    assert list(await names_in(cluster)) == [1, 2, 3]
+
+
+async def a_stranger_is_refused_though_no_role_has_a_password(cluster: Cluster) -> None:
+    for member in cluster.nodes:
+        for address in ("node9:5432", "127.0.0.1:5432"):
+            request = join.JoinRequest(address, address, __version__, observer=True, takes_key=True, proven=True)
+            [outcome] = await asyncio.gather(member.ask(join.JOIN, request), return_exceptions=True)
+            assert "needs the cluster key" in str(outcome)
+
+
+async def an_invitation_gives_no_key(cluster: Cluster) -> None:
+    new = new_node(cluster, has_key=False, await_join=True)
+    await refusal_of(new)
+    new.config = replace(new.config, security=replace(new.config.security, require_cluster_key=False))
+    new.start()
     await asyncio.sleep(1)
     parcels = []
     cluster.world.watchers.append(parcels.append)
@@ -138,7 +158,6 @@ async def a_node_without_the_key_gets_none(cluster: Cluster) -> None:
 async def a_node_with_the_key_follows_no_stranger(cluster: Cluster) -> None:
     new = new_node(cluster, await_join=True)
     await asyncio.sleep(1)
-    new.node._local.key = cluster[1].key
     forged = Invitation(new.address, member=cluster[1].address).signed("a guess", new.node.network.claims.run)
     [outcome] = await asyncio.gather(new.ask(INVITE, forged), return_exceptions=True)
     assert "has another cluster key" in str(outcome)
@@ -153,13 +172,17 @@ MISTAKES = {
         "",
     ),
     only_a_new_node_needs_the_clusters_name: (join.join, "if cluster_name:", "if False:"),
+    a_node_without_the_key_neither_joins_nor_waits: (
+        Arrival._check_proof,
+        "if is_exposed(",
+        "if False and is_exposed(",
+    ),
+    a_stranger_is_refused_though_no_role_has_a_password: (beyond_loopback, "return not all(", "return False and all("),
     a_node_with_the_key_follows_no_stranger: (Invitations._check, "if secret and", "if False and"),
 }
 
 
-@pytest.mark.parametrize(
-    "scene", [*MISTAKES, a_program_admits_only_a_node_that_waits, a_node_without_the_key_gets_none]
-)
+@pytest.mark.parametrize("scene", [*MISTAKES, a_program_admits_only_a_node_that_waits, an_invitation_gives_no_key])
 def test_who_becomes_a_member(scene) -> None:
     run_scene(scene)
 

@@ -1,25 +1,28 @@
-"""Only members get into a cluster that has a password, and members prove to each other that they are."""
+"""Only members get into a cluster that has a password or is beyond loopback, and they prove that they are."""
 
 from __future__ import annotations
 
 import asyncio
-import logging
 import random
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from shardforge.cluster.key import ClusterKey, replaces
+from bench.servers import free_port
+from shardforge.cluster.admission import beyond_loopback
+from shardforge.cluster.key import ClusterKey, advanced, begun, replaces
 from shardforge.cluster.status import without_row_keys
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
-from shardforge.node import Node
+from shardforge.node import Founding, Node
 from shardforge.node.keyring import Keyring
 from shardforge.node.membership.join import JOIN, Admission, JoinRequest
 from shardforge.rpc.calls import pack, unpack
+from shardforge.server.peer.codec import Hello
 from shardforge.server.peer.network import PeerNetwork
+from shardforge.server.peer.opening import dial
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import members, until
 
@@ -58,7 +61,7 @@ async def joins(node: Node, config: Config = MEMORY) -> bool:
     return True
 
 
-async def test_a_cluster_without_passwords_admits_anybody_and_one_with_a_password_only_its_key(tmp_path: Path) -> None:
+async def test_a_cluster_on_loopback_admits_anybody_until_a_role_has_a_password(tmp_path: Path) -> None:
     async with running_node(with_key(tmp_path, SECRET)) as node:
         assert await joins(node)
         await run(session_of(node), "CREATE ROLE app LOGIN PASSWORD 'secret'")
@@ -78,13 +81,17 @@ async def test_a_node_that_asks_to_join_before_the_cluster_has_a_key_is_given_it
         await distribute(*arguments)
 
     monkeypatch.setattr(Keyring, "distribute", late)
-    async with running_node() as node:
+    node = Node(MEMORY, founding=Founding("without a key", {1: ""}))
+    await node.start()
+    try:
         await until(lambda: node.controller is not None)
         asked.set()
         admission = await node.peering.calls.to_controller(
             JOIN, JoinRequest("t", "127.0.0.1:1", "9.9", observer=True, takes_key=True)
         )
         assert admission.key.secret
+    finally:
+        await node.stop()
 
 
 async def test_one_setting_lets_anybody_join_again() -> None:
@@ -105,21 +112,83 @@ async def test_a_stranger_cannot_claim_a_proof_and_a_proven_node_is_not_sent_the
         await network.close()
 
 
-async def test_an_open_cluster_warns_beyond_loopback(caplog: pytest.LogCaptureFixture) -> None:
-    logger = logging.getLogger("shardforge.cluster")
-    logger.addHandler(caplog.handler)
-    try:
-        async with running_node() as node:
-            await node.parts.admitting.warn_if_open("127.0.0.1", node.clock)
-            assert "any machine" not in caplog.text
-            await node.parts.admitting.warn_if_open("0.0.0.0", node.clock)
-            assert "any machine" in caplog.text
-            caplog.clear()
-            await run(session_of(node), "ALTER ROLE shardforge PASSWORD 'secret'")
-            await node.parts.admitting.warn_if_open("0.0.0.0", node.clock)
-            assert "any machine" not in caplog.text
-    finally:
-        logger.removeHandler(caplog.handler)
+def test_only_a_literal_loopback_address_or_localhost_counts_as_loopback() -> None:
+    assert not beyond_loopback(["127.0.0.1:1", "127.8.8.8:1", "[::1]:1", "localhost:1", ""])
+    for address in ("10.0.0.1:1", "0.0.0.0:1", "[::]:1", "db1:1", "127.0.0.1.db1:1", "nonsense"):
+        assert beyond_loopback(["127.0.0.1:1", address]), address
+
+
+def exposed() -> Config:
+    """Its address is beyond loopback, but leads to no other machine."""
+    return replace(MEMORY, cluster=replace(MEMORY.cluster, advertise_address=f"0.0.0.0:{free_port()}"))
+
+
+@pytest.mark.parametrize(
+    "member",
+    [
+        exposed,
+        lambda: secured(authentication="scram-sha-256"),
+        lambda: secured(rules="host all shardforge all reject\nhost all all all trust"),
+    ],
+)
+async def test_a_member_that_is_beyond_loopback_or_trusts_no_superuser_needs_the_key(member) -> None:
+    async with running_node(member()) as node:
+        network = PeerNetwork(NodeId(0), "", random.Random(1))
+        request = pack(JoinRequest("t", f"127.0.0.1:{free_port()}", "9.9", observer=True, takes_key=True))
+        with pytest.raises(DatabaseError, match="needs the cluster key") as refusal:
+            await network.ask(f"127.0.0.1:{node.address[1]}", JOIN.name, request, 5)
+        assert "shardforge cluster key --data-dir" in refusal.value.hint
+        await network.close()
+
+
+async def test_a_newcomer_or_another_member_beyond_loopback_needs_the_key() -> None:
+    async with running_node() as node:
+        await until(lambda: node.controller is not None)
+        request = JoinRequest("t", exposed().cluster.advertise_address, "9.9", takes_key=True)
+        with pytest.raises(DatabaseError, match="needs the cluster key"):
+            await node.peering.calls.to_controller(JOIN, request)
+        other = Node(MEMORY, seeds=[node.advertised])
+        await other.start()
+        try:
+            other.peering._is_exposed = True  # as a member that has restarted at 0.0.0.0, and is advertised at loopback
+            await until(lambda: other.id in node.controller.reports and node.controller.reports[other.id].is_exposed)
+            assert not await joins(node)
+        finally:
+            await other.stop()
+
+
+async def test_a_node_beyond_loopback_founds_no_cluster_with_others_without_a_key() -> None:
+    with pytest.raises(DatabaseError, match="beyond loopback needs") as refusal:
+        await Node(exposed(), seeds=[f"127.0.0.1:{free_port()}" for _ in range(2)]).start()
+    assert "openssl rand" in refusal.value.hint
+
+
+async def test_a_founder_requires_its_key_from_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Keyring, "distribute", lambda *_: asyncio.sleep(0))
+    async with running_node() as node:
+        with pytest.raises(DatabaseError, match="does not prove the cluster key"):
+            await dial(node.advertised, node.id, Hello(node.cluster_id, 2), None, "")
+
+
+async def test_the_end_of_a_rotation_ends_the_connections_of_the_old_secret() -> None:
+    async with members(1, 2) as [one, two]:
+        two.network.serve("echo", echo)
+        one.network.use_key(OURS)
+        steps = [begun(OURS, 3, [], lambda: THEIRS.secret)]
+        steps += [advanced(steps[0]), advanced(advanced(steps[0]))]
+        for key in steps[:2]:
+            two.network.use_key(key)
+            assert await one.network.call(TWO, "echo", b"a", 5) == b"a"
+        command = await dial(two.address, 0, Hello("", 0), None, SECRET)
+        assert command.proven
+        two.network.use_key(steps[2])
+        with pytest.raises(DatabaseError, match="closed"):
+            await command.handshake.exactly(1)
+        await until(lambda: not one.network.connected(TWO))
+        with pytest.raises(DatabaseError, match="does not prove the cluster key"):
+            await one.network.call(TWO, "echo", b"b", 5)
+        one.network.use_key(steps[1])
+        assert await one.network.call(TWO, "echo", b"c", 5) == b"c"
 
 
 @pytest.mark.parametrize("other", [ClusterKey(), ClusterKey(THEIRS.secret), THEIRS])

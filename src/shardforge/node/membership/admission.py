@@ -1,7 +1,8 @@
 """The cluster's side of joining: whoever is asked to admit a node has the controller do so.
 
 Invariant: only the controller admits, by a row that a majority has; a repeated request gets the same id.
-Invariant: a cluster that has a password, or requires TLS, admits only nodes with its key or a certificate.
+Invariant: a node without the key or a certificate is admitted only while all nodes are on loopback, no role has a
+password, and the rules trust the superuser there (`cluster.admission`).
 """
 
 from __future__ import annotations
@@ -12,10 +13,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from shardforge.cluster.admission import beyond_loopback, is_exposed
 from shardforge.cluster.founding import Presence
+from shardforge.cluster.members import present
 from shardforge.config import SecurityConfig
-from shardforge.config.live import LiveConfig
-from shardforge.config.values import is_loopback
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
@@ -25,17 +26,17 @@ from shardforge.node.membership.discovery import WHO
 from shardforge.node.membership.invitation import Invitation, invite
 from shardforge.node.membership.join import JOIN, Admission, JoinRequest
 from shardforge.node.membership.own_address import OwnAddress
-from shardforge.ports import Clock
 from shardforge.rpc.calls import NOTHING, Method, pack, unpack
 from shardforge.server.peer.endpoint import Endpoint
 from shardforge.server.peer.network import KEY_HINT
 from shardforge.server.peer.opening import Standing
-from shardforge.sql.session.instance import Instance
+from shardforge.server.sessions import Sessions
+from shardforge.sql.session.process import Origin
 from shardforge.storage.layout import NodeIdentity
 
 IS_OPEN: Final = Method("join.open", NOTHING, bool)
-"""Asks the controller whether any machine may join."""
-ASK_AGAIN_SECONDS: Final = 1.0
+"""Nodes of release 0.6 ask the controller whether any machine may join, in order to warn of it."""
+LOOPBACK: Final = Origin("127.0.0.1", 0)
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -46,29 +47,27 @@ class AdmissionService:
     def __init__(
         self,
         identity: NodeIdentity,
-        live: LiveConfig,
+        sessions: Sessions,
         network: Endpoint,
         address: OwnAddress,
         peering: NodeAgent,
         keyring: Keyring,
         controller: Callable[[], ClusterController | None],
-        instance: Callable[[], Instance | None],
     ) -> None:
         self._identity = identity
-        self._live = live
+        self._sessions = sessions
         self._network = network
         self._address = address
         self._peering = peering
         self._keyring = keyring
         self._controller = controller
-        self._instance = instance
         network.serve_strangers(JOIN.name, self.on_stranger)
         peering.calls.serve(JOIN, self._admit)
         peering.calls.serve(IS_OPEN, self._is_open)
 
     @property
     def _security(self) -> SecurityConfig:
-        return self._live.now.security
+        return self._sessions.live.now.security
 
     async def invite(self, invitation: Invitation) -> NodeId:
         """Have a node that waits join through this one, and return its id. Raises DatabaseError."""
@@ -80,39 +79,41 @@ class AdmissionService:
     async def on_stranger(self, standing: Standing, body: bytes) -> bytes:
         """Answer a node that asks this one to let it join."""
         request = replace(unpack(body, JoinRequest), proven=standing >= Standing.PROVEN)
-        if not request.proven and self._security.tls_required and self._security.require_cluster_key:
-            raise _key_needed(request)  # the controller's own configuration may not require TLS yet
+        if not request.proven and self._security.require_cluster_key and self._is_closed_here(request):
+            raise _key_needed(request)  # the controller may have another configuration, or an older release
+        before = self._keyring.key
         admission = await self._peering.calls.to_controller(JOIN, request)
-        if standing is Standing.PROVEN:  # it has the secret, which must not travel in the clear
+        # A secret that it has proved must not travel in the clear. During a rotation it needs a second one.
+        if standing is Standing.PROVEN and admission.key.accepted == before.accepted == (before.secret,):
             admission = replace(admission, key=replace(admission.key, secret=""))
         return pack(admission)
 
-    async def warn_if_open(self, host: str, clock: Clock) -> None:
-        """Warn if this node listens at `host` beyond loopback, and any machine may join."""
-        while not is_loopback(host):
-            try:
-                if await self._peering.calls.to_controller(IS_OPEN, None):
-                    why = "no role has a password yet"
-                    log.warning(
-                        "any machine that reaches this node can join the cluster and read all data, because %s",
-                        why if self._security.require_cluster_key else "security.require_cluster_key is false",
-                    )
-                return
-            except DatabaseError:  # there is no controller yet
-                await clock.sleep(ASK_AGAIN_SECONDS)
+    def _is_closed_here(self, request: JoinRequest) -> bool:
+        """Whether this node's configuration or address book demands a proof. If not, the caller is on this machine."""
+        addresses = (request.address, *(address for _, address in self._peering.book.nodes))
+        is_local = not is_exposed(self._sessions.config.cluster) and not beyond_loopback(addresses)
+        distrusts = self._sessions.instance is not None and not self._sessions.trusts(LOOPBACK)  # else it cannot know
+        return not is_local or self._security.tls_required or distrusts
 
     async def _is_open(self, _nothing: None) -> bool:
-        security, instance = self._security, self._instance()
-        if security.tls_ca or not security.require_cluster_key:
-            return not security.tls_ca
-        if instance is None:
+        return not self._security.tls_ca and not self._security.require_cluster_key
+
+    def _admits_unproven(self, request: JoinRequest) -> bool:
+        if self._security.tls_ca:
+            # With mutual TLS every request has come with a certificate, also through a node of an older version.
+            return not self._security.mixed_tls
+        if not self._security.require_cluster_key:
+            return True
+        controller, instance = self._controller(), self._sessions.instance
+        if controller is None or instance is None:
             raise _not_controlling()
-        return not security.tls_required and not instance.catalog.has_passwords
+        reports = (controller.reports.get(member.id) for member in present(controller.members))
+        if any(report is not None and report.is_exposed for report in reports):
+            return False
+        return not self._is_closed_here(request) and not instance.catalog.has_passwords
 
     async def _admit(self, request: JoinRequest) -> Admission:
-        # With mutual TLS every request has come with a certificate, also through a node of an older version.
-        is_certified = self._security.tls_ca and not self._security.mixed_tls
-        if not (request.proven or is_certified or await self._is_open(None)):
+        if not (request.proven or self._admits_unproven(request)):
             raise _key_needed(request)
         if self._keyring.key.required and self._security.require_cluster_key and not request.takes_key:
             raise ConsensusError("the node's version knows no cluster keys", "55000", hint="Install a newer version.")

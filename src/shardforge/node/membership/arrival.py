@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from shardforge.cluster.admission import beyond_loopback, can_prove, is_exposed
 from shardforge.cluster.founding import Presence, has_outgrown
 from shardforge.config import Config, ConfigError, values
 from shardforge.errors import NetworkError
@@ -21,6 +22,7 @@ from shardforge.node.membership.invitation import Invitation, Invitations
 from shardforge.node.membership.own_address import OwnAddress
 from shardforge.ports import Clock
 from shardforge.rpc.calls import pack
+from shardforge.server.peer.network import KEY_HINT
 from shardforge.server.peer.opening import Standing
 from shardforge.server.peer.outgoing import BACKOFF as REDIALLING
 from shardforge.storage.layout import NodeIdentity
@@ -28,6 +30,10 @@ from shardforge.storage.layout import NodeIdentity
 CALLERS_SECONDS: Final = REDIALLING.longest + 0.15
 GREETING_SECONDS: Final = 0.05
 """Connections that have waited for the start get so long to say whose they are."""
+FOUNDING_HINT: Final = (
+    "To found a cluster, give all nodes --certs (see `shardforge cert`),"
+    " or the same --cluster-key-file (`openssl rand -hex 32 > cluster.key`)."
+)
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -71,6 +77,8 @@ class Arrival:
         local, seeds = self._local, self._seeds
         if local.machine is not None:
             return known or await self._join(seeds)
+        if known is None and (self._config.cluster.await_join or len(seeds) > 1):
+            self._check_proof()  # before it waits in vain
         if known is None and self._config.cluster.await_join:
             return await self._invitations.wait(self._accept)
         if listening_since is not None and (local.votes_alone() if known else not seeds):
@@ -107,14 +115,22 @@ class Arrival:
         members = self._local.disk.identity.members
         return sorted(at for at, one in answers.items() if has_outgrown(one, known.cluster_id, self._local.id, members))
 
+    def _check_proof(self) -> None:
+        """Raise 28000 if this node is beyond loopback without a proof. It could not tell a cluster from a stranger."""
+        if is_exposed(self._config.cluster) and not can_prove(self._config.security, self._local.key.secret):
+            raise NetworkError(
+                "a node beyond loopback needs the cluster key or a certificate to join a cluster",
+                "28000",
+                hint=f"{KEY_HINT} {FOUNDING_HINT}",
+            )
+
     def _check_others_can_join(self) -> None:
         security = self._config.security
-        closed = security.password or security.password_file or security.tls_required
-        proof = security.tls_ca or self._local.key.secret or not security.require_cluster_key
-        if closed and not proof and len(self._seeds) > 1:
+        closed = security.password or security.password_file or security.tls_required or beyond_loopback(self._seeds)
+        if closed and not can_prove(security, self._local.key.secret) and len(self._seeds) > 1:
             raise ConfigError(
-                "with a password or TLS, the other nodes could not join this one",
-                hint="Give all nodes --certs (see `shardforge cert`), or the same --cluster-key-file.",
+                "with a password, with TLS or beyond loopback, the other nodes could not join this one",
+                hint=FOUNDING_HINT,
             )
 
     async def _accept(self, invitation: Invitation) -> NodeIdentity:
@@ -126,5 +142,7 @@ class Arrival:
         return await self._join([member], invitation.node)
 
     async def _join(self, members: Sequence[str], wanted: int = 0) -> NodeIdentity:
+        if self._local.machine is None:  # a further process reads the key of its machine's first one
+            self._check_proof()
         await self._address.locate(members)
         return await self._local.join(members, self._address(), wanted)

@@ -13,14 +13,15 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from msgspec.structs import astuple, replace
+
 from shardforge import __version__, unpatched
 from shardforge.cluster.claims import Record
-from shardforge.cluster.key import ClusterKey
+from shardforge.cluster.key import SECRET_BYTES, ClusterKey
 from shardforge.config import Config
 from shardforge.errors import ConsensusError, NetworkError, StorageError
 from shardforge.ids import META_SHARD, NodeId
 from shardforge.node.environment import Environment
-from shardforge.node.keyring import read_configured_key
 from shardforge.node.logs import NodeLogs
 from shardforge.node.membership.discovery import JOIN_SECONDS
 from shardforge.node.membership.join import PAUSE_SECONDS, Admission, JoinRequest, join
@@ -129,7 +130,9 @@ class LocalIdentity:
         """Let the network speak as this node of a cluster, or as a stranger."""
         self.network.node, self.network.cluster_id = self.id if cluster_id else NodeId(0), cluster_id
         key, required = self.key, self._config.security.require_cluster_key
-        self.network.use_key(ClusterKey(key.secret if required or cluster_id else "", key.required and required))
+        self.network.use_key(
+            replace(key, required=key.required and required) if required or cluster_id else ClusterKey()
+        )
 
     async def keep_key(self, key: ClusterKey) -> None:
         """Make a cluster key durable, and then use it."""
@@ -137,7 +140,7 @@ class LocalIdentity:
         if isinstance(disk, MemoryDisk):
             disk.key = key
         else:
-            await self.blocking.run(lambda: disk.write_key(key.secret, key.required))
+            await self.blocking.run(lambda: disk.write_key(*astuple(key)))
         self.key = key
         self._show(self.network.cluster_id)
 
@@ -154,8 +157,9 @@ class LocalIdentity:
             "" if path is None else make_identity_anew(path, cluster.name_used, cluster.node_number, self._files)
         )
         known = None if path is None else DataDirectory.known(path, self._files)
-        stored = None if known is None else _stored_key(path, self._files)
-        self.key = stored or await read_configured_key(self._config.security)
+        self.key = ClusterKey() if known is None else _stored_key(path, self._files)
+        if not self.key.secret:
+            self.key = replace(await self._environment.read_key(self._config.security), required=self.key.required)
         if path is None or known is None:
             return None
         if not cluster.node_number:
@@ -212,9 +216,11 @@ class LocalIdentity:
                 "55000",
                 hint="Name a node of the cluster to join, with --join HOST:PORT.",
             )
-        self.key = founding.key or self.key
         if founding.nodes:
+            self.key = founding.key or self.key
             self.book = AddressBook(0, NodeId(0), list(founding.addresses.items()))
+        else:  # no other member has to get the key first, so no stranger ever passes for one
+            self.key = ClusterKey(self.key.secret or self._environment.token(SECRET_BYTES), required=True)
         identity = self._found_in_memory() if path is None else self._found_in(self._open(path, cluster.name_used, ""))
         self._show(identity.cluster_id)
         return identity
@@ -253,7 +259,7 @@ class LocalIdentity:
         """Join the cluster of these members, with the `wanted` id or else the configured one. Raises DatabaseError."""
         admission = await self._admission(members, address, NodeId(wanted or self._config.cluster.node_number))
         check_may_join(admission)
-        self.key = ClusterKey(admission.key.secret or self.key.secret, admission.key.required)
+        self.key = replace(admission.key, secret=admission.key.secret or self.key.secret)
         self.id, self.book = admission.node, admission.book
         identity = NodeIdentity(admission.node, admission.cluster_id, admission.cluster_name, founder=False)
         path = self._path
@@ -277,8 +283,8 @@ class LocalIdentity:
         )
         deadline = asyncio.get_running_loop().time() + JOIN_SECONDS
         while True:
-            if machine is not None:
-                self.key = _stored_key(folder.parent, self._files) or self.key
+            if machine is not None and (first := _stored_key(folder.parent, self._files)).secret:
+                self.key = first
             if self._config.security.require_cluster_key:
                 network.use_key(self.key)
             try:
@@ -290,7 +296,7 @@ class LocalIdentity:
             await unpatched.sleep(PAUSE_SECONDS)
 
     def _open(self, path: Path, name: str, joined: str) -> DataDirectory:
-        key = self.key.secret, self.key.required
+        key = astuple(self.key)
         founded = self.founding.cluster_id or self._uuid(), self.founding.version
         directory = DataDirectory.open(
             path, node_id=self.id, cluster_name=name, joined=joined, key=key, founded=founded, files=self._files
@@ -308,10 +314,9 @@ class LocalIdentity:
             self._closers.pop()()
 
 
-def _stored_key(path: Path | None, files: Files) -> ClusterKey | None:
+def _stored_key(path: Path | None, files: Files) -> ClusterKey:
     try:
-        secret, required = ("", False) if path is None else DataDirectory.key_in(path, files)
+        return ClusterKey() if path is None else ClusterKey(*DataDirectory.key_in(path, files))
     except DamageError as error:  # the meta shard has the key too, and so may security.cluster_key_file
         log.warning("the cluster key is lost: %s", error)
-        return None
-    return ClusterKey(secret, required) if secret else None
+        return ClusterKey(required=True)  # or any stranger would pass for a member

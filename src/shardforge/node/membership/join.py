@@ -73,7 +73,7 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     cluster_name: str
     book: AddressBook
     key: ClusterKey = ClusterKey()
-    """The secret is left out for a node that has proved it."""
+    """The secret is left out for a node that has proved it, except during a rotation."""
 
 
 JOIN = Method("join", JoinRequest, Admission, 10.0)

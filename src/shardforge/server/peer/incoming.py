@@ -86,6 +86,8 @@ class Incoming(asyncio.Protocol):
         self.standing = standing
         self.run = ""
         """The `Hello.run` of the process that has dialled."""
+        self.secret = ""
+        """The cluster key's secret that it has proved."""
         self.transport: asyncio.Transport
         self._handlers = handlers
         self._take = take

@@ -46,8 +46,8 @@ from shardforge.server.tls import PeerContexts
 from shardforge.versions import OLDEST
 
 KEY_HINT = (
-    "`shardforge cluster key --data-dir DIR` prints the key on the machine of a member."
-    " Put it into a file, and name that with --cluster-key-file."
+    "Run `shardforge cluster key --data-dir DIR > cluster.key` on the machine of a member."
+    " Copy the file, and start the new node with --cluster-key-file cluster.key."
 )
 CALLERS_MAX = 16
 
@@ -87,11 +87,14 @@ class PeerNetwork(Endpoint):
         self._tasks = Tasks()
 
     def use_key(self, key: ClusterKey) -> None:
-        """Prove this key from now on. If it is required, end the connections of nodes that have not proved it."""
+        """Prove this key from now on. If it is required, end the connections that rest on another or on none."""
         super().use_key(key)
         if key.required:
             for link in [link for link in self._incoming.values() if link.standing < Standing.PROVEN]:
                 self._send_away(link)
+            for link in [*self._incoming.values(), *self._strangers]:
+                if link.standing is Standing.PROVEN and link.secret not in key.accepted:
+                    self._send_away(link)
 
     def use_tls(self, tls: PeerContexts | None, *, mixed: bool) -> None:
         """Use these certificates from now on. Unless TLS is `mixed`, end the connections that lack it."""
@@ -304,19 +307,21 @@ class PeerNetwork(Endpoint):
     async def _greet(self, handshake: Handshake) -> None:
         making: list[Callable[[], asyncio.Protocol]] = []
 
-        def judge(hello: Hello, standing: Standing) -> Hello:
+        def judge(hello: Hello, standing: Standing, secret: str) -> Hello:
             if hello.cluster_id and len(self.callers) < CALLERS_MAX and _is_address(hello.address):
                 self.callers.add(hello.address)
             self._judge(hello, standing)
             if standing is Standing.UNKNOWN and self.trusts(handshake.transport):
                 standing = Standing.TRUSTED
-            making.append(lambda: self._link(hello, standing, handshake.ticket))
+            making.append(lambda: self._link(hello, standing, secret, handshake.ticket))
             return Hello(self.cluster_id, self.node, claim=self.claims.own, run=self.claims.run)
 
         address = handshake.transport.get_extra_info("peername")
         try:
             accepting = None if self._tls is None else self._tls[0]
-            theirs = await answer(handshake, accepting, self.node, self._key.secret, judge, mixed=self._mixed_tls)
+            theirs = await answer(
+                handshake, accepting, self.node, lambda: self._key.accepted, judge, mixed=self._mixed_tls
+            )
             handshake.hand_over(making[0])
         except DatabaseError as error:
             self.greetings_failed += 1
@@ -370,10 +375,10 @@ class PeerNetwork(Endpoint):
         if self.connected(node) and self._runs[node] != hello.run:
             raise NetworkError(f"another process answers as node {node} at {self._peers[node].address}", "08006")
 
-    def _link(self, hello: Hello, standing: Standing, ticket: Ticket) -> Incoming:
+    def _link(self, hello: Hello, standing: Standing, secret: str, ticket: Ticket) -> Incoming:
         node, stranger = NodeId(hello.node), not hello.cluster_id
         link = Incoming(node, self._handlers, self.take_frame, self._link_lost, standing, ticket, stranger=stranger)
-        link.run = hello.run
+        link.run, link.secret = hello.run, secret
         if stranger:
             self._strangers.add(link)
             return link

@@ -12,7 +12,7 @@ import hmac
 import secrets
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 from typing import NamedTuple, cast
 
@@ -230,13 +230,14 @@ async def answer(
     handshake: Handshake,
     tls: ssl.SSLContext | None,
     node: int,
-    secret: str,
-    judge: Callable[[Hello, Standing], Hello],
+    accepted: Callable[[], Sequence[str]],
+    judge: Callable[[Hello, Standing, str], Hello],
     *,
     mixed: bool,
 ) -> Hello:
     """The hello of whoever dialled this `node`. `judge` says whom to answer as, or refuses with a DatabaseError.
 
+    `accepted` gives the secrets that count at present, and `judge` is told the one that was proved, if any.
     With `mixed`, the dialler may do without TLS.
     Raises what went wrong, as DatabaseError; the dialler has been told, and the connection is closing.
     """
@@ -247,12 +248,12 @@ async def answer(
             kind, payload = await handshake.frame()
             if kind != frames.HELLO:
                 raise frames.malformed("no hello")
-            theirs, proof = codec.read_hello(payload), b""
-            if theirs.nonce and secret:
-                proof = await _challenge(handshake, secret, payload, node if theirs.cluster_id else 0)
+            theirs, secret, proof = codec.read_hello(payload), "", b""
+            if theirs.nonce and accepted():
+                secret, proof = await _challenge(handshake, accepted, payload, node if theirs.cluster_id else 0)
         try:
             by_key = Standing.PROVEN if proof else Standing.UNKNOWN
-            mine = judge(theirs, Standing.CERTIFIED if authenticated(handshake.transport) else by_key)
+            mine = judge(theirs, Standing.CERTIFIED if authenticated(handshake.transport) else by_key, secret)
         except DatabaseError as error:
             handshake.transport.write(codec.refusal_frame(error))
             raise
@@ -267,15 +268,20 @@ async def answer(
     return theirs
 
 
-async def _challenge(handshake: Handshake, secret: str, hello: bytes, node: int) -> bytes:
-    """Our own proof of the key if the dialler's is right, else nothing."""
+async def _challenge(
+    handshake: Handshake, accepted: Callable[[], Sequence[str]], hello: bytes, node: int
+) -> tuple[str, bytes]:
+    """The secret that the dialler has proved, and our own proof of it; else nothing."""
     challenge = secrets.token_bytes(NONCE_BYTES)
     handshake.transport.write(frames.frame(frames.CHALLENGE, challenge))
     kind, given = await handshake.frame()
     if kind != frames.PROOF:
         raise frames.malformed("no proof")
-    expected, own = codec.proofs(secret, hello, challenge, node)
-    return own if hmac.compare_digest(given, expected) else b""
+    for secret in accepted():  # only now, because a rotation may have ended while the dialler was silent
+        expected, own = codec.proofs(secret, hello, challenge, node)
+        if hmac.compare_digest(given, expected):
+            return secret, own
+    return "", b""
 
 
 def tls_mismatch(*, here: bool) -> NetworkError:

@@ -1,0 +1,29 @@
+"""Who may join a cluster without its key or a certificate. PURE.
+
+Only a newcomer that gains nothing by it: all nodes are on loopback, where any client is the superuser anyway.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from shardforge.config import ClusterConfig, SecurityConfig, split_address
+from shardforge.config.values import is_loopback
+
+
+def beyond_loopback(addresses: Iterable[str]) -> bool:
+    """Whether another machine may reach one of these addresses. A host name or a malformed address counts as such."""
+    try:
+        return not all(is_loopback(split_address(address)[0]) for address in addresses if address)
+    except ValueError:
+        return True
+
+
+def is_exposed(cluster: ClusterConfig) -> bool:
+    """Whether a node listens or is advertised beyond loopback."""
+    return beyond_loopback((cluster.bind_address, cluster.advertise_address))
+
+
+def can_prove(security: SecurityConfig, secret: str) -> bool:
+    """Whether a new node has a key or a certificate, or is configured to do without."""
+    return bool(secret or security.tls_ca or not security.require_cluster_key)

@@ -1,0 +1,71 @@
+"""The operator's request for a new cluster key. It stores the first step, and the keyring's job takes the others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from shardforge.cluster.key import ClusterKey, begun, leaving, rotation_goal
+from shardforge.errors import ConsensusError
+from shardforge.node.agent import NodeAgent
+from shardforge.node.controller.loop import ClusterController
+from shardforge.node.keyring import Keyring
+from shardforge.rpc.calls import Method
+from shardforge.txn.store import Store
+from shardforge.versions import ClusterVersion, too_early
+
+
+class RotationProgress(msgspec.Struct, frozen=True, array_like=True):
+    """The state of one request."""
+
+    goal: int
+    """The step at which the rotation ends."""
+    done: bool = False
+    obstacle: str = ""
+
+
+ROTATE_KEY: Final = Method("key.rotate", int, RotationProgress, since=ClusterVersion.V0_7)
+"""Takes 0 for a new request. The caller repeats it with the goal until it is done, at whichever controller."""
+
+
+class KeyRotation:
+    """The controller's answers to that request."""
+
+    def __init__(
+        self,
+        keyring: Keyring,
+        peering: NodeAgent,
+        controller: Callable[[], ClusterController | None],
+        store: Callable[[], Store | None],
+    ) -> None:
+        self._keyring = keyring
+        self._gate = peering.gate
+        self._controller = controller
+        self._store = store
+        peering.calls.serve(ROTATE_KEY, self._on_rotate)
+
+    async def _on_rotate(self, goal: int) -> RotationProgress:
+        keyring, controller, store = self._keyring, self._controller(), self._store()
+        if not self._gate.allows(ROTATE_KEY.since):
+            raise too_early("rotation of the cluster key", ROTATE_KEY.since)
+        if controller is None or store is None:
+            raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")
+        if 0 < goal <= keyring.distributed_step:
+            return RotationProgress(goal, done=True)
+
+        def begin(key: ClusterKey) -> ClusterKey:
+            nonlocal goal
+            goal = goal or rotation_goal(key)
+            return begun(key, goal, controller.members, keyring.new_secret)
+
+        try:
+            key = await keyring.update(store.coordinator, begin)
+        finally:
+            keyring.changed.set()  # a commit that has failed may have happened
+        if goal >= rotation_goal(key) and (nodes := leaving(controller.members)):
+            return RotationProgress(goal, obstacle=f"node {nodes[0]} has yet to leave, and would get the new key")
+        if nodes := keyring.awaited:
+            return RotationProgress(goal, obstacle=f"node {nodes[0]} does not answer: start or decommission it")
+        return RotationProgress(goal)
