@@ -26,6 +26,6 @@ USER 10001
 VOLUME /var/lib/shardforge
 EXPOSE 5432 8432
 HEALTHCHECK --interval=5s --timeout=3s --start-period=60s \
-    CMD ["python3", "-c", "from urllib.request import urlopen; urlopen('http://127.0.0.1:8432/readyz')"]
+    CMD ["python3", "-c", "import urllib.request as r; r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:8432/readyz')"]
 ENTRYPOINT ["shardforge"]
 CMD ["start"]

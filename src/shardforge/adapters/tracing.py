@@ -11,6 +11,7 @@ import os
 from collections.abc import Callable, Sequence
 from urllib.parse import urlsplit
 
+import requests
 from opentelemetry.context import Context
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.resources import Resource
@@ -49,9 +50,11 @@ def traces_url(endpoint: str) -> str:
 
 def _exporter(endpoint: str) -> SpanExporter | None:
     """To `endpoint`, or where the environment says as OpenTelemetry has it; None: nowhere."""
-    if endpoint:
-        return OTLPSpanExporter(endpoint=traces_url(endpoint))
-    return OTLPSpanExporter() if any(os.environ.get(name) for name in _VARIABLES) else None
+    if not endpoint and not any(os.environ.get(name) for name in _VARIABLES):
+        return None
+    session = requests.Session()
+    session.trust_env = False  # else http_proxy would get the spans, and the collector's credentials
+    return OTLPSpanExporter(endpoint=traces_url(endpoint) if endpoint else None, session=session)
 
 
 def _context(parent: Parent | None) -> Context:

@@ -35,6 +35,8 @@ _CONNECTION_SETTINGS: Final = (
 
 PART_BYTES: Final = 5 << 20
 PARTS_AT_ONCE: Final = 4
+_NO_PROXY: Final = {"proxy_url": "http://127.0.0.1:0", "proxy_excludes": "*,0.0.0.0/0,::/0"}
+"""obstore ignores https_proxy and the like only if it is given a proxy. This one is used for no name or address."""
 _UPLOADS: Final[Any] = {"timeout": "15m"}
 """No timeout of obstore notices that an upload advances. The parts under way arrive in this time at 0.2 Mbit/s."""
 _OTHER_REQUESTS: Final[Any] = {"timeout": "1day", "read_timeout": "30s"}
@@ -209,7 +211,8 @@ def _connection_settings(url: str) -> dict[str, str]:
     """Settings such as AWS_ALLOW_HTTP. obstore ignores the environment's as soon as it is given a timeout."""
     prefix = SCHEMES[url.partition("://")[0]]
     variables = {name: f"{prefix}_{name.upper()}" for name in _CONNECTION_SETTINGS}
-    return {name: os.environ[variable] for name, variable in variables.items() if variable in os.environ}
+    given = {name: os.environ[variable] for name, variable in variables.items() if variable in os.environ}
+    return given if given.get("proxy_url") else given | _NO_PROXY
 
 
 async def _on_thread(doing: str, call: Callable[[], T]) -> T:

@@ -61,6 +61,7 @@ def import_files(
     import psycopg  # other commands need neither the driver nor the bar
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
+    from shardforge.config import libpq
     from shardforge.importer.choices import Choices
     from shardforge.importer.columns import column_name
     from shardforge.importer.loading import load, roundings, targets_of
@@ -79,7 +80,7 @@ def import_files(
         texts=text or (),
     )
     try:
-        with psycopg.connect(remote.dsn(to), autocommit=True, client_encoding="UTF8") as connection:
+        with libpq.connect(remote.dsn(to), autocommit=True, client_encoding="UTF8") as connection:
             for file in files:
                 name = table or column_name(file.stem)
                 targets = targets_of(connection, name) if append else {}

@@ -52,7 +52,7 @@ def migrate(
 
     from shardforge.cli.migrate_steps import Steps
     from shardforge.migration.selection import Selection
-    from shardforge.migration.servers import Server, error_of
+    from shardforge.migration.servers import SOURCE, Server, error_of
 
     if sum((check, finish, back, bool(rehearse))) > 1 or (reverse and (back or rehearse)):
         raise typer.BadParameter("give one step at a time; --reverse goes with --check or --finish, or alone")
@@ -66,7 +66,7 @@ def migrate(
         raise typer.BadParameter("a rehearsal leaves no schemas or tables out")
     verdicts = [_NOTHING_DONE] if finish or back else []
     try:
-        with closing(Server("the source", source)) as old:
+        with closing(Server(SOURCE, source)) as old:
             name = database or ("" if dsn else old.connection.info.dbname)
             left_out = Selection.named(old, exclude_schema or [], exclude_table or [])
             again = Selection.named(old, [], copy_again or []).relations

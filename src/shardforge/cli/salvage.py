@@ -20,6 +20,7 @@ from rich.progress import track
 
 from shardforge.cli.output import fail
 from shardforge.cli.remote import Remote, local_path, with_remote
+from shardforge.config import libpq
 from shardforge.errors import StorageError
 from shardforge.storage.private_files import OutputFolder, create_file
 
@@ -74,10 +75,10 @@ class _Salvage:
 
     def run(self, dsn: str) -> list[str]:
         """Return a line for each gap."""
-        with psycopg.connect(dsn, autocommit=True) as connection:
+        with libpq.connect(dsn, autocommit=True) as connection:
             databases = [name for (name,) in connection.execute(_DATABASES).fetchall()]
         for database in databases:
-            with psycopg.connect(make_conninfo(dsn, dbname=database), autocommit=True) as connection:
+            with libpq.connect(make_conninfo(dsn, dbname=database), autocommit=True) as connection:
                 self._database(connection, database)
         for name, text in ((TABLES, self._tables.getvalue()), (MISSING, "".join(f"{gap}\n" for gap in self._missing))):
             with create_file(self._out.path / name) as file:

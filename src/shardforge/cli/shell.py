@@ -23,6 +23,7 @@ from rich.console import Console
 from rich.table import Table
 
 from shardforge.cli.describe import COMMANDS, describe
+from shardforge.config import libpq
 
 KEYWORDS = (
     "ALTER BEGIN BY COMMIT CREATE DELETE DISTINCT DROP EXPLAIN FROM GROUP HAVING IN INDEX INSERT INTO JOIN LEFT LIMIT "
@@ -159,11 +160,11 @@ def run_shell(dsn: str, commands: Sequence[str]) -> int:
 
 def _connect(dsn: str) -> Connection:
     try:
-        return psycopg.connect(dsn, autocommit=True)
+        return libpq.connect(dsn, autocommit=True)
     except psycopg.OperationalError as error:
         if error.pgconn is None or not error.pgconn.needs_password or not sys.stdin.isatty():
             raise
-    return psycopg.connect(dsn, autocommit=True, password=getpass())
+    return libpq.connect(dsn, autocommit=True, password=getpass())
 
 
 def is_complete(text: str) -> bool:

@@ -104,6 +104,8 @@ def connected(target: Target, settings: Mapping[str, str]) -> Iterator[psycopg.C
     """A cursor of a PostgreSQL connection to where a client's calls go. What fails in it raises DatabaseError."""
     import psycopg
 
+    from shardforge.config import libpq
+
     try:
         hosts = [split_address(one.strip()) for one in target.address.split(",")]
     except ValueError:
@@ -112,7 +114,7 @@ def connected(target: Target, settings: Mapping[str, str]) -> Iterator[psycopg.C
         {} if target.tls is False else {"sslrootcert": "system" if target.tls is True else str(target.tls)}
     )
     try:
-        with psycopg.connect(
+        with libpq.connect(
             host=",".join(host for host, _ in hosts),
             port=",".join(str(port) for _, port in hosts),
             user=target.user,

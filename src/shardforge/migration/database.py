@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-import psycopg
 from psycopg.conninfo import make_conninfo
 
 from shardforge.errors import QueryError
@@ -104,7 +103,7 @@ def server_settings(source: Server, target: Server) -> list[Definition]:
 def _server_values(server: Server) -> dict[str, str | None]:
     """What sessions of the database begin with, unless their role says otherwise. None: it cannot be seen."""
     query = "SELECT lower(name), current_setting(name), source FROM pg_settings WHERE lower(name) = ANY (%s)"
-    with psycopg.connect(server.dsn, autocommit=True, connect_timeout=10, client_encoding="UTF8") as plain:
+    with server.connect_plainly() as plain:
         rows = plain.execute(query, [_OF_SERVER]).fetchall()
     found = {name: None if origin in _HIDING else value for name, value, origin in rows}
     of_files = """SELECT lower(s.name), coalesce(f.setting, boot_val)

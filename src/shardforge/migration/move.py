@@ -20,7 +20,6 @@ from shardforge.migration.progress import Progress
 from shardforge.migration.sides import Sides, only
 from shardforge.migration.tables import SENDS_GENERATED_SINCE, Table, relations_of
 from shardforge.migration.way_back import RETURNED
-from shardforge.sql.catalog.quoting import quote_literal
 from shardforge.sql.catalog.replication.moves import INSERTS, MOVE, comparison_slot
 
 SHORT_ROUND_SECONDS: Final = 1.0
@@ -104,7 +103,7 @@ class Move:
             for name, table in tables.items()
             if name in subscribed and name not in again and published[name] == {table.publication}
         }
-        target.rows(f"{alter} CONNECTION {quote_literal(source.dsn_with_password)}")
+        target.rows(f"{alter} CONNECTION {target.connection_literal(source.dsn_with_password)}")
         if leaving := subscribed.keys() - kept.keys():
             target.rows(f"{alter} DISABLE")
             self._publish(kept)

@@ -7,13 +7,14 @@ from typing import Final
 
 import psycopg
 
+from shardforge.errors import QueryError
 from shardforge.migration.findings import Finding, listed
 from shardforge.migration.selection import Selection
 from shardforge.migration.servers import Server, reason_of
 from shardforge.migration.source_changes import PLUGIN
 from shardforge.migration.tables import RELATIONS, UNDUMPED, Table, relations_of
 from shardforge.migration.way_back import REVERSE
-from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
+from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.replication.moves import MOVE
 
 OLDEST_VERSION: Final = 13
@@ -172,7 +173,11 @@ def of_database(target: Server, tables: Iterable[str], *, data_only: bool) -> It
 
 def subscription_refusal(subscriber: Server, dsn: str | None) -> str:
     """Why a server cannot subscribe to another; nothing if it can. Without a `dsn`, only its user's right is tried."""
+    try:
+        literal = subscriber.connection_literal(dsn) if dsn else "'password=unused'"
+    except QueryError as error:
+        return error.message
     return subscriber.refusal(
-        f"CREATE SUBSCRIPTION {_TRIAL} CONNECTION {quote_literal(dsn or 'password=unused')} PUBLICATION {_TRIAL}"
+        f"CREATE SUBSCRIPTION {_TRIAL} CONNECTION {literal} PUBLICATION {_TRIAL}"
         f" WITH (connect = {dsn is not None}, enabled = false, create_slot = false, copy_data = false)"
     )

@@ -7,13 +7,17 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeAlias
 
 import psycopg
-from psycopg.conninfo import make_conninfo
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from shardforge.config import libpq
+from shardforge.config.values import is_loopback
 from shardforge.errors import DatabaseError, NetworkError, QueryError
+from shardforge.sql.catalog.quoting import quote_literal
 from shardforge.sql.catalog.replication.connections import UNHINDERED
 
 Say: TypeAlias = Callable[[str], None]
 Connection: TypeAlias = psycopg.Connection[Any]
+SOURCE: Final = "the source"
 
 PATIENCE_SECONDS: Final = 120.0
 """So long a server that has answered before may be away."""
@@ -71,11 +75,35 @@ class Server:
 
     def connect(self, **more: Any) -> Connection:
         """Another connection."""
-        connection = psycopg.connect(
-            self.dsn, autocommit=True, connect_timeout=10, client_encoding="UTF8", prepare_threshold=None, **more
-        )
+        connection = self.connect_plainly(prepare_threshold=None, **more)
         connection.execute(f"{_SETTINGS}; {UNHINDERED}")
         return connection
+
+    def connect_plainly(self, **more: Any) -> Connection:
+        """A connection with the settings that an application gets."""
+        return libpq.connect(
+            self.dsn,
+            is_foreign=self.side == SOURCE,
+            autocommit=True,
+            connect_timeout=10,
+            client_encoding="UTF8",
+            **more,
+        )
+
+    def connection_literal(self, dsn: str) -> str:
+        """A subscription's connection string, for a statement to this server.
+
+        Raises QueryError: 28000 if its password would cross a network in clear, 42601.
+        """
+        try:
+            has_password = "password" in conninfo_to_dict(dsn)
+        except psycopg.Error:
+            raise QueryError("invalid connection string syntax", "42601") from None
+        address = self.connection.info.hostaddr  # a Unix socket has none
+        if has_password and address and not is_loopback(address) and not self.connection.pgconn.ssl_in_use:
+            remedy = f"Connect to {self.side} by TLS, or over loopback"
+            raise QueryError(f"the subscription's password would reach {self.side} in clear. {remedy}", "28000")
+        return quote_literal(dsn)
 
     def close(self) -> None:
         """End the connection."""

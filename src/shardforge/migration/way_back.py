@@ -14,7 +14,6 @@ from shardforge.migration import rows
 from shardforge.migration.findings import listed
 from shardforge.migration.servers import BRIEF_SECONDS, POLL_SECONDS, reason_of
 from shardforge.migration.sides import Sides, only, unsubscription
-from shardforge.sql.catalog.quoting import quote_literal
 
 REVERSE: Final = "shardforge_reverse"
 """The publication here, and the subscription at the source."""
@@ -58,9 +57,10 @@ class WayBack:
 
     def _subscribe(self, dsn: str) -> None:
         """The source connects at once. It is not asked twice, because writes may stand meanwhile."""
+        literal = self._source.connection_literal(dsn)
         try:
             self._source.connection.execute(
-                f"CREATE SUBSCRIPTION {REVERSE} CONNECTION {quote_literal(dsn)} PUBLICATION {REVERSE}"
+                f"CREATE SUBSCRIPTION {REVERSE} CONNECTION {literal} PUBLICATION {REVERSE}"
                 f" WITH (enabled = false, create_slot = false, copy_data = false, slot_name = {self._slot})".encode()
             )
         except psycopg.Error as error:
