@@ -1,6 +1,6 @@
 """Who may log in, and with which proof. All protocols go by this.
 
-A password that is given as it is, as gRPC and the console do, is checked against the role's SCRAM verifier on a thread,
+A password that is given as it is, as Basic and the console do, is checked against the role's SCRAM verifier on a thread,
 and once for each password: what was right is remembered as a keyed digest.
 
 A *private* node runs inside a program, which gives it a random secret. It trusts no address, whatever the rules say,
@@ -226,7 +226,7 @@ class Logins:
     async def _check_password(
         self, attempt: Attempt, verifier: Verifier | None, password: str | None, blocking: Blocking, ticket: Ticket
     ) -> None:
-        """Every gRPC call carries the password, so a connection whose last one was right need not wait again."""
+        """Basic sends the password with each call, so a connection whose last one was right need not wait again."""
         connection = attempt.origin.host, attempt.origin.port, attempt.user
         was_proven = self._proven.pop(connection, False)
         right = password is not None and await self._is_right(verifier, password, blocking, ticket)

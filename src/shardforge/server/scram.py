@@ -3,7 +3,7 @@
 Over TLS the exchange may be bound to the server's certificate (SCRAM-SHA-256-PLUS), so that nobody stands between.
 
 It is our own because libpq sends an empty user name in it (the start-up packet has the
-real one), which the SCRAM library that makes the verifiers refuses. The verifier is PostgreSQL's own text form.
+real one), which the library scramp refuses. The verifier is PostgreSQL's own text form.
 """
 
 from __future__ import annotations

@@ -178,7 +178,10 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
     async def _exchange_scram(self, call: Call) -> None:
         client = self._client(call)
         request = read(pb.LogInRequest, await call.reader.only(admit_nobody))
-        await call.send(answer(await self._authenticator.log_in(call.connection, client, request)))
+        response = await self._authenticator.log_in(call.connection, client, request)
+        if response.server_final:
+            self._gateway.note_login(call.connection)
+        await call.send(answer(response))
 
     async def _execute_query(self, instance: Instance, caller: Caller, data: bytes) -> bytes:
         return await execute_query(self._sessions, instance, caller, await read_large(pb.ExecuteQueryRequest, data))

@@ -168,7 +168,7 @@ async def test_a_token_or_proof_is_useless_on_another_connection_or_for_another_
         assert await refusal(stub.LogIn(proof)) == "malformed SCRAM message"
 
 
-async def test_a_login_stays_in_the_lobby_and_reveals_no_role():
+async def test_a_login_stays_in_the_lobby_until_its_proof_and_reveals_no_role():
     async with guarded() as (node, _), channel_to(node) as channel:
         stub = pb_grpc.DatabaseServiceStub(channel)
         salts = []
@@ -180,6 +180,8 @@ async def test_a_login_stays_in_the_lobby_and_reveals_no_role():
         with pytest.raises(grpc.aio.AioRpcError) as raised:
             await stub.LogIn(pb.LogInRequest(user="x" * 20_000))
         assert raised.value.trailing_metadata()["sqlstate"] == "54000"
+        await stub.LogIn(await proof_for(stub))
+        assert len(node.sessions.lobby) == 0
 
 
 async def test_a_trusted_client_logs_in_once_the_rules_ask_for_its_password():
