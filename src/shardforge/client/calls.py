@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeAlias
 
 import grpc
 
@@ -22,6 +22,8 @@ from shardforge.v1.details import DETAILS, error_of
 
 Statement = str | tuple[str, Sequence[object]]
 """The text, or the text and its parameters."""
+
+RpcError: TypeAlias = grpc.RpcError
 
 MESSAGE_BYTES_MAX = 80 * 1024 * 1024
 RESULT_BYTES_MAX = 64 * 1024 * 1024
@@ -244,7 +246,7 @@ def failure_of(error: grpc.RpcError) -> DatabaseError:
         return ours
     if is_unreachable(error):
         return _not_connected(error)
-    if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
+    if is_unanswered(error):
         return NetworkError(
             f"no answer came: {details}",
             "08007",
@@ -255,6 +257,17 @@ def failure_of(error: grpc.RpcError) -> DatabaseError:
     if code is grpc.StatusCode.RESOURCE_EXHAUSTED:
         return QueryError(details, "54000")
     return NetworkError(f"{code.name}: {details}", "08P01")
+
+
+def is_unanswered(error: grpc.RpcError) -> bool:
+    """Whether the connection has failed, or the deadline has passed."""
+    lost = error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
+    return lost and server_error_of(error) is None
+
+
+def is_unknown_method(error: grpc.RpcError) -> bool:
+    """Whether the server lacks the method that was called."""
+    return error.code() is grpc.StatusCode.UNIMPLEMENTED and server_error_of(error) is None
 
 
 def is_unreachable(error: grpc.RpcError) -> bool:

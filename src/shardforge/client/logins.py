@@ -9,9 +9,15 @@ from __future__ import annotations
 import base64
 from typing import Any, Final
 
-import grpc
-
-from shardforge.client.calls import Failover, Target, failure_of, server_error_of
+from shardforge.client.calls import (
+    Failover,
+    RpcError,
+    Target,
+    failure_of,
+    is_unanswered,
+    is_unknown_method,
+    server_error_of,
+)
 from shardforge.client.scram import Exchange, Password
 from shardforge.config.private_secrets import is_private_secret
 from shardforge.errors import NetworkError
@@ -89,7 +95,7 @@ class Call:
         self.metadata = self._logins.by_stub[self.stub] = (("authorization", f"Bearer {answer.token}"),)
         self._exchange = None
 
-    def failed(self, error: grpc.RpcError) -> None:
+    def failed(self, error: RpcError) -> None:
         """Note that the attempt has failed."""
         if self._renewals_left and any(name == CHALLENGE for name, _ in error.trailing_metadata() or ()):
             self._renewals_left -= 1
@@ -100,19 +106,18 @@ class Call:
         else:
             self._login_failed(error)
 
-    def _login_failed(self, error: grpc.RpcError) -> None:
-        target, refusal = self._logins.target, server_error_of(error)
-        lacks_login = refusal is None and error.code() is grpc.StatusCode.UNIMPLEMENTED
+    def _login_failed(self, error: RpcError) -> None:
+        target, lacks_login = self._logins.target, is_unknown_method(error)
         if lacks_login and target.tls is not False:  # a node of 0.6.0, during an upgrade
             self._logins.by_stub[self.stub] = _basic(f"{target.user}:{target.password}")
             self._failover.repeat(self.stub)
-        elif self._method == "GetClusterStatus" and (lacks_login or refusal is not None):  # it is open to everyone
+        elif self._method == "GetClusterStatus" and (lacks_login or server_error_of(error)):  # it is open to everyone
             self._skips_login = True
             self._failover.repeat(self.stub)
         elif lacks_login:
             hint = "Use TLS, a node that has been upgraded to 0.7.0, or the client or command of the node's release."
             self._failover.give_up(NetworkError("the server takes the password only in clear", "28000", hint=hint))
-        elif refusal is None and error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
+        elif is_unanswered(error):
             self._failover.pass_over(self.stub, error)
         else:
             self._failover.give_up(failure_of(error))

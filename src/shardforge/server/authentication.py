@@ -1,6 +1,6 @@
 """Who may log in, and with which proof. All protocols go by this.
 
-A password that is given as it is, as Basic and the console do, is checked against the role's SCRAM verifier on a thread,
+A password that is given as it is, by Basic or the console, is checked against the role's SCRAM verifier on a thread,
 and once for each password: what was right is remembered as a keyed digest.
 
 A *private* node runs inside a program, which gives it a random secret. It trusts no address, whatever the rules say,
