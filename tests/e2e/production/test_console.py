@@ -14,6 +14,7 @@ import psycopg
 import pytest
 from playwright.sync_api import Page, expect, sync_playwright
 
+import shardforge
 from shardforge import __version__
 from shardforge.versions import NEWEST
 from tests.e2e.clusters import ClusterProcesses
@@ -158,3 +159,16 @@ def test_an_operator_sees_a_standby_and_backups_that_fail(tmp_path: Path, port: 
         expect(role).to_contain_text("This cluster is demoted")
         photograph(page, "demoted")
     assert faults == []
+
+
+@pytest.mark.slow
+def test_the_form_takes_no_password_that_would_travel_in_clear(page: Page) -> None:
+    static = Path(shardforge.__file__).parent / "server" / "web" / "static"
+    page.route("**/*", lambda route: route.fulfill(path=static / (route.request.url.split("/")[-1] or "index.html")))
+    page.goto("http://node.invalid/")
+    expect(page.get_by_label("Password")).to_be_disabled()
+    expect(page.locator("#login-error")).to_contain_text("https://")
+    for origin in ("https://node.invalid/", "http://127.0.0.1/"):
+        page.goto(origin)
+        expect(page.get_by_label("Password")).to_be_visible()
+        expect(page.get_by_label("Password")).to_be_enabled()
