@@ -34,6 +34,7 @@ call a node. `local` implements it there, and `plan` decides there what is resto
     whole         makes an empty cluster the same as that of a backup
     table_copy    what comes with a single table, and which of its links are cut
     surroundings  the living objects that restored tables can use, and the others that are restored for them
+    missing_roles the roles that are created for restored objects
     names         looks up and gives out names in the living database
     borrowing     holds the living objects that restored ones use, until these are committed
 """

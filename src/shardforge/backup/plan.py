@@ -7,12 +7,13 @@ on with an interrupted restore uses the same numbers. Nothing of it is in the ca
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from shardforge.backup.borrowing import LentType, lent_types
+from shardforge.backup.missing_roles import LostMemberships, check_owner, roles_to_create, without_unknown_roles
 from shardforge.backup.names import Object, cut, password_notices, unquoted
 from shardforge.backup.table_copy import table_copy
 from shardforge.encoding.keys import meta_key, prefix_end
@@ -25,7 +26,6 @@ from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.stored.numbers import Numbers, lasting, renumber
-from shardforge.sql.stored.references import ROLES, Kind, Reference, rewritten
 from shardforge.sql.stored.staleness import as_restored
 from shardforge.txn.numbers.counter import COUNTER_KEY
 
@@ -37,8 +37,6 @@ CATALOG_SPANS: Final = tuple(
 """Where the rows are that a plan is made from."""
 PLANS_PREFIX: Final = meta_key("restore", "plan")
 """Where the plans of unfinished restores are."""
-
-D = TypeVar("D", bound=Descriptor)
 
 
 class Selection(msgspec.Struct, frozen=True):
@@ -144,8 +142,10 @@ class Planner:
         self._catalog = catalog
         self._contents = contents
         self._roles: dict[int, int] = {}
-        """The oids that the backup's roles have here. The superuser stands in for those of `_absent`."""
-        self._absent: set[int] = set()
+        """The oids that the backup's roles have here."""
+        self._namesakes: dict[int, Role] = {}
+        """The living roles that stand for the backup's, and stay as they are."""
+        self._lost = LostMemberships({}, ())
         self._rows: list[bytes] = []
         self._tables: list[tuple[Table, Table]] = []
         self._positions: dict[int, bytes] = {}
@@ -177,10 +177,11 @@ class Planner:
         objects: list[tuple[int, Descriptor]] = [(0, role) for role in contents.roles.values()]
         for database in contents.databases.values():
             objects += [(0, database), *((database.id, found) for found in self._lasting(database))]
+        await self._create_missing_roles([found for _, found in objects], same_oids=True)
         stored = sorted(_storage_of(found) for _, found in objects if isinstance(found, Table | Sequence))
         storages = {old: await self._catalog.new_oid() for old in stored}  # the keys stay in their order
         for home, found in objects:
-            new = Numbers({}).descriptor(self._without_absent_roles(found))
+            new = Numbers({}).descriptor(without_unknown_roles(found, self._roles))
             if isinstance(found, Table | Sequence):
                 new = replace(new, storage_id=storages[_storage_of(found)])
             self._add(home, found, new)
@@ -189,10 +190,13 @@ class Planner:
     def _tell(self, notice: str) -> None:
         self._notices[notice] = None
 
-    async def _make(self, database: int, objects: Iterable[Descriptor], oids: dict[int, int], numbers: Numbers) -> None:
+    async def _make(self, database: int, objects: list[Descriptor], oids: dict[int, int], numbers: Numbers) -> None:
         """Add objects of the backup to the plan. `numbers` reads `oids`, which get the new oids of the objects."""
-        kept = [self._without_absent_roles(found) for found in objects]
+        await self._create_missing_roles(objects)
+        oids |= self._roles
+        kept = [self._lost.with_restrictions_kept(without_unknown_roles(one, self._roles), oids) for one in objects]
         for found in kept:
+            check_owner(found, self._contents.roles, self._namesakes)
             await renumber(self._catalog, found, oids)
         for found in kept:
             self._add(0 if isinstance(found, Role | Database) else database, found, numbers.descriptor(found))
@@ -217,35 +221,27 @@ class Planner:
             self._roles[role.id] = await self._catalog.new_oid() if known is None else known.id
             if known is not None:
                 self._notices.update(dict.fromkeys(password_notices(known, role)))
-        await self._make(0, self._contents.roles.values(), self._roles, Numbers(self._roles))
+        await self._make(0, [*self._contents.roles.values()], self._roles, Numbers(self._roles))
 
     def _know_roles(self) -> None:
         """A role of the backup means the living one of its name."""
-        for role in self._contents.roles.values():
+        theirs = self._contents.roles
+        for role in theirs.values():
             known = self._catalog.role_named(role.name)
-            self._roles[role.id] = SUPERUSER if known is None else known.id
-            if known is None and role.id != SUPERUSER:
-                self._absent.add(role.id)
+            if known is not None:
+                self._namesakes[role.id], self._roles[role.id] = known, known.id
+            elif role.id == SUPERUSER:
+                self._roles[role.id] = SUPERUSER
+        self._lost = LostMemberships(theirs, theirs.keys() - self._roles.keys())
 
-    def _without_absent_roles(self, found: D) -> D:
-        """The object without the rights, policies and settings of roles that are not here.
-
-        The backup may lack a role too, because old releases let one be dropped while it had objects.
-        """
-
-        def new_oid(reference: Reference) -> int | None:
-            kind, oid = reference
-            if kind not in ROLES or oid < FIRST_USER_OID or (oid in self._roles and oid not in self._absent):
-                return oid
-            if oid in self._absent:
-                self._tell(
-                    f'there is no role "{self._contents.roles[oid].name}" here: the superuser owns its objects,'
-                    " and its rights, policies and settings are left out"
-                )
-            owns = kind is Kind.OWNER or (kind is Kind.GRANT and oid == getattr(found, "owner", 0))
-            return SUPERUSER if owns else None
-
-        return rewritten(found, new_oid)[0]
+    async def _create_missing_roles(self, objects: list[Descriptor], *, same_oids: bool = False) -> None:
+        for role in roles_to_create(objects, self._contents.roles, self._roles):
+            if not same_oids and (known := self._catalog.role_named(role.name)) is not None:
+                self._roles[role.id] = known.id  # an earlier restore has created it
+                continue
+            self._roles[role.id] = role.id if same_oids else await self._catalog.new_oid()
+            self._add(0, role, replace(role, id=self._roles[role.id]))
+            self._tell(f'role "{role.name}" is missing: it is created as NOLOGIN, without attributes or memberships')
 
     # ---- a database, or a table ------------------------------------------------------------------
 

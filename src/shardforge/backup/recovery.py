@@ -39,8 +39,8 @@ PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 1 << 20, small=400)
 UNDER_WAY: Final = 3
 """This many pages are on their way to the cluster."""
 
-_OUTDATED: Final = ("42704", "3D000", "0A000")
-"""The errors of `borrowing`."""
+_OUTDATED: Final = ("42704", "3D000", "0A000", "42710")
+"""The errors of `borrowing`, and that of a missing role or a type which somebody has created meanwhile."""
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 EVERYTHING: Final = Selection()

@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
-from msgspec import msgpack
 
 from shardforge.backup.archive import Archive
 from shardforge.backup.creation import create
@@ -186,37 +185,6 @@ async def test_the_policies_of_a_copy_show_no_more_than_those_of_its_table() -> 
         await run(site.session, "SET ROLE clerk")
         assert await run(site.session, "SELECT m FROM same ORDER BY m") == [(1,), (3,)]
         assert await run(site.session, "TABLE closed") == []
-
-
-async def test_the_rights_and_settings_of_a_role_that_is_not_there_go_to_nobody() -> None:
-    made = """
-        CREATE ROLE boss; CREATE ROLE clerk; CREATE TABLE t (n int); ALTER TABLE t OWNER TO boss;
-        GRANT SELECT ON t TO clerk; CREATE POLICY p ON t TO clerk USING (true);
-        ALTER ROLE clerk IN DATABASE shardforge SET default_transaction_read_only = on;
-        ALTER DEFAULT PRIVILEGES FOR ROLE boss GRANT ALL ON TABLES TO PUBLIC"""
-    async with backed_up(made) as site, elsewhere(site, "CREATE ROLE one; CREATE ROLE two") as other:
-        notices = await other.restore(name="copy")
-        assert sorted(notice.split('"')[1] for notice in notices) == ["boss", "clerk"]
-        session = session_of(other.node, database="copy")
-        assert await run(session, "SELECT relowner, relacl::text FROM pg_class WHERE relname = 't'") == [
-            (10, "{shardforge=arwdDxt/shardforge}")
-        ]
-        for catalog in ("pg_policy", "pg_db_role_setting", "pg_default_acl"):
-            assert await run(session, f"TABLE {catalog}") == [], catalog
-
-
-async def test_an_object_whose_owner_was_dropped_goes_to_the_superuser() -> None:
-    made = "CREATE ROLE boss; CREATE TABLE t (); ALTER TABLE t OWNER TO boss"
-    async with backed_up(made) as site, elsewhere(site) as other:
-        begin = other.cluster.begin_restore
-
-        async def without_the_role(name: str, catalog: bytes, wanted: Selection):
-            rows = [row for row in msgpack.decode(catalog) if b"boss" not in row[1]]
-            return await begin(name, msgpack.encode(rows), wanted)
-
-        other.cluster.begin_restore = without_the_role
-        await other.restore(database="")
-        assert await other.value("SELECT relowner FROM pg_class WHERE relname = 't'") == 10
 
 
 async def test_a_large_object_belongs_to_the_roles_of_the_same_names_in_another_cluster() -> None:

@@ -1,0 +1,100 @@
+"""The roles that restored objects name, where the cluster lacks them or gives them more power. PURE.
+
+Views and SECURITY DEFINER routines run with their owner's rights, and restrictive policies follow memberships.
+So a missing role is neither replaced by another nor left out: it is created, without any rights of its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from shardforge.backup.names import described
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import each
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Policy, Role, Routine, Table, View
+from shardforge.sql.catalog.large_objects import METADATA
+from shardforge.sql.catalog.roles import PREDEFINED, inherits
+from shardforge.sql.catalog.snapshot import PG_TOAST, Descriptor
+from shardforge.sql.stored.references import ROLES, Kind, pruned, references
+
+
+def roles_to_create(objects: Sequence[Descriptor], theirs: Mapping[int, Role], known: Collection[int]) -> list[Role]:
+    """A NOLOGIN role for each one that the objects name and that is not `known`. All oids are those of the backup.
+
+    The backup itself may lack an owner, because old releases let a role be dropped while it had objects.
+    """
+    names: dict[int, str] = {}
+    for found in objects:
+        for kind, oid in references(found):
+            if oid in theirs:
+                names[oid] = theirs[oid].name
+            elif kind is Kind.OWNER and oid >= FIRST_USER_OID:
+                names[oid] = f"dropped_role_{oid}"
+        if isinstance(found, Table) and (found.schema_id, found.name) == (PG_TOAST, METADATA):
+            names |= {role.id: role.name for role in theirs.values()}  # the rows of large objects may name any
+    return [Role(oid, name, login=False, checked=True) for oid, name in sorted(names.items()) if oid not in known]
+
+
+def without_unknown_roles(found: Descriptor, known: Collection[int]) -> Descriptor:
+    """The object without the grants, policies and settings of roles that the backup's cluster had dropped."""
+    return pruned(found, lambda one: one.kind not in ROLES or one.oid < FIRST_USER_OID or one.oid in known)[0]
+
+
+def check_owner(found: Descriptor, theirs: Mapping[int, Role], namesakes: Mapping[int, Role]) -> None:
+    """Raises: 42501 if an object would run code or queries with a power that its owner did not have."""
+    if not isinstance(found, Table | View | Routine) or found.owner not in namesakes or not _acts_as_owner(found):
+        return
+    old, new = theirs[found.owner], namesakes[found.owner]
+    if not old.superuser and (new.superuser or (new.bypass_rls and not old.bypass_rls)):
+        attribute = "SUPERUSER" if new.superuser else "BYPASSRLS"
+        raise QueryError(
+            f'{described(found)} would gain rights: its owner "{new.name}" has {attribute} here, but not in the backup',
+            "42501",
+            hint="Take that attribute from the role, or rename the role, until the restore has ended.",
+        )
+
+
+def _acts_as_owner(found: Table | View | Routine) -> bool:
+    if isinstance(found, Routine):
+        return found.security_definer
+    return isinstance(found, View) or found.query is not None or bool(found.rules)
+
+
+class LostMemberships:
+    """The memberships of a backup that lead through a role which the cluster lacks."""
+
+    def __init__(self, theirs: Mapping[int, Role], missing: Collection[int]) -> None:
+        self._roles = {**PREDEFINED, **theirs}
+        self._groups: dict[int, tuple[set[int], set[int]]] = {}
+        """For each role that loses any: the roles whose rights it had, and those that it keeps."""
+        for oid in each(theirs if missing else ()):
+            before, after = self._reached(oid, ()), self._reached(oid, missing)
+            if before != after:
+                self._groups[oid] = before, after
+
+    def _reached(self, start: int, missing: Collection[int]) -> set[int]:
+        found, waiting = {start}, [] if start in missing else [start]
+        while waiting:
+            if (role := self._roles.get(waiting.pop())) is not None:
+                groups = {one for one in role.member_of if one not in missing and inherits(role, one)} - found
+                found |= groups
+                waiting += groups
+        return found
+
+    def with_restrictions_kept(self, found: Descriptor, known: Collection[int]) -> Descriptor:
+        """The object with restrictive policies that name each `known` role which they would no longer reach."""
+        if not self._groups or not isinstance(found, Table):
+            return found
+        return replace(
+            found, policies=tuple(one if one.permissive else self._kept(one, known) for one in found.policies)
+        )
+
+    def _kept(self, policy: Policy, known: Collection[int]) -> Policy:
+        freed = (
+            oid
+            for oid, (before, after) in each(self._groups.items())
+            if oid in known and not before.isdisjoint(policy.roles) and after.isdisjoint(policy.roles)
+        )
+        return replace(policy, roles=(*policy.roles, *freed))
