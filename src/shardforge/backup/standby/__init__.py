@@ -10,6 +10,7 @@
     applying     lands the first backup, and commits each step as one transaction
     comparison   finds the differing rows where there is no proof
     definitions  what the primary's catalog rows become here
+    access_rules takes over the primary's login and audit rules
     conflicts    takes the locks of a step from the readers
     status       what operators see
 

@@ -2,7 +2,7 @@
 
     first step     the rows land as files, which nobody can name  ->  one transaction with the catalog
     later steps    many rows that no query reads yet land as files  ->  one transaction:
-                   other changed rows  ->  definitions  ->  table locks  ->  the record
+                   other changed rows  ->  definitions  ->  table locks  ->  (access rules)  ->  the record
     comparison     the purge ends  ->  the same transaction, with the differing rows  ->  the purge ends
 
 Each transaction first claims the *turn*, so those of two controllers never overlap, and rows need no locks.
@@ -12,6 +12,7 @@ The record is locked last, because a promotion may be asked for while a large st
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Final
@@ -23,6 +24,7 @@ from shardforge.backup.archive import Archive, Backup, chain
 from shardforge.backup.by_workers import FileLanding
 from shardforge.backup.plan import PLANS_PREFIX, Plan
 from shardforge.backup.recovery import BLOCKS_BYTES
+from shardforge.backup.standby import access_rules
 from shardforge.backup.standby.comparison import COMMIT_KEYS, differences
 from shardforge.backup.standby.conflicts import lock_changed
 from shardforge.backup.standby.definitions import (
@@ -51,7 +53,7 @@ from shardforge.backup.standby.record import (
 from shardforge.backup.standby.steps import Step, is_still_wanted
 from shardforge.backup.state import Changes, State, Versions
 from shardforge.encoding.keys import meta_key, prefix_end
-from shardforge.errors import QueryError, TransactionError
+from shardforge.errors import DatabaseError, QueryError, TransactionError
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.shard.state.descriptor import KEY_SPACE_START, META_START
 from shardforge.sql.catalog import codec
@@ -73,9 +75,12 @@ if TYPE_CHECKING:
 
 _TURN: Final = meta_key("standby", "turn")
 _ROWS: Final = [(KEY_SPACE_START, META_START)]
-_DEFINITIONS: Final = sorted([*SPANS, (slots.PREFIX, prefix_end(slots.PREFIX))])
+_SETTINGS: Final = (codec.SETTINGS_KEY, prefix_end(codec.SETTINGS_KEY))
+_DEFINITIONS: Final = sorted([*SPANS, (slots.PREFIX, prefix_end(slots.PREFIX)), _SETTINGS])
 """Slots are only kept aside, so that a promotion can name them."""
 _POLL_SECONDS: Final = 0.1
+
+log = logging.getLogger("shardforge.standby")
 
 Parts = AsyncGenerator[Versions, None]
 
@@ -103,10 +108,13 @@ class Applier:
         elif not record.applied:
             await self._apply_first(State(archive, chain(usable, step.backup), step.at), record, step)
         else:
-            await self._apply_changes(Changes(archive, step.backup, record.applied, step.at), record, step)
+            await self._apply_changes(archive, record, step)
 
-    async def _apply_changes(self, changes: Changes, record: Record, step: Step) -> None:
+    async def _apply_changes(self, archive: Archive, record: Record, step: Step) -> None:
+        changes = Changes(archive, step.backup, record.applied, step.at)
         definitions = await _gathered(changes.versions(_DEFINITIONS))
+        if codec.SETTINGS_KEY not in definitions and await access_rules.are_unknown(self._coordinator):
+            definitions |= await _settings_at(archive, step)
         passed, rows = await _passed(changes, definitions), changes.versions(_ROWS)
         if self._landing.is_worth_files(step.backup.size):
             tables, read = await unreadable_tables(self._catalog, definitions)
@@ -211,6 +219,14 @@ class Applier:
     async def _commit_step(
         self, before: Record, step: Step, rows: Parts, definitions: Versions, passed: list[Table]
     ) -> None:
+        is_whole = step.doubt is not None or not before.applied
+        rules = access_rules.rules_in(definitions.get(codec.SETTINGS_KEY))
+        has_rules = is_whole or codec.SETTINGS_KEY in definitions
+        definitions = {key: row for key, row in definitions.items() if key != codec.SETTINGS_KEY}
+
+        async def check(transaction: Transaction) -> None:
+            still(await locked_record(transaction))
+
         def still(record: Record | None) -> Record:
             record = _unmoved(record, before)
             if not is_still_wanted(step, before, record, self._instance.clock.wall_us()):
@@ -226,9 +242,9 @@ class Applier:
                     await transaction.stream()
                     self._on_progress()  # a comparison may read only the standby's rows for a long time
             named = definitions | {LANDED: None} if before.landing > before.applied else definitions
-            is_whole = step.doubt is not None or not before.applied
             changes = await write_definitions(self._catalog, transaction, named, passed, is_whole=is_whole)
             await lock_changed(self._instance, owner, changes)
+            await access_rules.take_rules(self._instance, rules if has_rules else None, check)
             record = still(await locked_record(transaction)).advance(step.backup, step.at, step.time_us)
             if step.doubt is not None:
                 record = record.verify(self._instance.cluster_id, step.doubt.value)
@@ -303,6 +319,16 @@ async def _passed(changes: Changes, definitions: Versions) -> list[Table]:
         return []
     markers = [marker async for rows in changes.written((start, prefix_end(start))) for _, marker in rows]
     return await run_preemptible(lambda: [codec.decode_dropped(marker).table for marker in each(markers)])
+
+
+async def _settings_at(archive: Archive, step: Step) -> Versions:
+    """The primary's row of settings, for a standby that an earlier release has begun."""
+    try:
+        state = await State.find(archive, step.at)
+        return {codec.SETTINGS_KEY: None} | await _gathered(_as_versions(state, [_SETTINGS]))
+    except DatabaseError as error:  # the step itself needs none of the earlier backups, and the next one retries
+        log.warning("the primary's login and audit rules cannot be read: %s", error)
+        return {}
 
 
 async def _not_landed(rows: Parts, landed: Keys) -> Parts:

@@ -1,0 +1,91 @@
+"""A standby takes over the primary's stored login and audit rules, unless it has its own.
+
+    s standby rules    the primary's values as of the last step
+
+A setting is the standby's own if its stored value differs from the primary's last one, or if a configuration file
+sets it. The rules commit and reach every process before their step does, so no row is visible under older rules.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import TYPE_CHECKING, Final
+
+from msgspec import msgpack
+
+from shardforge.config.live import SYSTEM_KEYS
+from shardforge.config.sections import Config, value_of
+from shardforge.encoding.keys import meta_key
+from shardforge.sql.catalog.codec import SETTINGS_KEY
+from shardforge.sql.session.cluster.system_settings import announce_settings, settings_in, write_settings
+from shardforge.txn.coordinator import Coordinator, Transaction
+from shardforge.txn.internal import transact
+from shardforge.versions import ClusterVersion
+
+if TYPE_CHECKING:
+    from shardforge.sql.session.instance import Instance
+
+_SINCE: Final = ClusterVersion.V0_7
+_TAKEN: Final = meta_key("standby", "rules")
+_PREFIXES: Final = ("security.", "pgaudit.", "monitoring.audit_")
+
+_decoder: Final = msgpack.Decoder(dict[str, str])
+
+log = logging.getLogger("shardforge.standby")
+
+
+def rules_in(row: bytes | None) -> dict[str, str]:
+    """The login and audit rules in a cluster's row of settings."""
+    return {name: value for name, value in settings_in(row).items() if name.startswith(_PREFIXES)}
+
+
+async def are_unknown(coordinator: Coordinator) -> bool:
+    """Whether a step needs the primary's rules although they have not changed. Raises DatabaseError."""
+    return coordinator.cluster_version >= _SINCE and await _last_rules(coordinator) is None
+
+
+async def _last_rules(coordinator: Coordinator) -> dict[str, str] | None:
+    """The primary's rules as of the last step; None if no step has taken them. Raises DatabaseError."""
+    row = await coordinator.read_latest(_TAKEN)
+    return None if row is None else _decoder.decode(row)
+
+
+def _merged(
+    stored: Mapping[str, str], before: Mapping[str, str], rules: Mapping[str, str], configured: Collection[str]
+) -> dict[str, str]:
+    """The standby's settings after the primary's rules have changed from `before` to `rules`."""
+    own = {name: value for name, value in stored.items() if before.get(name) != value}
+    return {name: value for name, value in rules.items() if name not in configured} | own
+
+
+async def take_rules(
+    instance: Instance, changed: dict[str, str] | None, check: Callable[[Transaction], Awaitable[object]]
+) -> None:
+    """Store the primary's rules, and return when every process has them. Raises DatabaseError.
+
+    `changed`: None if the step does not have them. `check` raises if the step was overtaken.
+    """
+    coordinator, config, defaults = instance.store.coordinator, instance.live.under({}), Config()
+    if coordinator.cluster_version < _SINCE:  # a controller of the previous release would miss later changes
+        return
+    before = await _last_rules(coordinator)
+    if (rules := before if changed is None else changed) is None:
+        return
+    configured = [name for name in rules if name in SYSTEM_KEYS and value_of(config, name) != value_of(defaults, name)]
+    stored = settings_in(await coordinator.read_latest(SETTINGS_KEY))
+    changes = _merged(stored, before or {}, rules, configured) != stored
+
+    async def write(transaction: Transaction) -> None:
+        _, row = await transaction.claim(_TAKEN)
+        last = {} if row is None else _decoder.decode(row)
+        await write_settings(transaction, lambda settings: _merged(settings, last, rules, configured))
+        await check(transaction)
+        transaction.put(_TAKEN, msgpack.encode(rules))
+
+    if changes or before != rules:
+        await transact(coordinator, write)
+    if changes:
+        log.warning("the login and audit rules have changed to those of the primary")
+    if changes or changed is not None:  # an earlier attempt at this step may have failed after its commit
+        await announce_settings(instance)
