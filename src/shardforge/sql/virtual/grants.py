@@ -26,6 +26,7 @@ from shardforge.sql.virtual.audience import (
     Audience,
 )
 from shardforge.sql.virtual.base import INFORMATION, Record, kept_rows_of, rows_of
+from shardforge.sql.virtual.dump_guard import check_dump_of_database
 from shardforge.sql.virtual.information_objects import (
     Listed,
     columns_of,
@@ -181,6 +182,7 @@ def row_privileges(ctx: VirtualContext) -> Iterator[Record]:
 @rows_of("pg_default_acl")
 def pg_default_acl(ctx: VirtualContext) -> Iterator[Record]:
     """ALTER DEFAULT PRIVILEGES. The oids count from 1, as nothing refers to these rows."""
+    check_dump_of_database(ctx)
     for number, entry in enumerate(ctx.snapshot.database.default_acls, start=1):
         yield {
             "oid": number,

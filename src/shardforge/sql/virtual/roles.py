@@ -14,6 +14,7 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.roles import OPTIONS_SINCE, inherits, is_listed, may_set
 from shardforge.sql.types.values import Array
 from shardforge.sql.virtual.base import Record, rows_of
+from shardforge.sql.virtual.dump_guard import check_dump_of_roles
 
 HIDDEN = "********"
 
@@ -96,8 +97,9 @@ def pg_group(ctx: VirtualContext) -> Iterator[Record]:
 def pg_auth_members(ctx: VirtualContext) -> Iterator[Record]:
     """One row for all grants of a role to a member. The oids count from 1, as nothing refers to these rows.
 
-    Version 15 does not list a membership that gives nothing, because its dump would turn that into a full one.
+    Version 15 does not list a membership that gives nothing, because its clients would take that for a full one.
     """
+    check_dump_of_roles(ctx)
     has_options = ctx.snapshot.database.postgresql_version >= OPTIONS_SINCE
     pairs = ((role, group) for role in listed_roles(ctx) for group in role.member_of)
     for number, (role, group) in enumerate(pairs, start=1):

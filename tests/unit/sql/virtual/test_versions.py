@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from shardforge.node import Node
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, run_script, run_text, running_node, session_of
@@ -80,6 +82,37 @@ async def test_version_15_shows_only_privileges_that_it_knows(session: Session) 
     await tell(session, 15)
     await run(session, "REVOKE ALL ON t FROM bob")
     assert (await run_text(session, asked))[0] == [["{ann=arwdDxt/shardforge}", "f", "f", "0"]]
+
+
+@pytest.mark.parametrize(
+    ("script", "catalog", "needed"),
+    [
+        ("GRANT ann TO bob WITH SET FALSE", "pg_auth_members", 16),
+        ("GRANT ann TO bob WITH INHERIT FALSE", "pg_auth_members", 16),
+        ("GRANT ann TO bob WITH INHERIT FALSE, SET FALSE", "pg_auth_members", 16),
+        ("ALTER ROLE bob NOINHERIT; GRANT ann TO bob WITH INHERIT TRUE", "pg_auth_members", 16),
+        (f"{TELL.format('shardforge', 16)}; ALTER ROLE bob CREATEROLE", "pg_auth_members", 16),
+        ("GRANT pg_maintain TO bob", "pg_auth_members", 17),
+        ("GRANT MAINTAIN ON t TO bob", "pg_default_acl", 17),
+        ("ALTER DEFAULT PRIVILEGES GRANT MAINTAIN ON TABLES TO bob", "pg_default_acl", 17),
+        ("ALTER TABLE t ADD NOT NULL n NOT VALID", "pg_default_acl", 18),
+    ],
+)
+async def test_a_dump_fails_if_its_version_would_change_a_right(session: Session, script, catalog, needed) -> None:
+    as_dump = "SELECT pg_catalog.set_config('search_path', '', false)"
+    await run_script(
+        session,
+        f"""CREATE TABLE t (n int); CREATE ROLE ann CREATEROLE; CREATE ROLE bob; GRANT ALL ON t TO ann;
+        GRANT pg_monitor TO bob WITH ADMIN TRUE, SET TRUE; {as_dump}; TABLE {catalog}; RESET search_path""",
+    )
+    for statement in script.split(";"):
+        await run(session, statement)
+    await tell(session, needed - 1)
+    await run_script(session, f"TABLE {catalog}; SET search_path = ''; TABLE {catalog}; {as_dump}")
+    refusal = await failure(session, f"TABLE {catalog}")
+    assert (refusal.sqlstate, f"version = {needed}" in refusal.hint) == ("0A000", True)
+    await tell(session, needed)
+    await run(session, f"TABLE {catalog}")
 
 
 async def test_the_owners_code_does_not_run_with_the_search_path_of_a_maintainer(session: Session) -> None:

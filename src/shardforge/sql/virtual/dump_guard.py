@@ -1,0 +1,77 @@
+"""Fails a dump that would lose or widen a right, because the catalog of the reported version cannot express it.
+
+Each check hangs on a catalog table that its program always reads. Other clients may read these tables as ever.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import each
+from shardforge.sql.catalog.descriptors import Table, View
+from shardforge.sql.catalog.grants import MAINTAIN, MAINTAIN_SINCE, AccessList
+from shardforge.sql.catalog.relations import VirtualContext
+from shardforge.sql.catalog.roles import NEWER_ROLES, OPTIONS_SINCE, inherits, may_set
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+
+_NOT_VALID_SINCE: Final = 18
+
+_Features = Iterator[tuple[int, str]]
+"""The oldest version whose dump keeps each feature, and its description."""
+
+
+def check_dump_of_roles(ctx: VirtualContext) -> None:
+    """For pg_dumpall. Raises: 0A000."""
+    _check(ctx, _of_roles(ctx.snapshot))
+
+
+def check_dump_of_database(ctx: VirtualContext) -> None:
+    """For pg_dump. Raises: 0A000."""
+    _check(ctx, _of_database(ctx.snapshot))
+
+
+def _check(ctx: VirtualContext, features: _Features) -> None:
+    # PostgreSQL's programs empty the path by set_config, whatever their application_name. SET gives '""' instead.
+    if ctx.settings.get("search_path") != "":
+        return
+    database = ctx.snapshot.database
+    needed, what = max(features, default=(0, ""))
+    if needed > database.postgresql_version:
+        raise QueryError(
+            f"a dump of PostgreSQL {database.postgresql_version} cannot keep {what}",
+            "0A000",
+            hint=f'Set shardforge.postgresql_version = {needed} for database "{database.name}", and use tools of that'
+            " version. Or use `shardforge backup`.",
+        )
+
+
+def _of_roles(catalog: CatalogSnapshot) -> _Features:
+    for role in each(list(catalog.roles())):
+        if role.needs_admin_option:
+            yield OPTIONS_SINCE, f'the limits on CREATEROLE of role "{role.name}"'
+        for group in filter(None, map(catalog.role_by_id, role.member_of)):
+            membership = f'the membership of "{role.name}" in "{group.name}"'
+            if group.id in NEWER_ROLES:
+                yield NEWER_ROLES[group.id][1], membership
+            if inherits(role, group.id) != role.inherit or not may_set(role, group.id):
+                yield OPTIONS_SINCE, f"the options of {membership}"
+
+
+def _of_database(catalog: CatalogSnapshot) -> _Features:
+    if any(_has_maintain(entry.acl) for entry in catalog.database.default_acls):
+        yield MAINTAIN_SINCE, "MAINTAIN in default privileges"
+    for found in each(list(catalog.relations())):
+        if not isinstance(found, Table | View) or found.temporary_session:
+            continue
+        if _has_maintain(found.acl):
+            yield MAINTAIN_SINCE, f'MAINTAIN on "{found.name}"'
+        for column in found.columns:
+            constraint = column.not_null_constraint
+            if column.not_null and not column.dropped and constraint is not None and not constraint.validated:
+                yield _NOT_VALID_SINCE, f'NOT NULL that is NOT VALID on column "{column.name}" of "{found.name}"'
+
+
+def _has_maintain(acl: AccessList) -> bool:
+    return any(MAINTAIN in grant.rights for grant in acl or ())
