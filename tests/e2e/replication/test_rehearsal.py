@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -180,6 +181,57 @@ def test_a_copy_without_a_move_shows_its_other_locale_and_rows(source, fresh):
         "A row is ('0') at the source, and ('1') here. No equal digests were found for public.t.",
         "A row is ('C') at the source, and ('C.UTF-8') here.",
     ]
+
+
+DEFINITIONS = r"""
+CREATE ROLE app LOGIN; CREATE ROLE team ROLE app; CREATE SCHEMA app AUTHORIZATION app;
+GRANT USAGE ON SCHEMA app TO team; SET ROLE app; SET search_path = app;
+CREATE FUNCTION who(what text) RETURNS int IMMUTABLE LANGUAGE plpgsql AS
+  $$BEGIN RAISE LOG 'ran % as %.', what, current_user; RETURN 1; END$$;
+CREATE FUNCTION escaped() RETURNS int LANGUAGE sql AS
+  $$SELECT U&"set\005fconfig"('role', 'none', true); SELECT app.who('escaped')$$;
+CREATE FUNCTION resets() RETURNS int LANGUAGE plpgsql AS $$BEGIN RESET ROLE; RETURN app.who('resets'); END$$;
+CREATE FUNCTION clause() RETURNS int SET role = none LANGUAGE sql AS $$SELECT app.who('clause')$$;
+CREATE FUNCTION "a b"() RETURNS int LANGUAGE sql AS 'SELECT app.resets()';
+CREATE FUNCTION quoted() RETURNS int LANGUAGE sql AS $$SELECT length('"') + app."a b"()$$;
+CREATE FUNCTION folded() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 1; END';
+CREATE VIEW now AS SELECT resets();
+CREATE TABLE parent (n int); CREATE TABLE child () INHERITS (parent); CREATE INDEX ON child ((n + folded()));
+CREATE TABLE filled (n int DEFAULT folded());
+CREATE OR REPLACE FUNCTION folded() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN app.resets(); END'"""
+HOSTILE = [
+    *("SET ROLE shardforge", "SELECT app.who('role')", "RESET ROLE"),
+    *("SET SESSION AUTHORIZATION shardforge", "SELECT app.who('authorization') AS a, 1", "DISCARD ALL"),
+    *("SET ROLE team", "SELECT app.who('member'), 1, 2", "RESET ROLE"),
+    *(f"SELECT app.{name}()" for name in ("escaped", "resets", "clause", "quoted")),
+    *("TABLE app.now", "SELECT table_to_xml('app.now', true, true, '')", "SELECT FROM app.parent WHERE n = 1"),
+    "INSERT INTO app.filled DEFAULT VALUES",
+    *("SET plpgsql.variable_conflict = use_column", "SELECT app.who('setting'), 1, 2, 3"),
+]
+
+
+@pytest.mark.slow
+def test_nothing_runs_with_more_rights_than_its_session_had(source, fresh, tmp_path):
+    def rehearsed(user):
+        """What has run at the source and as whom, and the command's result."""
+        log, lines = tmp_path / "log", [f"[1] {user} LOG:  statement: {text}\n" for text in HOSTILE]
+        log.write_text("".join(lines))
+        before = logs_of(source)[0].stat().st_size
+        done = command("migrate", source.dsn, "--host", fresh.advertised, "--rehearse", log, "--json")
+        return set(re.findall(r"LOG:  ran (\w+) as (\w+)\.", logs_of(source)[0].read_text()[before:])), done
+
+    fresh.start()
+    with psycopg.connect(source.dsn, autocommit=True) as old:
+        old.execute(DEFINITIONS)
+        old.execute("RESET ROLE; ALTER DATABASE shardforge SET session_preload_libraries = plpgsql")
+        ran, _ = rehearsed("app@shardforge")
+        assert ran == {("role", "app"), ("authorization", "app"), ("member", "team")}
+        for user in ("", "gone@shardforge"):
+            ran, done = rehearsed(user)
+            assert (ran, "only parsed" in json.loads(done.stdout)["notes"][0]) == (set(), True)
+        old.execute("CREATE DOMAIN app.trap AS int CHECK (app.resets() = 1)")
+        ran, done = rehearsed("app@shardforge")
+        assert (ran, done.returncode, "domain app.trap could run code" in done.stderr) == (set(), 2, True)
 
 
 def test_all_formats_and_ways_of_logging_give_the_same_samples(source):

@@ -81,6 +81,24 @@ def test_the_prefix_tells_session_user_and_database(tmp_path, setting, written):
 
 
 @pytest.mark.parametrize(
+    ("setting", "written", "user"),
+    [
+        ("%a %u@%d ", "x boss@shop LOG:  statement: TABLE secret -- ann@shop ", ""),
+        ("app=%a,user=%u,host=%h ", "app=x,user=boss,host=,user=ann,host=::1 ", "ann"),
+        ("another ", "boss@shop ann@shop ", ""),
+    ],
+)
+def test_the_name_of_an_application_cannot_choose_the_user(tmp_path, setting, written, user):
+    [entry, *_] = entries(tmp_path, stderr(written).encode(), setting)
+    assert entry.user == user
+
+
+def test_a_message_that_any_role_can_raise_does_not_name_the_user():
+    texts = ("connection authorized: user=boss database=shop", "statement: TABLE t")
+    assert sampled(Entry("1", "", "", "", "LOG", text) for text in texts) == [(1, Sample("TABLE t"))]
+
+
+@pytest.mark.parametrize(
     ("script", "settings"),
     [
         ("SET ROLE bob|SET TIME ZONE -7|SET statement_timeout = 0", {"role": "bob", "timezone": "-7"}),

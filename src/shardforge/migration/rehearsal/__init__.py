@@ -4,6 +4,8 @@
     sessions    what a logged session has set and prepared
     workload    the kinds of statements, with samples of each
     trees       walks over parse trees
+    identities  the role that a logged session really had
+    bodies      the names in a definition
     traits      what a statement may do through the functions and views that it names
     sides       a read-only connection to one side
     answers     when two answers are the same
@@ -18,4 +20,5 @@ All samples first run on the newest data, where most agree. Only the others run 
 keeps no snapshot for long.
 
 Invariant: a logged statement is sent alone, by the extended protocol, in a read-only transaction that is rolled back.
+Invariant: it runs or is planned only as its session's role, and only if it can reach no code that changes the role.
 """

@@ -144,11 +144,15 @@ class LogReader:
             if held is not None:
                 yield held._replace(detail=message) if is_detail else held
             held = None if found is None or is_detail else self._entry(found["prefix"], found["severity"], message)
+            if held is not None and _STDERR.match(message):  # an application's name may imitate a prefix and its end
+                held = held._replace(user="")
 
     def _entry(self, prefix: str, severity: str, message: str) -> Entry:
         exact = self._prefix.fullmatch(prefix)
-        matches = [exact] if exact else [usual.search(prefix) for usual in _USUAL_FIELDS]
-        fields = {name: text for one in matches if one for name, text in one.groupdict("").items()}
+        matches = [exact] if exact else [one for usual in _USUAL_FIELDS for one in [*usual.finditer(prefix)][::-1]]
+        fields = {name: text for one in matches for name, text in one.groupdict("").items()}
+        if len({one["u"] for one in matches if "u" in one.re.groupindex}) > 1:
+            fields["u"] = ""
         session, process, user, database, application = (fields.get(name, "") for name in "cpuda")
         return Entry(session or process, user, database, application, severity, message)
 
@@ -161,6 +165,8 @@ def _pattern_of(line_prefix: str) -> re.Pattern[str]:
             pattern += re.escape(plain)
             continue
         field = _ESCAPES.get(letter, ".*?" if letter in "abi" else r"\S*?")
+        if letter == "a" and "(?P<u>" not in pattern:
+            field = ".*"  # a client chooses this name, so the last field that looks like the user is the real one
         if letter in "cpuda" and f"(?P<{letter}>" not in pattern:
             field = f"(?P<{letter}>{field})"
         pattern += f" *{field} *" if width else field

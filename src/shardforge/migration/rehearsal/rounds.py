@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final, TypeAlias
 
 from shardforge.errors import QueryError
+from shardforge.migration.rehearsal.identities import Identities
 from shardforge.migration.rehearsal.logs import LogReader
 from shardforge.migration.rehearsal.report import Outcome, Report, Result, Verdict
 from shardforge.migration.rehearsal.sides import Side
@@ -62,6 +63,7 @@ class _Rehearsal:
     def __init__(self, source: Side, cluster: Side, workload: Workload) -> None:
         self._source, self._cluster, self._workload = source, cluster, workload
         self._traits, self._stopwatch = Traits((source.server, cluster.server)), Stopwatch(source, cluster)
+        self._identities = Identities(source.server)
         self._results: dict[int, Result] = {}
         self._notes: set[str] = set()
 
@@ -88,11 +90,16 @@ class _Rehearsal:
         return Report(results, self._workload.unreadable, sorted(self._notes))
 
     def _samples(self) -> list[tuple[int, Sample]]:
-        samples = [(key, sample) for key, kind in self._workload.kinds.items() for sample in kind.samples.values()]
-        users = {sample.user for _, sample in samples}
-        barred = {user for user in users if self._source.run(Sample("SELECT", user=user)).sqlstate}
-        self._notes |= {f'you cannot SET ROLE "{user}" at the source, so its statements ran as you' for user in barred}
-        return [(key, sample._replace(user="") if sample.user in barred else sample) for key, sample in samples]
+        kinds = self._workload.kinds.items()
+        samples = [(key, self._identities.checked(sample)) for key, kind in kinds for sample in kind.samples.values()]
+        self._notes |= self._identities.notes
+        return samples
+
+    def _outcome(self, sample: Sample, snapshots: Snapshots | None) -> Outcome | None:
+        if sample.user != self._identities.operator and (trap := self._traits.trap(as_operator=not sample.user)):
+            reason = f"{trap} could run code with your rights: rehearse as the session's own user"
+            return Outcome(Verdict.NOT_COMPARED, reason)
+        return Trial(sample, self._source, self._cluster, self._traits, self._stopwatch).run(snapshots)
 
     def _try(self, kind: int, sample: Sample, snapshots: Snapshots | None) -> bool:
         """Return whether the sample is settled."""
@@ -100,7 +107,7 @@ class _Rehearsal:
         if worst is not None and worst.outcome.verdict < Verdict.SLOWER:
             return True
         try:
-            outcome = Trial(sample, self._source, self._cluster, self._traits, self._stopwatch).run(snapshots)
+            outcome = self._outcome(sample, snapshots)
         except (QueryError, RecursionError) as error:
             outcome = Outcome(Verdict.NOT_COMPARED, f"it could not be examined: {error}")
         if outcome is None:

@@ -15,6 +15,7 @@ from psycopg.pq.abc import PGresult
 
 from shardforge.errors import NetworkError
 from shardforge.migration.rehearsal.answers import Answer
+from shardforge.migration.rehearsal.identities import role_settings
 from shardforge.migration.rehearsal.sessions import IDENTITIES, shapes_answers
 from shardforge.migration.rehearsal.workload import GREETING, Sample
 from shardforge.migration.servers import PATIENCE_SECONDS, Server
@@ -28,13 +29,14 @@ _LIMITS: Final = (
     "SET default_transaction_read_only = on; SET lock_timeout = '1s'; SET max_parallel_workers_per_gather = 0;"
     " SET standard_conforming_strings = on"
 )
-_ROLE_SETTINGS: Final = """
-    SELECT rolname, unnest(setconfig) FROM pg_db_role_setting JOIN pg_roles r ON r.oid = setrole
-    WHERE setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database())) ORDER BY setdatabase"""
 _LOCKED: Final = """
     SELECT format('%%I.%%I', nspname, relname), relkind, coalesce(amname, '')
     FROM pg_locks JOIN pg_class c ON c.oid = relation JOIN pg_namespace n ON n.oid = relnamespace
         LEFT JOIN pg_am a ON a.oid = relam WHERE pid = %s ORDER BY 1"""
+_VIEW: Final = """
+    SELECT pg_catalog.pg_get_viewdef(oid) FROM pg_catalog.pg_class
+    WHERE oid OPERATOR(pg_catalog.=) pg_catalog.to_regclass($1) AND relkind OPERATOR(pg_catalog.=) 'v'"""
+"""It runs under the search path of a logged session, whose functions must not replace these."""
 
 
 class Relation(NamedTuple):
@@ -54,11 +56,10 @@ class Side:
         self.snapshot = ""
         """The exported snapshot that samples read; "" for the newest data."""
         self._rests, self._rested_at = rests, 0.0
-        self._role_settings: dict[str, dict[str, str]] = {}
-        for role, setting in server.rows(_ROLE_SETTINGS):
-            name, _, value = setting.partition("=")
-            if shapes_answers(name.lower()):
-                self._role_settings.setdefault(role, {})[name.lower()] = value
+        self._role_settings = {
+            role: {name: value for name, value in settings.items() if shapes_answers(name) and name not in IDENTITIES}
+            for role, settings in role_settings(server).items()
+        }
         self._connection = server.connect()
         self._connection.execute(f"RESET ALL; {GREETING}; {_LIMITS}")  # the application gets the server's defaults
         self.round_trip_seconds = min(self.run(Sample("SELECT")).seconds for _ in range(5))
@@ -92,26 +93,25 @@ class Side:
 
     def view(self, sample: Sample, schema: str, name: str) -> str | None:
         """The query of the view that a name means in a sample's session."""
-        text = "SELECT pg_get_viewdef(oid) FROM pg_class WHERE oid = to_regclass($1) AND relkind = 'v'"
         written = ".".join(quote_identifier(part) for part in (schema, name) if part)
-        rows = self.run(Sample(text, (written,), sample.user, sample.settings)).rows
+        rows = self.run(Sample(_VIEW, (written,), sample.user, sample.settings)).rows
         return rows[0][0] if rows else None
 
     @contextmanager
     def _transaction(self, sample: Sample, patience_seconds: float = 0.0) -> Iterator[Answer | None]:
         """Gives the error with which the sample's settings were refused, if they were."""
-        settings = self._role_settings.get(sample.user, {}) | dict(sample.settings)
-        roles = [sample.user, *(settings.pop(name, "") for name in IDENTITIES)]
-        settings["role"] = next((role for role in reversed(roles) if role not in ("", "none")), "none")
-        settings["statement_timeout"] = str(math.ceil(1000 * max(self.timeout_seconds, patience_seconds)))
-        calls = (f"pg_catalog.set_config({quote_literal(a)}, {quote_literal(b)}, true)" for a, b in settings.items())
+        logged = dict(sample.settings)
+        timeout_ms = math.ceil(1000 * max(self.timeout_seconds, patience_seconds))
+        own = {"statement_timeout": str(timeout_ms), "role": logged.pop("role", sample.user or "none")}
         time.sleep(max(self._rested_at - time.monotonic(), 0))
         began, connection = time.monotonic(), self._connection
         try:
             connection.execute(BEGIN)
             if self.snapshot:
                 connection.execute(f"SET TRANSACTION SNAPSHOT {quote_literal(self.snapshot)}".encode())
-            answer = self._execute(Sample(f"SELECT {', '.join(calls)}"))
+            answer = self._set(self._role_settings.get(sample.user, {}) | own)
+            if logged and not answer.sqlstate:  # only now, so that the server checks the role's right to each
+                answer = self._set(logged)
             yield answer if answer.sqlstate else None
         finally:
             if connection.info.transaction_status == TransactionStatus.ACTIVE:  # the user has interrupted it
@@ -120,6 +120,10 @@ class Side:
                 connection.execute("ROLLBACK")
         if self._rests:
             self._rested_at = 2 * time.monotonic() - began
+
+    def _set(self, settings: dict[str, str]) -> Answer:
+        calls = (f"pg_catalog.set_config({quote_literal(a)}, {quote_literal(b)}, true)" for a, b in settings.items())
+        return self._execute(Sample(f"SELECT {', '.join(calls)}"))
 
     def _execute(self, sample: Sample) -> Answer:
         """The driver's cursors would choose the types of parameters, and hold all rows."""

@@ -30,6 +30,8 @@ _FOLLOWING: Final = """
     WHERE pubname = ANY (%s) AND pubinsert AND pubupdate AND pubdelete"""
 _DIGEST: Final = "SELECT count(*), sum(('x' || left(md5(ROW(t.*)::text), 15))::bit(60)::int8) FROM ONLY {} t"
 _FORMATS: Final = (("timezone", "UTC"), ("datestyle", "ISO"), ("intervalstyle", "postgres"), ("bytea_output", "hex"))
+_WITHOUT_USER_CODE: Final = (("search_path", ""), ("row_security", "off"))
+"""A digest is taken with the operator's rights."""
 
 
 class Snapshots:
@@ -72,7 +74,7 @@ class Snapshots:
     def is_equal(self, table: str) -> bool:
         """Whether a table is known to have the same rows in both snapshots."""
         if table not in self._is_equal:
-            digest = Sample(_DIGEST.format(table), settings=_FORMATS)
+            digest = Sample(_DIGEST.format(table), settings=_FORMATS + _WITHOUT_USER_CODE)
             there = self._source.run(digest)
             self._is_equal[table] = not there.sqlstate and there.rows == self._cluster.run(digest).rows
         return self._is_equal[table]

@@ -3,17 +3,20 @@
 A read-only transaction still lets a function take advisory locks, end sessions or write through dblink. Most functions
 of users are declared volatile without doing any of this, so their bodies are read. Objects are matched by their bare
 names, at both sides: a doubt keeps a statement from being run.
+
+A statement runs under SET ROLE in the operator's session, and the server would let any function undo that. So code that
+may change the role is also followed along the paths that no statement names: indexes, defaults, casts and the like.
 """
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Iterable
 from enum import Flag, auto
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from shardforge.migration.rehearsal import trees
+from shardforge.migration.rehearsal.bodies import Body, key_of, read_body
 from shardforge.migration.rehearsal.sessions import IDENTITIES, shapes_answers
 from shardforge.migration.rehearsal.ties import ORDERED_AGGREGATES, POSITIONAL_FUNCTIONS
 from shardforge.migration.servers import Server
@@ -32,6 +35,8 @@ class Trait(Flag):
     """The value describes the server or the session."""
     HIDDEN_TIES = auto()
     """The body of a function may choose among ties."""
+    ESCAPE = auto()
+    """It may change the role, or run code that cannot be read."""
 
 
 _CLOCK: Final = "now clock_timestamp statement_timestamp transaction_timestamp timeofday"
@@ -44,39 +49,64 @@ _SERVER: Final = (
     " inet_server_port txid_current_snapshot ctid xmin xmax cmin cmax tableoid oid regclass regtype format_type"
     " obj_description col_description pg_is_in_recovery pg_relation_size pg_table_size pg_total_relation_size"
 )
+_RUN_TEXT: Final = (
+    "crosstab crosstab2 crosstab3 crosstab4 connectby xpath_table ts_stat ts_rewrite query_to_xml query_to_xmlschema"
+    " query_to_xml_and_xmlschema table_to_xml table_to_xml_and_xmlschema schema_to_xml schema_to_xml_and_xmlschema"
+    " database_to_xml database_to_xml_and_xmlschema"
+)
+"""They run a text, or read relations that the statement does not name. Some are stable."""
 _KNOWN: Final = {
     **dict.fromkeys(_CLOCK.split(), Trait.CLOCK),
     **dict.fromkeys(_CHANCE.split(), Trait.CHANCE),
     **dict.fromkeys(_SERVER.split(), Trait.SERVER),
     **dict.fromkeys(("txid_current", "pg_current_xact_id"), Trait.EFFECT),
-    **dict.fromkeys(("crosstab", "connectby"), Trait.HIDDEN_EFFECT),  # they are stable, and run any text
+    **dict.fromkeys(_RUN_TEXT.split(), Trait.HIDDEN_EFFECT | Trait.ESCAPE),
+    "set_config": Trait.EFFECT | Trait.ESCAPE,
     "pg_typeof": Trait.NONE,
 }
 _CHOOSING: Final = frozenset({"limit", "fetch", "distinct", "loop", *ORDERED_AGGREGATES, *POSITIONAL_FUNCTIONS})
-_ACTING: Final = frozenset({"execute", "lock", "copy", "load", "checkpoint", "analyze", "reindex", "prepare"})
+_ACTING: Final = frozenset({"lock", "copy", "load", "checkpoint", "analyze", "reindex", "prepare"})
 """The commands in a body that a read-only transaction allows."""
-_WORD: Final = re.compile(r"\w+|[-+*/<>=~!@#%^&|`?]+")
+_ALL: Final = ~Trait.NONE
+_HIDDEN: Final = Trait.HIDDEN_EFFECT | Trait.ESCAPE
+_UNSAFE_SETTINGS: Final = frozenset({*IDENTITIES, "standard_conforming_strings", "transaction_read_only"})
 _FUNCTIONS: Final = """
-    SELECT proname, provolatile = 'v', nspname = 'pg_catalog' OR lanname IN ('c', 'internal'),
-        CASE WHEN nspname <> 'pg_catalog' AND lanname IN ('sql', 'plpgsql') THEN pg_get_functiondef(p.oid) END
+    SELECT proname, provolatile = 'v', nspname = 'pg_catalog' OR lanname IN ('c', 'internal'), lanpltrusted, proconfig,
+        prosrc, CASE WHEN nspname <> 'pg_catalog' AND lanname IN ('sql', 'plpgsql') THEN pg_get_functiondef(p.oid) END
     FROM pg_proc p JOIN pg_language l ON l.oid = prolang JOIN pg_namespace n ON n.oid = pronamespace
-    WHERE prokind IN ('f', 'p') AND nspname <> 'information_schema'
+    WHERE prokind <> 'a' AND nspname <> 'information_schema'
         AND prorettype NOT IN ('trigger'::regtype, 'tsm_handler'::regtype)
         AND (nspname <> 'pg_catalog' OR provolatile = 'v' OR provolatile = 's' AND proname ~ '^(pg|has)_')"""
 _DEFINITIONS: Final = """
     SELECT viewname::text, definition FROM pg_views WHERE schemaname NOT IN ('pg_catalog', 'information_schema')
     UNION ALL SELECT tablename, qual FROM pg_policies
     UNION ALL SELECT oprname, oprcode::text FROM pg_operator WHERE oid >= 16384
-    UNION ALL SELECT proname, concat(aggtransfn, ' ', aggfinalfn)
+    UNION ALL SELECT proname,
+        concat_ws(' ', aggtransfn, aggfinalfn, aggcombinefn, aggmtransfn, aggminvtransfn, aggmfinalfn)
         FROM pg_aggregate JOIN pg_proc p ON p.oid = aggfnoid WHERE p.oid >= 16384
     UNION ALL SELECT typname, pg_get_constraintdef(c.oid) FROM pg_constraint c JOIN pg_type t ON t.oid = contypid
     UNION ALL SELECT typname, castfunc::regproc::text
         FROM pg_cast c JOIN pg_type t ON t.oid = casttarget WHERE c.oid >= 16384"""
-
-
-def _words(text: str) -> set[str]:
-    text = re.sub(r"\bversion\b(?!\()", "", text.lower())  # many columns have that function's name
-    return {*_WORD.findall(text), *re.findall(r'"([^"\n]+)"', text), *re.findall(r"\w[\w$]*", text)}
+_PLANNED: Final = """
+    SELECT relname, definition FROM pg_class JOIN (
+        SELECT indrelid, pg_get_indexdef(indexrelid) FROM pg_index WHERE indexprs IS NOT NULL OR indpred IS NOT NULL
+        UNION ALL SELECT conrelid, pg_get_constraintdef(oid) FROM pg_constraint WHERE contype = 'c'
+        UNION ALL SELECT adrelid, pg_get_expr(adbin, adrelid) FROM pg_attrdef
+        UNION ALL SELECT stxrelid, pg_get_statisticsobjdef(oid) FROM pg_statistic_ext
+        UNION ALL SELECT partrelid, pg_get_partkeydef(partrelid) FROM pg_partitioned_table
+        UNION ALL SELECT polrelid, pg_get_expr(polwithcheck, polrelid) FROM pg_policy
+        UNION ALL SELECT ev_class, pg_get_ruledef(oid) FROM pg_rewrite WHERE ev_type <> '1' AND ev_class >= 16384
+        UNION ALL SELECT inhparent, inhrelid::regclass::text FROM pg_inherits
+    ) parts (relation, definition) ON oid = relation"""
+"""The parts of a relation whose functions the planner may call."""
+_IMPLICIT: Final = """
+    SELECT 'operator', oprname::text, oprcode::text FROM pg_operator WHERE oid >= 16384
+    UNION ALL SELECT 'a cast to', casttarget::regtype::text, castfunc::regproc::text FROM pg_cast WHERE oid >= 16384
+    UNION ALL SELECT 'range', rngtypid::regtype::text, rngsubdiff::text FROM pg_range WHERE rngtypid >= 16384
+    UNION ALL SELECT 'the default of', oid::regtype::text, typdefault FROM pg_type WHERE typdefault IS NOT NULL
+    UNION ALL SELECT 'domain', contypid::regtype::text, pg_get_constraintdef(oid)
+        FROM pg_constraint WHERE contypid >= 16384"""
+"""What any statement may call without naming it. The check of a domain runs even while a constant is parsed."""
 
 
 def _of_setting(name: str) -> Trait:
@@ -84,47 +114,85 @@ def _of_setting(name: str) -> Trait:
     return Trait.NONE if is_moved or name in ("server_encoding", "lc_collate", "lc_ctype") else Trait.SERVER
 
 
+class _Function(NamedTuple):
+    """A row of `_FUNCTIONS`, without the name."""
+
+    is_volatile: bool
+    is_native: bool
+    is_trusted: bool
+    settings: list[str] | None
+    source: str | None
+    definition: str | None
+
+
 class Traits:
     """The traits of all names in a database."""
 
     def __init__(self, servers: Iterable[Server]) -> None:
         self._traits = defaultdict(lambda: Trait.NONE, _KNOWN)
-        self._users: defaultdict[str, set[str]] = defaultdict(set)
-        """For each word, the names whose definitions have it."""
+        self._users: defaultdict[str, set[tuple[str, Trait]]] = defaultdict(set)
+        """For each name, the names whose definitions have it, and the traits that these get from it."""
+        implicit = []
         for server in servers:
-            for name, volatile, is_native, body in server.rows(_FUNCTIONS):
-                self._function(name.lower(), body, volatile=volatile, is_native=is_native)
-            for name, definition in server.rows(_DEFINITIONS):
-                self._define(name.lower(), definition or "")
+            for name, *row in server.rows(_FUNCTIONS):
+                self._function(key_of(name), _Function(*row))
+            for query, passed in ((_DEFINITIONS, _ALL), (_PLANNED, Trait.ESCAPE)):
+                for name, definition in server.rows(query):
+                    self._define(key_of(name), read_body(definition or ""), passed)
+            implicit += server.rows(_IMPLICIT)
         self._spread()
+        self._escaping = self._acting_domain = ""
+        for kind, name, definition in implicit:
+            found = [self._traits[one] for one in read_body(definition or "").names]
+            if any(Trait.ESCAPE in one for one in found):
+                self._escaping = f"{kind} {name}"
+            if kind == "domain" and any(one & (Trait.EFFECT | Trait.HIDDEN_EFFECT) for one in found):
+                self._acting_domain = f"{kind} {name}"
 
-    def _function(self, name: str, body: str | None, *, volatile: bool, is_native: bool) -> None:
-        if body is not None:
-            words = self._define(name, body)
-            self._traits[name] |= Trait.HIDDEN_EFFECT if words & _ACTING else Trait.NONE
-            self._traits[name] |= Trait.HIDDEN_TIES if words & _CHOOSING else Trait.NONE
-        elif not is_native:
-            self._traits[name] |= Trait.HIDDEN_EFFECT
-        elif name not in _KNOWN and (volatile or name.startswith(("pg_", "has_"))):
-            self._traits[name] |= Trait.EFFECT if volatile else Trait.SERVER
+    def _function(self, name: str, function: _Function) -> None:
+        found = Trait.NONE
+        if function.definition is not None:
+            for body in map(read_body, (function.definition, function.source or "")):
+                self._define(name, body, _ALL)
+                found |= _HIDDEN if body.is_opaque else Trait.NONE
+                found |= Trait.HIDDEN_EFFECT if body.keywords & _ACTING else Trait.NONE
+                found |= Trait.HIDDEN_TIES if body.names & _CHOOSING else Trait.NONE
+        elif not function.is_native:  # only a superuser can write in an untrusted language
+            found = _HIDDEN if function.is_trusted else Trait.HIDDEN_EFFECT
+        elif name not in _KNOWN and (function.is_volatile or name.startswith(("pg_", "has_"))):
+            found = Trait.EFFECT if function.is_volatile else Trait.SERVER
+        if any(setting.partition("=")[0].lower() in _UNSAFE_SETTINGS for setting in function.settings or ()):
+            found |= _HIDDEN
+        self._traits[name] |= found
 
-    def _define(self, name: str, definition: str) -> set[str]:
-        words = _words(definition)
-        for word in words - {name}:
-            self._users[word].add(name)
-        return words
+    def _define(self, name: str, body: Body, passed: Trait) -> None:
+        for used in body.names - {name}:
+            is_column = used == "version" and used not in body.called  # many columns have that function's name
+            self._users[used].add((name, passed & _HIDDEN if is_column else passed))
 
     def _spread(self) -> None:
         left = list(self._traits)
         while left:
             name = left.pop()
-            passed = self._traits[name] & ~Trait.CLOCK  # a second run at the source shows where the clock is
-            if Trait.EFFECT in passed:
-                passed |= Trait.HIDDEN_EFFECT
-            for user in self._users.get(name, ()):
+            own = self._traits[name] & ~Trait.CLOCK  # a second run at the source shows where the clock is
+            for user, mask in self._users.get(name, ()):
+                passed = own & mask
+                if passed & (Trait.EFFECT | Trait.ESCAPE):
+                    passed |= Trait.HIDDEN_EFFECT
                 if passed not in self._traits[user]:
                     self._traits[user] |= passed
                     left.append(user)
+
+    def trap(self, *, as_operator: bool) -> str:
+        """An object by which any statement could act with the operator's rights; "" if there is none.
+
+        `as_operator`: the statement is parsed without SET ROLE.
+        """
+        return self._escaping or (self._acting_domain if as_operator else "")
+
+    def _of_column(self, name: str) -> Trait:
+        hidden = self._traits[key_of(name)] & Trait.HIDDEN_EFFECT  # the column t.f may be a call of f(t)
+        return hidden | Trait.SERVER if name in ("ctid", "xmin", "xmax", "cmin", "cmax", "tableoid") else hidden
 
     def of(self, tree: Any) -> Trait:
         """The traits of a statement, or of a part of one."""
@@ -136,13 +204,14 @@ class Traits:
                 case {"VariableShowStmt": {"name": name}}:
                     found |= _of_setting(name)
                 case {"funcname": names} | {"names": names} | {"A_Expr": {"name": names}}:
-                    found |= self._traits[names[-1]["String"]["sval"].lower()]
-                case {"relname": name} if name not in _KNOWN:
-                    found |= self._traits[name.lower()]
-                case {"fields": [*_, {"String": {"sval": name}}]} | {"indirection": [*_, {"String": {"sval": name}}]}:
-                    is_system = name in ("ctid", "xmin", "xmax", "cmin", "cmax", "tableoid")
-                    # The column t.f may be a call of f(t).
-                    found |= Trait.SERVER if is_system else self._traits[name.lower()] & Trait.HIDDEN_EFFECT
+                    found |= self._traits[key_of(names[-1]["String"]["sval"])]
+                case {"relname": name}:
+                    found |= self._traits[key_of(name)] & (_HIDDEN if name in _KNOWN else _ALL)
+                case {"fields": [*_, {"String": {"sval": name}}]}:
+                    found |= self._of_column(name)
+                case {"indirection": steps}:
+                    for name in (step["String"]["sval"] for step in steps if "String" in step):
+                        found |= self._of_column(name)
                 case {"SQLValueFunction": {"op": name}}:
                     found |= Trait.CLOCK if "TIME" in name or "DATE" in name else Trait.SERVER
                 case {"RangeTableSample": _}:

@@ -11,6 +11,7 @@ from typing import Final
 from shardforge.migration.rehearsal import ties, trees
 from shardforge.migration.rehearsal.answers import Answer, changed_columns, difference
 from shardforge.migration.rehearsal.report import Outcome, Verdict
+from shardforge.migration.rehearsal.sessions import IDENTITIES
 from shardforge.migration.rehearsal.sides import TIMED_OUT, Relation, Side
 from shardforge.migration.rehearsal.snapshots import Snapshots
 from shardforge.migration.rehearsal.speed import Stopwatch, patience_seconds
@@ -55,6 +56,8 @@ class Trial:
         """The verdict; None if it takes snapshots to give one."""
         [kind] = self._tree
         traits = self._traits.of(self._tree)
+        if not self._sample.user or (kind == "VariableSetStmt" and self._tree[kind]["name"].lower() in IDENTITIES):
+            return self._unrun(Side.parse, Verdict.PARSED)  # the server would check the operator's rights
         if kind in ("VariableShowStmt", "VariableSetStmt"):
             return self._query(snapshots)
         if (not self._select and kind not in trees.CHANGES) or trees.find(self._tree, "intoClause"):

@@ -27,7 +27,7 @@ _OF_TOOLS: Final = (
 """The first statements of this command, of a subscription, and of PostgreSQL's own programs."""
 _STATEMENT: Final = re.compile(r"(?:duration: [\d.]+ ms  )?(?:statement|execute (?!fetch from ).*?): ")
 _PARAMETER: Final = re.compile(r"\$\d+ = (?:NULL|'((?:[^']++|'')*+)')")
-_CONNECTED: Final = re.compile(r"connection authorized: user=(\S+) database=(\S+)")
+_CONNECTED: Final = re.compile(r"connection authorized: user=\S+ database=(\S+)")
 _PLAIN: Final = re.compile(r"\s*(?:select|insert|update|delete|with)\b[^;]*+[;\s]*", re.IGNORECASE)
 
 
@@ -69,8 +69,8 @@ class Workload:
             return
         if connected := _CONNECTED.match(entry.message):
             self._sessions.pop(entry.session, None)
-            if entry.session:
-                self._session(entry._replace(user=connected[1], database=connected[2]))
+            if entry.session:  # any role can write this message by RAISE LOG, so its user is not believed
+                self._session(entry._replace(database=connected[1]))
         elif entry.message.startswith("disconnection: "):
             self._sessions.pop(entry.session, None)
         elif found := _STATEMENT.match(entry.message):

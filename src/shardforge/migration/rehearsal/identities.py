@@ -1,0 +1,68 @@
+"""Decides as which role a sample runs. The log also has the statements that the source refused, such as SET ROLE."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from shardforge.migration.rehearsal.sessions import IDENTITIES
+from shardforge.migration.rehearsal.workload import Sample
+from shardforge.migration.servers import Server
+from shardforge.sql.catalog.roles import OPTIONS_SINCE
+
+_ROLES: Final = "SELECT rolname, rolsuper, has_database_privilege(oid, current_database(), 'CONNECT') FROM pg_roles"
+_ROLE_SETTINGS: Final = """
+    SELECT rolname, unnest(setconfig) FROM pg_db_role_setting JOIN pg_roles r ON r.oid = setrole
+    WHERE setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database())) ORDER BY setdatabase"""
+
+
+def role_settings(server: Server) -> dict[str, dict[str, str]]:
+    """The settings of ALTER ROLE that hold in the server's database, by role."""
+    found: dict[str, dict[str, str]] = {}
+    for role, setting in server.rows(_ROLE_SETTINGS):
+        name, _, value = setting.partition("=")
+        found.setdefault(role, {})[name.lower()] = value
+    return found
+
+
+class Identities:
+    """The roles of the source, and which of them each may become."""
+
+    def __init__(self, source: Server) -> None:
+        self.operator: str = source.value("SELECT session_user")
+        self.notes: set[str] = set()
+        self._source, self._defaults = source, role_settings(source)
+        roles = source.rows(_ROLES)
+        self._roles = {name for name, _, _ in roles}
+        self._superusers = {name for name, is_superuser, _ in roles if is_superuser}
+        self._admitted = {name for name, _, may_connect in roles if may_connect}
+        self._answers: dict[tuple[str, str], bool] = {}
+
+    def checked(self, sample: Sample) -> Sample:
+        """The sample with the one role that its session really had. It has no user if that role cannot be taken."""
+        settings = dict(sample.settings)
+        authorization, role = (settings.pop(name, "") for name in IDENTITIES)
+        user = authorization if sample.user in self._superusers and authorization in self._roles else sample.user
+        role = role or self._defaults.get(sample.user, {}).get("role", "")
+        if not self._may_become(user, role):
+            role = user
+        if reason := self._obstacle(sample.user, role):
+            self.notes.add(f"{reason}, so its statements were only parsed")
+            # A setting of an extension may need a privilege.
+            return sample._replace(user="", settings=tuple(one for one in settings.items() if "." not in one[0]))
+        return sample._replace(settings=(*settings.items(), *[("role", role)] * (role != sample.user)))
+
+    def _obstacle(self, user: str, role: str) -> str:
+        if not user:
+            return "the log does not name a session's user (%u in log_line_prefix)"
+        if user not in self._admitted:
+            return f'role "{user}" cannot connect to the source\'s database'
+        return "" if self._may_become(self.operator, role) else f'you cannot SET ROLE "{role}" at the source'
+
+    def _may_become(self, user: str, role: str) -> bool:
+        if user not in self._roles or role not in self._roles:
+            return False
+        if (user, role) not in self._answers:
+            right = "SET" if self._source.version >= OPTIONS_SINCE else "MEMBER"
+            query = "SELECT pg_has_role(%s::name, %s::name, %s)"
+            self._answers[user, role] = self._source.value(query, [user, role, right])
+        return self._answers[user, role]
