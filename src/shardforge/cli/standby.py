@@ -122,6 +122,7 @@ def follow(
     _ask(remote, "standby.resync" if resync else "standby.follow", msgspec.msgpack.encode((place, key_file, seconds)))
     typer.echo(f"the cluster is a standby, and follows {place}")
     _notice("the first backup replaces this cluster's roles, passwords and empty databases with the first cluster's")
+    _notice("that cluster's stored login and audit rules will hold here too, unless this one has its own")
 
 
 @app.command()
