@@ -149,7 +149,7 @@ class Parts:
         self.admitting = AdmissionService(
             self._identity, self._sessions, network, address, peering, keyring, self._controller
         )
-        KeyRotation(keyring, peering, self._controller, self._store)
+        KeyRotation(local.id, keyring, peering, self._controller, self._store)
         founders = Founders(founding.addresses or {local.id: address()}, founding.observers, founding.machines)
         self.lifecycle = Lifecycle(
             self.services, peering, self._sessions, environment, founders, keyring, network.cluster_id, local.machine

@@ -167,8 +167,11 @@ def test_a_mistake_is_noticed(scene) -> None:
 def test_a_rotation_waits_for_the_clusters_version() -> None:
     async def scene(cluster: Cluster) -> None:
         old = await first_key(cluster)
+        parcels = []
+        cluster.world.watchers.append(parcels.append)
         with pytest.raises(DatabaseError, match="until the cluster's version is"):
             await cluster[2].ask(ROTATE_KEY, 0)
+        assert {one.to for one in parcels if one.method == ROTATE_KEY.name} == {2}, "the controller may be an old node"
         assert secrets_of(*cluster.nodes) == {old}
 
     def holding(config):

@@ -9,6 +9,7 @@ import msgspec
 
 from shardforge.cluster.key import ClusterKey, begun, leaving, rotation_goal
 from shardforge.errors import ConsensusError
+from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.keyring import Keyring
@@ -31,25 +32,29 @@ ROTATE_KEY: Final = Method("key.rotate", int, RotationProgress, since=ClusterVer
 
 
 class KeyRotation:
-    """The controller's answers to that request."""
+    """Passes that request on to the controller, or answers it as the controller."""
 
     def __init__(
         self,
+        node: NodeId,
         keyring: Keyring,
         peering: NodeAgent,
         controller: Callable[[], ClusterController | None],
         store: Callable[[], Store | None],
     ) -> None:
         self._keyring = keyring
-        self._gate = peering.gate
+        self._node = node
+        self._peering = peering
         self._controller = controller
         self._store = store
-        peering.calls.serve(ROTATE_KEY, self._on_rotate)
+        peering.calls.answer(ROTATE_KEY, self._on_rotate)
 
     async def _on_rotate(self, goal: int) -> RotationProgress:
         keyring, controller, store = self._keyring, self._controller(), self._store()
-        if not self._gate.allows(ROTATE_KEY.since):
+        if not self._peering.gate.allows(ROTATE_KEY.since):
             raise too_early("rotation of the cluster key", ROTATE_KEY.since)
+        if self._peering.controller_node() != self._node:  # only now, because an older release lacks the method
+            return await self._peering.calls.to_controller(ROTATE_KEY, goal)
         if controller is None or store is None:
             raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")
         if 0 < goal <= keyring.distributed_step:
