@@ -163,6 +163,17 @@ async def test_a_node_beyond_loopback_founds_no_cluster_with_others_without_a_ke
     assert "openssl rand" in refusal.value.hint
 
 
+async def test_a_further_process_at_a_wildcard_joins_at_the_host_of_its_machine(tmp_path: Path) -> None:
+    async with running_node(with_key(tmp_path, SECRET)) as node:
+        await until(lambda: node.controller is not None)
+        network, port = PeerNetwork(NodeId(0), "", random.Random(1)), free_port()
+        network.use_key(OURS)
+        request = JoinRequest("t", f"0.0.0.0:{port}", "9.9", machine=node.id, process=2, takes_key=True)
+        admission = unpack(await network.ask(node.advertised, JOIN.name, pack(request), 5), Admission)
+        assert dict(admission.book.nodes)[admission.node] == f"127.0.0.1:{port}"
+        await network.close()
+
+
 async def test_a_founder_requires_its_key_from_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Keyring, "distribute", lambda *_: asyncio.sleep(0))
     async with running_node() as node:

@@ -17,6 +17,7 @@ from shardforge.cluster.admission import beyond_loopback, is_exposed
 from shardforge.cluster.founding import Presence
 from shardforge.cluster.members import present
 from shardforge.config import SecurityConfig
+from shardforge.config.values import is_wildcard
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
@@ -79,6 +80,8 @@ class AdmissionService:
     async def on_stranger(self, standing: Standing, body: bytes) -> bytes:
         """Answer a node that asks this one to let it join."""
         request = replace(unpack(body, JoinRequest), proven=standing >= Standing.PROVEN)
+        if request.proven and request.machine == self._identity.node_id:
+            request = replace(request, address=_on_host_of(self._address(), request.address))
         if not request.proven and self._security.require_cluster_key and self._is_closed_here(request):
             raise _key_needed(request)  # the controller may have another configuration, or an older release
         before = self._keyring.key
@@ -142,6 +145,12 @@ class AdmissionService:
                 "F0000",
                 hint="--advertise names the address at which other nodes reach it. Its certificate must name that too.",
             )
+
+
+def _on_host_of(first: str, further: str) -> str:
+    """The address of a further process. One that listens at a wildcard knows no other machine to find its host by."""
+    host, _, port = further.rpartition(":")
+    return f"{first.rpartition(':')[0]}:{port}" if is_wildcard(host.strip("[]")) else further
 
 
 def _key_needed(request: JoinRequest) -> NetworkError:
