@@ -30,8 +30,8 @@ from shardforge.adapters.logs import console
 from shardforge.cli.output import EXIT_SUPERSEDED
 from shardforge.cli.process import DRAIN, EXIT_LEFT, EXITED, LINGER, LINK, MESSAGE, READY, run_process
 from shardforge.cli.serve import CONFIGURATION, Launch
-from shardforge.cluster.processes import Restarts, advertised, divided, settings_of
-from shardforge.config import Config, join_address, split_address
+from shardforge.cluster.processes import Restarts, addresses_of_first, divided, settings_of
+from shardforge.config import Config, split_address
 from shardforge.config.live import reloaded
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
@@ -183,7 +183,7 @@ class Machine:
         port = first_port = sockets[0].getsockname()[1]
         self._launch = launch
         self._reloads = False
-        self._own_addresses = list(dict.fromkeys((advertised(config, port), join_address(host, port))))
+        self._own_addresses = addresses_of_first(config, port)
         self._first = Process(1, config, sockets, shared[0])
         self._others: list[Process] = []
         for number, siblings in zip(numbers, shared[1:], strict=True):

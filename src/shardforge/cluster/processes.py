@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from shardforge.config import MIB, Config, join_address, split_address
 from shardforge.config.memory import apportioned
+from shardforge.config.values import is_wildcard
 
 RESERVING_PROCESSES = 6
 """A machine with this many processes reserves its first one for the controller's work.
@@ -42,10 +43,13 @@ def divided(config: Config, count: int) -> Config:
     return replace(config, cluster=cluster, storage=storage, sql=sql, vectors=vectors)
 
 
-def advertised(config: Config, port: int) -> str:
-    """Where other nodes reach the machine's first process, which listens at `port`."""
+def addresses_of_first(config: Config, port: int) -> list[str]:
+    """Where a further process reaches the machine's first one, which listens at `port`."""
     host, _ = split_address(config.cluster.bind_address)
-    return config.cluster.advertise_address or join_address(host, port)
+    if is_wildcard(host):  # no certificate names that
+        host = "::1" if ":" in host else "127.0.0.1"
+    local = join_address(host, port)
+    return list(dict.fromkeys((config.cluster.advertise_address or local, local)))
 
 
 def settings_of(config: Config, number: int, port: int, first_port: int) -> Config:

@@ -12,12 +12,14 @@ import pytest
 from bench.servers import free_port
 from shardforge.cluster.admission import beyond_loopback
 from shardforge.cluster.key import ClusterKey, advanced, begun, replaces
+from shardforge.cluster.processes import addresses_of_first
 from shardforge.cluster.status import without_row_keys
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.ids import NodeId
 from shardforge.node import Founding, Node
 from shardforge.node.keyring import Keyring
+from shardforge.node.membership.admission import _on_host_of
 from shardforge.node.membership.join import JOIN, Admission, JoinRequest
 from shardforge.rpc.calls import pack, unpack
 from shardforge.server.peer.codec import Hello
@@ -163,15 +165,12 @@ async def test_a_node_beyond_loopback_founds_no_cluster_with_others_without_a_ke
     assert "openssl rand" in refusal.value.hint
 
 
-async def test_a_further_process_at_a_wildcard_joins_at_the_host_of_its_machine(tmp_path: Path) -> None:
-    async with running_node(with_key(tmp_path, SECRET)) as node:
-        await until(lambda: node.controller is not None)
-        network, port = PeerNetwork(NodeId(0), "", random.Random(1)), free_port()
-        network.use_key(OURS)
-        request = JoinRequest("t", f"0.0.0.0:{port}", "9.9", machine=node.id, process=2, takes_key=True)
-        admission = unpack(await network.ask(node.advertised, JOIN.name, pack(request), 5), Admission)
-        assert dict(admission.book.nodes)[admission.node] == f"127.0.0.1:{port}"
-        await network.close()
+def test_a_further_process_at_a_wildcard_calls_loopback_and_joins_at_the_host_of_its_machine() -> None:
+    config = replace(MEMORY, cluster=replace(MEMORY.cluster, bind_address="0.0.0.0:5432"))
+    assert addresses_of_first(config, 5432) == ["127.0.0.1:5432"]
+    assert _on_host_of("10.0.0.3:5432", "127.0.0.1:5433") == "10.0.0.3:5433"
+    assert _on_host_of("10.0.0.3:5432", "db3:15433") == "db3:15433"
+    assert _on_host_of("0.0.0.0:5432", "127.0.0.1:5433") == "127.0.0.1:5433"
 
 
 async def test_a_founder_requires_its_key_from_the_start(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from shardforge.cluster.admission import beyond_loopback, is_exposed
 from shardforge.cluster.founding import Presence
 from shardforge.cluster.members import present
-from shardforge.config import SecurityConfig
-from shardforge.config.values import is_wildcard
+from shardforge.config import SecurityConfig, join_address, split_address
+from shardforge.config.values import is_loopback, is_wildcard
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
@@ -148,9 +148,11 @@ class AdmissionService:
 
 
 def _on_host_of(first: str, further: str) -> str:
-    """The address of a further process. One that listens at a wildcard knows no other machine to find its host by."""
-    host, _, port = further.rpartition(":")
-    return f"{first.rpartition(':')[0]}:{port}" if is_wildcard(host.strip("[]")) else further
+    """The address of a further process. One that listens at a wildcard has found only its loopback address yet."""
+    host, _ = split_address(first)
+    if beyond_loopback([further]) or is_loopback(host) or is_wildcard(host):
+        return further
+    return join_address(host, int(further.rpartition(":")[2] or 0))
 
 
 def _key_needed(request: JoinRequest) -> NetworkError:
