@@ -193,6 +193,22 @@ def key(data_dir: Annotated[Path, typer.Option(help="The data directory of any m
 @with_remote
 def rotate_key(remote: Remote) -> None:
     """Replace the cluster key while the nodes run. The old key, and nodes that have left, are then refused."""
+    members = _active_members(remote)
+    _rotate(remote)
+    while gone := members - (members := _active_members(remote)):
+        typer.echo(f"node {min(gone)} was taken out meanwhile and may know the new key: rotating again", err=True)
+        _rotate(remote)
+    typer.echo("The cluster has a new key. `shardforge cluster key` prints it: replace the key files of new nodes.")
+    if remote.tls or remote.node.tls_ca:
+        typer.echo("A node's certificate still admits it. To lock that out, change the authority.")
+
+
+def _active_members(remote: Remote) -> set[int]:
+    return {node["id"] for node in ask_status(remote)["nodes"] if node["state"] == "active"}
+
+
+def _rotate(remote: Remote) -> None:
+    """Request one rotation, and wait for its end."""
     goal, told, answered = 0, "", time.monotonic()
     while True:
         try:
@@ -203,14 +219,11 @@ def rotate_key(remote: Remote) -> None:
                 raise
             done, obstacle = False, told
         if done:
-            break
+            return
         if obstacle and obstacle != told:
             typer.echo(f"waiting: {obstacle}", err=True)
         told = obstacle
         time.sleep(WATCH_SECONDS)
-    typer.echo("The cluster has a new key. `shardforge cluster key` prints it: replace the key files of new nodes.")
-    if remote.tls or remote.node.tls_ca:
-        typer.echo("A node's certificate still admits it. To lock that out, change the authority.")
 
 
 def _take_out(remote: Remote, method: str, given: str, *, yes: bool) -> None:
