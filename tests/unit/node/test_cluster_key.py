@@ -139,7 +139,7 @@ async def test_a_member_that_is_beyond_loopback_or_trusts_no_superuser_needs_the
         request = pack(JoinRequest("t", f"127.0.0.1:{free_port()}", "9.9", observer=True, takes_key=True))
         with pytest.raises(DatabaseError, match="needs the cluster key") as refusal:
             await network.ask(f"127.0.0.1:{node.address[1]}", JOIN.name, request, 5)
-        assert "shardforge cluster key --data-dir" in refusal.value.hint
+        assert "umask 077; shardforge cluster key --data-dir" in refusal.value.hint
         await network.close()
 
 

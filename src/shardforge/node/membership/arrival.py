@@ -32,7 +32,7 @@ GREETING_SECONDS: Final = 0.05
 """Connections that have waited for the start get so long to say whose they are."""
 FOUNDING_HINT: Final = (
     "To found a cluster, give all nodes --certs (see `shardforge cert`),"
-    " or the same --cluster-key-file (`openssl rand -hex 32 > cluster.key`)."
+    " or the same --cluster-key-file. `(umask 077; openssl rand -hex 32 > cluster.key)` makes one."
 )
 
 log = logging.getLogger("shardforge.cluster")

@@ -46,7 +46,7 @@ from shardforge.server.tls import PeerContexts
 from shardforge.versions import OLDEST
 
 KEY_HINT = (
-    "Run `shardforge cluster key --data-dir DIR > cluster.key` on the machine of a member."
+    "Run `(umask 077; shardforge cluster key --data-dir DIR > cluster.key)` on the machine of a member."
     " Copy the file, and start the new node with --cluster-key-file cluster.key."
 )
 CALLERS_MAX = 16
