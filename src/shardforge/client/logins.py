@@ -40,9 +40,9 @@ class Logins:
         self.target = target
         self.password: Password | None = None
         self.without_login = _basic(target.user)
-        if target.password is not None and is_private_secret(target.password) and target.is_loopback:
+        if target.password and is_private_secret(target.password) and target.is_loopback:
             self.without_login = _basic(f"{target.user}:{target.password}")
-        elif target.password is not None:
+        elif target.password:  # as for libpq, an empty one is none
             self.password = Password(target.password)
         self.by_stub: dict[Any, Metadata] = {}
 

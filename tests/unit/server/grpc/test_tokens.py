@@ -197,6 +197,12 @@ async def test_a_trusted_client_logs_in_once_the_rules_ask_for_its_password():
         assert (await failure(wrong.execute("SELECT 1"))).sqlstate == "28P01"
 
 
+async def test_an_empty_password_is_none_as_for_libpq(monkeypatch):
+    monkeypatch.setattr(Target, "is_loopback", False)
+    async with guarded(rules="host all all all trust") as (node, _), ann_at(node.advertised, "") as client:
+        assert (await client.execute("SELECT user")).rows == [("ann",)]
+
+
 async def test_beyond_loopback_basic_and_the_console_need_tls_once_the_upgrade_is_over(monkeypatch, tmp_path):
     monkeypatch.setattr(cleartext, "is_loopback", lambda _: False)
     authority = Authority(tmp_path)
