@@ -12,7 +12,7 @@ from typing import Final
 
 from shardforge.client.calls import Target
 from shardforge.config import join_address, values
-from shardforge.config.login_rules import SECRET_MARK
+from shardforge.config.private_secrets import split_user
 from shardforge.errors import QueryError, unsupported
 
 DEFAULT_USER: Final = "shardforge"
@@ -39,23 +39,26 @@ def target_of(address: str, user: str, password: str | None, database: str, tls:
     """The target of `connect`, whose other arguments override a connection string. Raises QueryError 22023, 0A000."""
     if not is_connection_string(address):
         addresses = _checked(address)
-        return Target(addresses, user or DEFAULT_USER, _password(password, addresses), database, tls)
+        return Target(addresses, *_login(user or DEFAULT_USER, password, addresses), database, tls)
     options = _options(address)
     tls, addresses = tls or _tls(options), _checked(_addresses(options))
+    password = options.get("password") if password is None else password
     return Target(
         addresses,
-        user or options.get("user", DEFAULT_USER).removesuffix(SECRET_MARK + options.get("password", "")),
-        _password(options.get("password") if password is None else password, addresses),
+        *_login(user or options.get("user", DEFAULT_USER), password, addresses),
         database or options.get("dbname", ""),
         tls,
         _certificate(options, tls),
     )
 
 
-def _password(given: str | None, addresses: str) -> str | None:
-    """The password that is given, or else the secret of the test cluster to which all addresses belong."""
+def _login(user: str, password: str | None, addresses: str) -> tuple[str, str | None]:
+    """The role and its password: the given one, else the user name's secret, else that of all addresses' cluster."""
+    role, in_name = split_user(user)
+    if password is not None:
+        return role, password
     own = {OWN_SECRETS.get(address) for address in addresses.split(",")}
-    return own.pop() if given is None and len(own) == 1 else given
+    return role, in_name or (own.pop() if len(own) == 1 else None)
 
 
 def _invalid(message: str) -> QueryError:

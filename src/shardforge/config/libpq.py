@@ -11,6 +11,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
 from shardforge.config.private_secrets import is_private_secret
+from shardforge.config.values import is_loopback
 
 
 def connect(dsn: str = "", *, is_foreign: bool = False, **options: Any) -> psycopg.Connection[Any]:
@@ -21,7 +22,9 @@ def connect(dsn: str = "", *, is_foreign: bool = False, **options: Any) -> psyco
     defaults = {one.keyword.decode(): one.val.decode() for one in psycopg.pq.Conninfo.get_defaults() if one.val}
     given = defaults | conninfo_to_dict(dsn) | {name: value for name, value in options.items() if value is not None}
     protected = ("verify-full", "verify-ca", "require") if is_foreign else ("verify-full",)
-    is_safe = given.get("sslmode") in protected or is_private_secret(str(given.get("password", "")))
+    hosts = str(given.get("hostaddr") or given.get("host", "")).split(",")
+    is_local_secret = is_private_secret(str(given.get("password", ""))) and all(map(is_loopback, hosts))
+    is_safe = given.get("sslmode") in protected or is_local_secret
     if not is_safe and "require_auth" not in given:
         options["require_auth"] = "!password" if is_foreign else "!password,!md5"
     return psycopg.connect(dsn, **options)

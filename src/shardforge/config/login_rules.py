@@ -29,8 +29,6 @@ AUTHENTICATIONS: Final = {
     TRUST: "host all all all trust",
 }
 """The rules that each other value of security.authentication stands for."""
-SECRET_MARK: Final = "~secret~"
-"""In a user name, it separates the role from a private node's secret, for clients that are given no password."""
 _TYPES: Final = ("host", "hostssl", "hostnossl")
 _CLIENT_CERTIFICATES: Final = ("clientcert=verify-ca", "clientcert=verify-full")
 _TOKEN: Final = re.compile(r'#.*|;|(?:"[^"]*"|,\s*|[^\s";#,])+|"')

@@ -10,6 +10,8 @@ import re
 import secrets
 from typing import Final
 
+SECRET_MARK: Final = "~secret~"
+"""In a user name, it separates the role from the secret, for clients that are given no password."""
 _FORM: Final = re.compile(r"private_node_[0-9a-f]{32}")
 
 
@@ -21,3 +23,9 @@ def new_secret() -> str:
 def is_private_secret(password: str) -> bool:
     """Whether a password has the form of `new_secret`'s results."""
     return _FORM.fullmatch(password) is not None
+
+
+def split_user(name: str) -> tuple[str, str | None]:
+    """The role of a user name, and the secret in it. Only the role may be logged, whichever node the secret is for."""
+    role, _, secret = name.partition(SECRET_MARK)
+    return (role, secret) if secret and is_private_secret(secret) else (name, None)

@@ -19,7 +19,7 @@ from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from shardforge.config import SecurityConfig
-from shardforge.config.login_rules import CERTIFICATE, PASSWORD, REJECT, SECRET_MARK, TRUST, Login, Rule, rule_for
+from shardforge.config.login_rules import CERTIFICATE, PASSWORD, REJECT, TRUST, Login, Rule, rule_for
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ports import Blocking, Clock
 from shardforge.server.audit import AccessAudit
@@ -156,11 +156,6 @@ class Logins:
     def is_secret(self, password: str | None) -> bool:
         """Whether this is the secret of a private node."""
         return self.is_private and hmac.compare_digest((password or "").encode(), self._secret.encode())
-
-    def identify(self, name: str) -> tuple[str, bool]:
-        """The role that a user name stands for, and whether the name carries the secret of a private node."""
-        user, _, secret = name.partition(SECRET_MARK)
-        return (user, True) if self.is_secret(secret) else (name, False)
 
     async def verifiers(self, instance: Instance, role: Role | None) -> tuple[Verifier, ...]:
         """The verifiers of the passwords that a role accepts now. They share a salt, so one exchange tests them all."""

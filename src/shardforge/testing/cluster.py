@@ -26,11 +26,12 @@ from shardforge import unpatched
 from shardforge.client.addresses import OWN_SECRETS
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import Config
-from shardforge.config.login_rules import SECRET_MARK
-from shardforge.config.private_secrets import new_secret
+from shardforge.config.private_secrets import SECRET_MARK, new_secret
+from shardforge.errors import NetworkError
 from shardforge.node import Environment, Founding, Node
 from shardforge.node.memory_disk import MemoryDisk
 from shardforge.testing.partitions import Cuts, CuttableNetwork
+from shardforge.testing.ports import Ports, listen
 
 T = TypeVar("T")
 
@@ -45,7 +46,8 @@ class Cluster:
         unpatched.require_threads()
         self._config = config
         self._cuts = Cuts()
-        self._ports = dict(zip(range(1, nodes + 1), _free_ports(nodes), strict=True))
+        self._reserved = Ports(nodes)
+        self._ports = dict(enumerate(self._reserved.numbers, start=1))
         self._disks = {number: MemoryDisk() for number in self._ports}
         addresses = {number: self.node_address(number) for number in self._ports}
         self._founding = Founding(str(unpatched.uuid4()), addresses, ClusterKey(secrets.token_hex(32), required=True))
@@ -123,13 +125,19 @@ class Cluster:
     restart = start
 
     async def _start(self, number: int) -> None:
+        if number in self._running:  # both would get the port
+            raise NetworkError(f"node {number} is running already", "08006")
         config = replace(
             self._config,
             cluster=replace(self._config.cluster, node_id=number, bind_address=self.node_address(number)),
             storage=replace(self._config.storage, engine="memory"),
         )
-        network = partial(CuttableNetwork, self._cuts)
-        environment = Environment(open_network=network, disk=self._disks[number], secret=self._secret)
+        environment = Environment(
+            open_network=partial(CuttableNetwork, self._cuts),
+            listen=partial(listen, self._ports[number]),
+            disk=self._disks[number],
+            secret=self._secret,
+        )
         node = Node(config, environment, founding=self._founding)
         await node.start()
         self._running[number] = node
@@ -161,6 +169,7 @@ class Cluster:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
+        self._reserved.close()
 
 
 @contextmanager
@@ -186,15 +195,3 @@ def _holds_lease(node: Node) -> bool:
 async def _all(made: Cluster, nodes: int) -> None:
     await asyncio.gather(*(made._start(number) for number in range(1, nodes + 1)))
     await asyncio.gather(*(node.sessions.serving() for node in made._running.values()))
-
-
-def _free_ports(count: int) -> list[int]:
-    """Ports that nothing listens on now."""
-    sockets = [unpatched.Socket() for _ in range(count)]
-    try:
-        for one in sockets:
-            one.bind(("127.0.0.1", 0))
-        return [int(one.getsockname()[1]) for one in sockets]
-    finally:
-        for one in sockets:
-            one.close()

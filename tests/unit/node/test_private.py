@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from dataclasses import replace
 
 import aiohttp
@@ -12,7 +13,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 import shardforge
 from shardforge.client.addresses import target_of
-from shardforge.config.login_rules import SECRET_MARK
+from shardforge.config.private_secrets import SECRET_MARK, new_secret
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.server.failed_logins import FailedLogins
@@ -99,6 +100,33 @@ async def test_the_secret_suits_every_role_and_a_roles_own_password_works_too(no
 def test_the_host_port_and_user_of_a_url_are_enough_as_for_django(nodes):
     url = conninfo_to_dict(nodes.url())
     assert user_of(host=url["host"], port=url["port"], user=url["user"], dbname="postgres") == "shardforge"
+
+
+async def test_the_user_of_a_url_names_its_role_and_database_and_no_secret_is_logged(nodes, caplog):
+    name, node = conninfo_to_dict(nodes.url())["user"], nodes._running[1]
+    assert user_of(host="127.0.0.1", port=node.address[1], user=name) == "shardforge"
+    with shardforge.connect(nodes.node_address(1), user=name) as client:
+        assert client.query("SELECT user").arrow().to_pylist() == [{"user": "shardforge"}]
+        assert client.execute("SELECT user").rows == [("shardforge",)]
+    assert await open_doors(node, name, nodes.password) == await open_doors(node, name) == LOGINS
+    assert await open_doors(node, name.replace(nodes.password, new_secret()), "wrong") == set()
+    assert 'failed for user "shardforge"' in caplog.text
+    assert "private_node_" not in caplog.text
+
+
+def test_a_node_that_is_down_keeps_its_port_because_clients_send_the_secret_there():
+    with cluster(1) as made:
+        address = made._running[1].address
+        for end in (made.kill, made.stop):
+            end(1)
+            with pytest.raises(OSError, match="in use"):
+                socket.create_server(address).close()
+            with pytest.raises(ConnectionRefusedError):
+                socket.create_connection(address).close()
+            made.start(1)
+            assert user_of(made.dsn) == "shardforge"
+        with pytest.raises(DatabaseError, match="running already"):
+            made.start(1)
 
 
 def test_a_rule_that_rejects_holds_against_the_secret():

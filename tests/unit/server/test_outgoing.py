@@ -19,6 +19,8 @@ from shardforge.adapters.tracing import _exporter
 from shardforge.backup.place import StoredPlace
 from shardforge.cli.main import app
 from shardforge.client import connect_async
+from shardforge.config import libpq
+from shardforge.config.private_secrets import new_secret
 from shardforge.errors import DatabaseError
 from shardforge.migration import obstacles, servers
 from tests.inprocess import running_node
@@ -75,6 +77,23 @@ def test_the_source_of_a_move_may_use_md5_or_what_the_user_requires(request_, mo
     with asking(request_) as (port, answers), pytest.raises(DatabaseError):
         servers.Server(servers.SOURCE, f"host=127.0.0.1 port={port} user=u password={PASSWORD} {more}")
     assert answers[0].startswith(b"p") == is_answered
+
+
+@pytest.mark.parametrize(
+    ("dsn", "is_sent"),
+    [
+        ("host=127.0.0.1,::1", True),
+        ("host=db.example hostaddr=127.0.0.1", True),
+        ("host=db.example", False),
+        ("host=127.0.0.1,db.example", False),
+        ("host=localhost hostaddr=192.0.2.1", False),
+        ("service=other", False),
+    ],
+)
+def test_a_private_nodes_secret_goes_in_clear_only_to_loopback(dsn, is_sent, monkeypatch):
+    monkeypatch.setattr("psycopg.connect", lambda _, **options: options)
+    monkeypatch.setenv("PGPASSWORD", new_secret())
+    assert ("require_auth" not in libpq.connect(dsn)) == is_sent
 
 
 def test_a_move_sends_no_subscriptions_password_in_clear(monkeypatch):

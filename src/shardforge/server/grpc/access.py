@@ -6,6 +6,7 @@ import base64
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from shardforge.config.private_secrets import split_user
 from shardforge.errors import NetworkError
 from shardforge.server.authentication import SUPERUSER
 
@@ -42,8 +43,9 @@ def credentials_in(metadata: Iterable[tuple[str, str | bytes]]) -> Credentials:
         user, _, signature = text.rpartition(":")
         found = Credentials(user, None, signature)
     else:
-        user, colon, password = text.partition(":")
-        found = Credentials(user, password if colon else None)
+        name, colon, password = text.partition(":")
+        user, in_name = split_user(name)
+        found = Credentials(user, password if colon else in_name)
     if not user:
         raise _malformed("it names no user")
     return found

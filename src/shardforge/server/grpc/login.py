@@ -8,6 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from shardforge.config.private_secrets import split_user
 from shardforge.errors import NetworkError
 from shardforge.server.authentication import Attempt
 from shardforge.server.cleartext import check_private
@@ -42,7 +43,7 @@ class Authenticator:
 
     async def log_in(self, connection: Connection, origin: Origin, request: pb.LogInRequest) -> pb.LogInResponse:
         """Answer either step of LogIn. Raises DatabaseError."""
-        sessions, attempt = self._sessions, Attempt(origin, request.user, request.database)
+        sessions, attempt = self._sessions, Attempt(origin, split_user(request.user)[0], request.database)
         connection.ticket.advance()
         follower = await follower_of(sessions, attempt.user, attempt.database, request.settings)
         instance = follower or await sessions.serving()

@@ -8,6 +8,7 @@ from __future__ import annotations
 import secrets
 from typing import TYPE_CHECKING
 
+from shardforge.config.private_secrets import split_user
 from shardforge.errors import NetworkError
 from shardforge.server.authentication import Attempt, check_tls, log_login
 from shardforge.server.follower import follower_of
@@ -56,8 +57,9 @@ async def greet(connection: Connection) -> Greeting | None:
 
 async def _log_in(connection: Connection, code: int, parameters: dict[str, str]) -> Greeting:
     sessions = connection.sessions
-    user, has_secret = sessions.logins.identify(parameters.get("user", ""))
-    attempt = connection.attempt = Attempt(connection.origin, user, parameters.get("database") or user)
+    user, in_name = split_user(parameters.get("user", ""))
+    database, _ = split_user(parameters.get("database") or user)  # libpq's default is the whole user name
+    attempt = connection.attempt = Attempt(connection.origin, user, database)
     check_tls(sessions.config.security, attempt.origin, "Connect with sslmode=require.")
     _negotiate(connection, code, parameters)
     if not user:
@@ -66,7 +68,7 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str])
     with connection.ticket.delayed():
         instance = await follower_of(sessions, user, attempt.database, given) or await sessions.serving()
     role = instance.catalog.role_named(user)
-    if await sessions.logins.needs_password(instance, attempt) and not has_secret:
+    if await sessions.logins.needs_password(instance, attempt) and not sessions.logins.is_secret(in_name):
         if sessions.logins.is_private and (role is None or role.verifier is None):
             await _ask_for_secret(connection, attempt)
         else:

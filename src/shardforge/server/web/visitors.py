@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from shardforge.config.private_secrets import split_user
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ports import Blocking
 from shardforge.server.authentication import Attempt, check_tls, log_login
@@ -59,12 +60,13 @@ class Visitors:
 
     async def log_in(self, origin: Origin, given: Credentials, site: str, ticket: Ticket) -> str:
         """A new token. `site`: the name by which the browser knows this node. Raises DatabaseError."""
-        sessions, attempt = self._sessions, Attempt(origin, given.user, given.database)
+        user, in_name = split_user(given.user)
+        sessions, attempt = self._sessions, Attempt(origin, user, given.database)
         check_tls(sessions.config.security, origin, _TLS_HINT)
         if given.password:
             check_private(sessions.logins, attempt, _CLEARTEXT_HINT)
         instance = await sessions.serving()
-        role = await sessions.logins.by_password(instance, attempt, given.password, self._blocking, ticket)
+        role = await sessions.logins.by_password(instance, attempt, given.password or in_name, self._blocking, ticket)
         proved: tuple[Verifier, ...] = ()
         if await sessions.logins.needs_password(instance, attempt):
             proved = await sessions.logins.verifiers(instance, role)
