@@ -16,7 +16,6 @@ from shardforge.client.calls import (
     failure_of,
     is_unanswered,
     is_unknown_method,
-    server_error_of,
 )
 from shardforge.client.scram import Exchange, Password
 from shardforge.config.private_secrets import is_private_secret
@@ -56,7 +55,7 @@ class Call:
         self._method = method
         self._request = request
         self._deadline = None if timeout is None else perf_counter() + timeout
-        self._skips_login = logins.password is None or method == "GetMetrics"
+        self._skips_login = logins.password is None
         self._renewals_left = RENEWALS_MAX
         self._exchange: Exchange | None = None
         """The login that is under way."""
@@ -111,7 +110,7 @@ class Call:
         if lacks_login and target.tls is not False:  # a node of 0.6.0, during an upgrade
             self._logins.by_stub[self.stub] = _basic(f"{target.user}:{target.password}")
             self._failover.repeat(self.stub)
-        elif self._method == "GetClusterStatus" and (lacks_login or server_error_of(error)):  # it is open to everyone
+        elif lacks_login and self._method in ("GetClusterStatus", "GetMetrics"):  # 0.6.0 answers these for anybody
             self._skips_login = True
             self._failover.repeat(self.stub)
         elif lacks_login:

@@ -13,7 +13,8 @@ from typing import Any, Final
 
 from shardforge.backup.schedule.job import backup_metrics
 from shardforge.cluster.key import SECRET_BYTES
-from shardforge.errors import ConsensusError
+from shardforge.config.values import is_loopback
+from shardforge.errors import ConsensusError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.node import standby
 from shardforge.node.admin import DECOMMISSION, LEAVE, LOCKS, MERGE, MOVE, SCATTER, SPLIT, Operations
@@ -170,17 +171,28 @@ class Parts:
         Verification(host, local.blocking, peering.calls, operations.leader_of, lambda: sessions.instance)
         IntegrityChecks(local.id, peering.calls, clock, self._instance)
         self._metrics = NodeMetrics(host, peering, local.network, operations)
-        local.network.serve_strangers(STATUS.name, operations.status_for_stranger)
+        local.network.serve_strangers(STATUS.name, operations.status_for_stranger, self._guard_status)
         local.network.defer_trust(STATUS.name, self._await_roles_for_status)
         for method in FOR_OPERATORS:
             local.network.open_to_operators(method.name, self._audited)
             local.network.defer_trust(method.name, partial(self._sessions.await_roles, ROLES_SECONDS))
 
     async def _await_roles_for_status(self) -> None:
-        """The public part of the status needs no roles, and must come at once without a majority."""
+        """Without a majority the roles will not come, and the status must not wait for them."""
         if self.peering.controller_node() is not None:
             with suppress(ConsensusError):
                 await self._sessions.await_roles(ROLES_SECONDS / 2)
+
+    async def _guard_status(
+        self, _method: str, standing: Standing, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]
+    ) -> bytes:
+        """Refuse a caller that has proved nothing, unless it could join, or no login is possible yet at loopback."""
+        sessions = self._sessions
+        is_open = not sessions.config.security.require_cluster_key or (sessions.lacks_roles and is_loopback(address[0]))
+        if standing is Standing.UNKNOWN and not is_open:
+            hint = "Give a role's password in PGPASSWORD, or a node's --config or --certs."
+            raise NetworkError("the status of the cluster needs a login", "42501", hint=hint)
+        return await work()
 
     def _audited(
         self, method: str, standing: Standing, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]

@@ -224,9 +224,14 @@ class Sessions:
         instances = self.instances
         return instances[0].catalog.role_named(SUPERUSER) if instances else self._last_superuser
 
+    @property
+    def lacks_roles(self) -> bool:
+        """Whether this node cannot tell yet whom it `trusts`, because it has had no majority since its start."""
+        return self.config.security.is_automatic and self._superuser() is None
+
     async def await_roles(self, seconds: float) -> None:
         """Wait until a node that has just started can tell whom it `trusts`. Raises ConsensusError 57P03."""
-        if self.config.security.is_automatic and self._superuser() is None:
+        if self.lacks_roles:
             await self.serving(seconds)
 
     # ---- beginning -------------------------------------------------------------------------------

@@ -11,6 +11,7 @@ import pytest
 
 from bench.servers import free_port
 from shardforge.cluster.admission import beyond_loopback
+from shardforge.cluster.founding import Presence
 from shardforge.cluster.key import ClusterKey, advanced, begun, replaces
 from shardforge.cluster.processes import addresses_of_first
 from shardforge.cluster.status import without_row_keys
@@ -25,6 +26,7 @@ from shardforge.rpc.calls import pack, unpack
 from shardforge.server.peer.codec import Hello
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.server.peer.opening import dial
+from tests.doors import ask_as_stranger
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import members, until
 
@@ -100,6 +102,24 @@ async def test_one_setting_lets_anybody_join_again() -> None:
     async with running_node(secured(require_cluster_key=False)) as node:
         await run(session_of(node), "CREATE ROLE app LOGIN PASSWORD 'secret'")
         assert await joins(node)
+
+
+@pytest.mark.parametrize("needs_key", [True, False])
+async def test_a_newcomer_may_check_the_clusters_name_if_it_may_join(needs_key: bool) -> None:
+    named = replace(MEMORY, cluster=replace(MEMORY.cluster, name="shop"))
+    async with running_node(replace(named, security=secured(require_cluster_key=needs_key).security)) as node:
+        await run(session_of(node), "ALTER ROLE shardforge PASSWORD 'secret'")
+        assert await joins(node, named) != needs_key
+
+
+async def test_a_member_shows_its_list_of_addresses_only_to_trusted_callers() -> None:
+    address = f"127.0.0.1:{free_port()}"
+    async with running_node(
+        replace(MEMORY, cluster=replace(MEMORY.cluster, bind_address=address, join=address))
+    ) as node:
+        assert unpack(await ask_as_stranger(node, "who"), Presence).seeds == [address]
+        await run(session_of(node), "ALTER ROLE shardforge PASSWORD 'secret'")
+        assert unpack(await ask_as_stranger(node, "who"), Presence).seeds == []
 
 
 async def test_a_stranger_cannot_claim_a_proof_and_a_proven_node_is_not_sent_the_secret(tmp_path: Path) -> None:

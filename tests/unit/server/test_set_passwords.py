@@ -10,7 +10,7 @@ import pytest
 
 from shardforge.config import load
 from shardforge.errors import TransactionError
-from shardforge.node import Node
+from shardforge.node import Node, parts
 from shardforge.node.admin import LOCKS
 from shardforge.sql.session.process import Origin
 from tests.doors import ALL_DOORS, LOGINS, ask_as_stranger, is_admitted, open_doors
@@ -106,3 +106,17 @@ async def test_a_node_that_has_ceased_to_serve_goes_by_what_it_knew(change, trus
         await run(session_of(node), f"ALTER ROLE shardforge {change}")
         await node.sessions.end_incarnation(TransactionError("declared dead", "57P01"))
         assert (node.sessions.instances, node.sessions.trusts(LOOPBACK)) == ([], trusts)
+
+
+async def test_the_status_is_open_without_a_login_only_at_loopback_until_the_node_has_read_the_roles(monkeypatch):
+    monkeypatch.setattr(parts, "ROLES_SECONDS", 0.01)
+    async with running_node() as node:
+        await run(session_of(node), PROTECT)
+        assert not await is_admitted(ask_as_stranger(node, "status"))
+        sessions, instance = node.sessions, node.instance
+        sessions.instance = None
+        assert sessions.lacks_roles
+        assert await is_admitted(ask_as_stranger(node, "status"))
+        monkeypatch.setattr(parts, "is_loopback", lambda _: False)
+        assert not await is_admitted(ask_as_stranger(node, "status"))
+        sessions.serve(instance)

@@ -25,11 +25,10 @@ from shardforge.node.controller.loop import ClusterController
 from shardforge.node.keyring import Keyring
 from shardforge.node.membership.discovery import WHO
 from shardforge.node.membership.invitation import Invitation, invite
-from shardforge.node.membership.join import JOIN, Admission, JoinRequest
+from shardforge.node.membership.join import JOIN, Admission, JoinRequest, key_needed
 from shardforge.node.membership.own_address import OwnAddress
 from shardforge.rpc.calls import NOTHING, Method, pack, unpack
 from shardforge.server.peer.endpoint import Endpoint
-from shardforge.server.peer.network import KEY_HINT
 from shardforge.server.peer.opening import Standing
 from shardforge.server.sessions import Sessions
 from shardforge.sql.session.process import Origin
@@ -157,7 +156,7 @@ def _on_host_of(first: str, further: str) -> str:
 
 def _key_needed(request: JoinRequest) -> NetworkError:
     log.warning("a node that calls itself %r was not let in: it has no cluster key", request.address[:200])
-    return NetworkError("a node needs the cluster key to join this cluster", "28000", hint=KEY_HINT)
+    return key_needed()
 
 
 def _not_controlling() -> ConsensusError:

@@ -69,8 +69,10 @@ class Arrival:
         ids = network.cluster_id, network.node, controller or NodeId(0)
         return Presence(self._run, seeds, observer, *ids, members, network.claims.own, self._invitations.are_taken)
 
-    async def _on_who(self, _standing: Standing, _body: bytes) -> bytes:
-        return pack(self._presence(self._seeds))
+    async def _on_who(self, standing: Standing, _body: bytes) -> bytes:
+        """Only founders compare their lists, so a member does not show its addresses to an unknown caller."""
+        is_hidden = standing is Standing.UNKNOWN and bool(self._network.cluster_id)
+        return pack(self._presence([] if is_hidden else self._seeds))
 
     async def identity(self, known: NodeIdentity | None, listening_since: float | None) -> NodeIdentity:
         """The node's identity. `listening_since` None: nobody may dial it yet. Raises DatabaseError."""

@@ -16,12 +16,13 @@ from shardforge import unpatched
 from shardforge.cluster.key import ClusterKey
 from shardforge.cluster.members import Member, admit
 from shardforge.config import ConfigError
-from shardforge.errors import DatabaseError
+from shardforge.errors import DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.node.membership import discovery
 from shardforge.node.reports import STATUS, AddressBook
 from shardforge.rpc.calls import Method, pack, unpack
 from shardforge.server.peer.endpoint import Endpoint
+from shardforge.server.peer.network import KEY_HINT
 from shardforge.versions import ClusterVersion
 
 PAUSE_SECONDS = 0.5
@@ -103,9 +104,19 @@ async def join(network: Endpoint, seeds: Sequence[str], request: JoinRequest, cl
     raise discovery.nobody_answers(last)
 
 
+def key_needed() -> NetworkError:
+    """The refusal of a newcomer that has proved nothing."""
+    return NetworkError("a node needs the cluster key to join this cluster", "28000", hint=KEY_HINT)
+
+
 async def _check_name(network: Endpoint, seed: str, expected: str) -> None:
     """The newcomer checks, because a controller of release 0.6 would admit it, and then miss it."""
-    found = json.loads(await network.ask(seed, STATUS.name, b"", JOIN.seconds))["cluster"]
+    try:
+        found = json.loads(await network.ask(seed, STATUS.name, b"", JOIN.seconds))["cluster"]
+    except NetworkError as error:
+        if error.sqlstate == "42501":  # whoever may join may see the status
+            raise key_needed() from error
+        raise
     if found != expected:
         raise ConfigError(
             f'cluster.name is "{expected}", but the node at {seed} belongs to cluster "{found}"',

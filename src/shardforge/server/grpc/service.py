@@ -192,33 +192,14 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         )
 
     async def _get_cluster_status(self, call: Call) -> None:
-        """Open to everyone, also while no node leads. Only a superuser sees keys of rows."""
-        client = await self._observer(call)
-        await call.send(await self._status_for(call, client, await call.reader.only(admit_nobody)))
-
-    async def _status_for(self, call: Call, client: Origin, request: bytes) -> bytes:
-        try:
-            given = credentials_in(tuple(call.context.invocation_metadata()))
-            is_owner = self._sessions.logins.is_secret(given.password)
-            if given.user == SUPERUSER and (is_owner or self._sessions.trusts(client)):
-                return _status_answer(await self._cluster.status())
-            if given.password is not None or given.signature is not None:
-                instance = await self._sessions.serving()
-                return await self._superusers_status(instance, await self._log_in(call, instance, ""), request)
-        except ExpiredError:
-            raise
-        except DatabaseError as error:
-            log.debug("a caller gets the status without keys: %s", error)
-        return _status_answer(for_anybody(await self._cluster.status()))
-
-    async def _superusers_status(self, _: Instance, caller: Caller, _data: bytes) -> bytes:
-        check_superuser(caller, "see the bounds of shards")
-        return _status_answer(await self._cluster.status())
+        """Only a superuser sees keys of rows."""
+        is_superuser = await self._admit_observer(call)
+        status = await self._cluster.status()
+        shown = status if is_superuser else for_anybody(status)
+        await call.send(answer(pb.GetClusterStatusResponse(json=json.dumps(shown))))
 
     async def _get_metrics(self, call: Call) -> None:
-        """Open to everyone, as over HTTP."""
-        await self._observer(call)
-        await call.reader.only(admit_nobody)
+        await self._admit_observer(call)
         await call.send(answer(pb.GetMetricsResponse(text=self._cluster.metrics())))
 
     async def _check_health(self, call: Call) -> None:
@@ -288,12 +269,17 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         check_tls(self._sessions.config.security, client, "Use TLS channel credentials, or a command's --tls-ca.")
         return client
 
-    async def _observer(self, call: Call) -> Origin:
-        """The client of a call that needs a login only at a private node. Raises DatabaseError."""
-        logins = self._sessions.logins
-        if logins.is_private and not logins.is_secret(credentials_in(call.context.invocation_metadata()).password):
-            await self._log_in(call, await self._sessions.serving(), "")
-        return self._client(call)
+    async def _admit_observer(self, call: Call) -> bool:
+        """Log in the caller of the status or the metrics, and return whether it is a superuser. Raises DatabaseError.
+
+        A superuser whom the node trusts is admitted without a majority too.
+        """
+        sessions, client = self._sessions, self._client(call)
+        given = credentials_in(tuple(call.context.invocation_metadata()))
+        await call.reader.only(admit_nobody)
+        if given.user == SUPERUSER and (sessions.logins.is_secret(given.password) or sessions.trusts(client)):
+            return True
+        return (await self._log_in(call, await sessions.serving(), "")).role.superuser
 
     async def _serve(self, method: str, work: Work, call: Call) -> None:
         """Answer with the result of `work` for a caller who is let in. Raises what it raises, and DatabaseError."""
@@ -360,10 +346,6 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
 
 async def _unknown(call: Call) -> None:
     await call.context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
-
-
-def _status_answer(status: dict[str, Any]) -> bytes:
-    return answer(pb.GetClusterStatusResponse(json=json.dumps(status)))
 
 
 async def _refuse(context: Context, error: DatabaseError, statement: int = 0) -> NoReturn:

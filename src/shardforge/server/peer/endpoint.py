@@ -88,9 +88,11 @@ class Endpoint(Network):
 
     # ---- nodes that belong to no cluster yet -----------------------------------------------------
 
-    def serve_strangers(self, method: str, handler: StrangerHandler) -> None:
-        """Let `handler` answer a method for whoever belongs to no cluster."""
+    def serve_strangers(self, method: str, handler: StrangerHandler, watch: OperatorWatch | None = None) -> None:
+        """Let `handler` answer a method for whoever belongs to no cluster. `watch` runs each such call."""
         self._handlers.of_strangers[method.encode()] = handler
+        if watch is not None:
+            self._handlers.watches[method.encode()] = watch
 
     def serve_by_address(self, method: str, handler: Callable[[bytes], Awaitable[bytes]]) -> None:
         """Answer a method for processes that prove what members have to, whether or not they hold an id."""
@@ -112,8 +114,7 @@ class Endpoint(Network):
             return await self.operate(method, body)
 
         self._operations.add(method)
-        self._handlers.watches[method.encode()] = watch
-        self.serve_strangers(method, handler)
+        self.serve_strangers(method, handler, watch)
 
     def defer_trust(self, method: str, wait: Callable[[], Awaitable[None]]) -> None:
         """Let an unknown caller of a method `wait` until this node can tell whether it trusts the caller."""

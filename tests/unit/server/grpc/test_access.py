@@ -68,7 +68,7 @@ async def test_users_prove_themselves_as_over_postgresql() -> None:
         assert (await failure(who("few", "x"))).message == 'too many connections for role "few"'
         async with connect_async(address, user="ann", password="a:b", database="shardforge") as client:
             assert (await failure(client.leave(1))).sqlstate == "42501"
-            assert (await client.status())["serving_node"] == 1, "open to everyone"
+            assert (await client.status())["serving_node"] == 1, "open to every role"
             await client.metrics()
 
 

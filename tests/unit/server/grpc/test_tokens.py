@@ -124,7 +124,9 @@ async def test_a_superuser_whose_token_has_ended_still_gets_the_whole_status(mon
         await client.status()
         assert not redacted
         await run_each(session, "ALTER ROLE shardforge PASSWORD 'other'")
-        assert (await client.status())["nodes"]
+        assert (await failure(client.status())).sqlstate == "28P01"
+        async with ann_at(node.advertised) as ann:
+            assert (await ann.status())["nodes"]
         assert redacted
 
 
