@@ -7,6 +7,7 @@ import inspect
 import pkgutil
 import re
 from collections.abc import Iterator
+from itertools import groupby
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +36,8 @@ API = {
     "shardforge.testing": ["cluster", "Cluster"],
     "shardforge.testing.plugin": ["shardforge_cluster", "shardforge_db", "shardforge_url"],
 }
+TWINS = {"AsyncClient": "Client"}
+"""Classes that repeat the methods of another one as coroutines. Those methods are shown once."""
 WIDTH = 88
 
 
@@ -81,8 +84,10 @@ def _table(parameters: list[Any]) -> str:
 
 def commands() -> str:
     """The page of the commands."""
-    parts = ["# Commands", MADE, "This page lists every command with its parameters. `--help` prints the same."]
+    lead = "Many commands also take the [options that name a server](#options-that-name-a-server)."
+    parts = ["# Commands", MADE, f"This page lists every command with its parameters, as `--help` does. {lead}"]
     shared: list[Any] = []
+    takers = []
     for name, command in _commands(typer.main.get_command(app), "shardforge"):
         shown = [one for one in command.params if not one.hidden]
         own = [one for one in shown if one.rich_help_panel != SHARED]
@@ -91,8 +96,18 @@ def commands() -> str:
             parts.append(_table(own))
         if own != shown:
             shared = [one for one in shown if one not in own]
-            parts.append("It takes the [options that name a server](#options-that-name-a-server).")
-    return formatted("\n\n".join([*parts, "## Options that name a server", _table(shared)]) + "\n")
+            takers.append(name.removeprefix("shardforge "))
+    parts += ["## Options that name a server", _takers(takers), _table(shared)]
+    return formatted("\n\n".join(parts) + "\n")
+
+
+def _takers(names: list[str]) -> str:
+    """The commands that have the shared options, a group on each line."""
+    lines = []
+    for group, found in groupby(names, lambda name: name.split()[0]):
+        words = [f"`{word}`" for name in found for word in name.split()[1:]]
+        lines.append(f"- `{group}`: {', '.join(words)}" if words else f"- `{group}`")
+    return "These commands take them:\n\n" + "\n".join(lines)
 
 
 def _signature(function: ast.FunctionDef | ast.AsyncFunctionDef) -> str:
@@ -126,7 +141,14 @@ def _definition(module: str, name: str) -> Iterator[str]:
     fields = [f"\n    {ast.unparse(one)}" for one in node.body if isinstance(one, ast.Assign | ast.AnnAssign)]
     yield f"```python\nclass {name}{bases}{':' * bool(fields)}{''.join(fields)}\n```"
     yield _prose(ast.get_docstring(node))
-    for method in filter(_is_public, node.body):
+    methods = list(filter(_is_public, node.body))
+    if name in TWINS:
+        [twin] = ast.parse(inspect.getsource(pkgutil.resolve_name(f"{module}:{TWINS[name]}"))).body
+        known = {(one.name, ast.unparse(one.args)) for one in filter(_is_public, twin.body)}
+        same = [one for one in methods if (one.name, ast.unparse(one.args)) in known]
+        yield f"It has these methods of `{TWINS[name]}` as coroutines: {', '.join(f'`{one.name}`' for one in same)}."
+        methods = [one for one in methods if one not in same]
+    for method in methods:
         yield from (f"#### {name}.{method.name}", _signature(method), _prose(ast.get_docstring(method)))
 
 

@@ -158,13 +158,17 @@ class Client:
         full: bool = False,
         take_over: bool = False,
     ) -> Backup:
-        """Back the cluster up to a folder or an object store, as `AsyncClient.backup` does. For superusers."""
+        """Back the cluster up to a folder or an object store, as this process sees it. For superusers.
+
+        The next one to the same place carries what has changed, unless `full`. A place with the backups of another
+        cluster is refused with 55000, unless this one is to `take_over`. Raises DatabaseError.
+        """
         return self._awaited(
             lambda client: client.backup(destination, key_file=key_file, full=full, take_over=take_over)
         )
 
     def backups(self, destination: str | Path, *, key_file: str | Path | None = None) -> list[Backup]:
-        """List the backups at a place in order, as `AsyncClient.backups` does."""
+        """The backups at a place, in order. Raises DatabaseError."""
         return self._awaited(lambda client: client.backups(destination, key_file=key_file))
 
     def restore(
@@ -177,7 +181,10 @@ class Client:
         name: str = "",
         key_file: str | Path | None = None,
     ) -> Restored:
-        """Restore a backup into this cluster, as `AsyncClient.restore` does. For superusers."""
+        """Restore a backup into this cluster, by default its last moment. For superusers.
+
+        `database`: only that one; `table`: only that one in it; `name`: what it is to be called. Raises DatabaseError.
+        """
         return self._awaited(
             lambda client: client.restore(
                 destination, to=to, database=database, table=table, name=name, key_file=key_file
@@ -288,17 +295,13 @@ class AsyncClient:
         full: bool = False,
         take_over: bool = False,
     ) -> Backup:
-        """Back the cluster up to a folder or an object store, as this process sees it. For superusers.
-
-        The next one to the same place carries what has changed, unless `full`. A place with the backups of another
-        cluster is refused with 55000, unless this one is to `take_over`. Raises DatabaseError.
-        """
+        """Back the cluster up to a folder or an object store, as `Client.backup` does. For superusers."""
         from shardforge.client import backups  # loads libraries that few programs need
 
         return await backups.backup(self.call, destination, key_file, full=full, take_over=take_over)
 
     async def backups(self, destination: str | Path, *, key_file: str | Path | None = None) -> list[Backup]:
-        """The backups at a place, in order. Raises DatabaseError."""
+        """List the backups at a place in order, as `Client.backups` does."""
         from shardforge.client import backups
 
         return await backups.backups(destination, key_file)
@@ -313,10 +316,7 @@ class AsyncClient:
         name: str = "",
         key_file: str | Path | None = None,
     ) -> Restored:
-        """Restore a backup into this cluster, by default its last moment. For superusers.
-
-        `database`: only that one; `table`: only that one in it; `name`: what it is to be called. Raises DatabaseError.
-        """
+        """Restore a backup into this cluster, as `Client.restore` does. For superusers."""
         from shardforge.backup.plan import Selection
         from shardforge.client import backups
 
