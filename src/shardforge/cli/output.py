@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from textwrap import indent
 from typing import NoReturn
 
 import typer
@@ -18,7 +19,7 @@ def explain(error: DatabaseError) -> None:
     typer.echo(f"shardforge: {error}", err=True)
     for note in (error.detail, error.hint):
         if note:
-            typer.echo(f"  {note}", err=True)
+            typer.echo(indent(note, "  "), err=True)
 
 
 def fail(error: DatabaseError) -> NoReturn:
