@@ -15,8 +15,9 @@ from shardforge.backup.local import LocalCluster
 from shardforge.backup.recovery import restore
 from shardforge.cli.integrity import finding_text
 from shardforge.config import Config
+from shardforge.config.private_secrets import new_secret
 from shardforge.ids import Timestamp
-from shardforge.node import Node
+from shardforge.node import Environment, Node
 from shardforge.scheduler.yielding import preemptible
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace
@@ -41,7 +42,8 @@ async def trial_restore(archive: Archive, at: Timestamp | None, progress: Callab
     with tempfile.TemporaryDirectory(prefix="shardforge-trial-") as folder:
         cluster = replace(defaults.cluster, data_directory=folder, bind_address="127.0.0.1:0")
         quiet = replace(defaults.monitoring, log_level="error")
-        node = Node(replace(defaults, cluster=cluster, monitoring=quiet))
+        # Nobody gets the secret. Without one, any user of the machine could read the backup's rows as a superuser.
+        node = Node(replace(defaults, cluster=cluster, monitoring=quiet), Environment(secret=new_secret()))
         await node.start()
         try:
             assert node.instance is not None, "it serves"

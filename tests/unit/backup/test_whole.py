@@ -12,7 +12,9 @@ from shardforge.backup.plan import new_oids_notice
 from shardforge.backup.recovery import restore
 from shardforge.cli.trial import trial_restore
 from shardforge.errors import DatabaseError
+from shardforge.node import Node
 from shardforge.sql.session.session import Session
+from tests.doors import open_doors
 from tests.inprocess import failure, run, run_script, session_of
 from tests.unit.backup.test_parts import Site, backed_up, elsewhere
 
@@ -158,6 +160,24 @@ async def test_the_trial_accepts_all_kinds_of_indexes_and_finds_an_orphan() -> N
         broken = await trial_restore(site.archive, None, lambda *_: None)
         assert broken.states == {"broken"}
         assert "orphans: 1" in broken.lines[0]
+
+
+@pytest.mark.usefixtures("unthrottled")
+async def test_the_trials_node_admits_no_user_of_the_machine() -> None:
+    nodes, doors = [], []
+
+    def made(*arguments):
+        nodes.append(Node(*arguments))
+        return nodes[0]
+
+    async def restore_and_knock(*arguments, **options):
+        await restore(*arguments, **options)
+        doors.append(await open_doors(nodes[0]))
+
+    async with backed_up("CREATE TABLE t (n int)") as site:
+        with patch.multiple("shardforge.cli.trial", Node=made, restore=restore_and_knock):
+            await trial_restore(site.archive, None, lambda *_: None)
+    assert doors == [set()]
 
 
 async def test_a_slot_stays_with_its_database() -> None:
