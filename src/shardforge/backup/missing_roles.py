@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from shardforge.backup.names import described
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Policy, Role, Routine, Table, View
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, SUPERUSER, Policy, Role, Routine, Table, View
 from shardforge.sql.catalog.large_objects import METADATA
 from shardforge.sql.catalog.roles import PREDEFINED, inherits
 from shardforge.sql.catalog.snapshot import PG_TOAST, Descriptor
@@ -62,8 +62,15 @@ def _acts_as_owner(found: Table | View | Routine) -> bool:
     return isinstance(found, View) or found.query is not None or bool(found.rules)
 
 
+def without_memberships(theirs: Mapping[int, Role], namesakes: Mapping[int, Role]) -> set[int]:
+    """The backup's roles that the cluster lacks, or has only as an earlier restore creates them."""
+    groups = {group for role in namesakes.values() for group in role.member_of}
+    used = {oid for oid, role in namesakes.items() if role.login or role.member_of or role.id in groups}
+    return theirs.keys() - used - {SUPERUSER}
+
+
 class LostMemberships:
-    """The memberships of a backup that lead through a role which the cluster lacks."""
+    """The memberships of a backup that lead through a role which is `without_memberships` here."""
 
     def __init__(self, theirs: Mapping[int, Role], missing: Collection[int]) -> None:
         self._roles = {**PREDEFINED, **theirs}

@@ -13,7 +13,13 @@ import msgspec
 from msgspec.structs import replace
 
 from shardforge.backup.borrowing import LentType, lent_types
-from shardforge.backup.missing_roles import LostMemberships, check_owner, roles_to_create, without_unknown_roles
+from shardforge.backup.missing_roles import (
+    LostMemberships,
+    check_owner,
+    roles_to_create,
+    without_memberships,
+    without_unknown_roles,
+)
 from shardforge.backup.names import Object, cut, password_notices, unquoted
 from shardforge.backup.table_copy import table_copy
 from shardforge.encoding.keys import meta_key, prefix_end
@@ -232,7 +238,7 @@ class Planner:
                 self._namesakes[role.id], self._roles[role.id] = known, known.id
             elif role.id == SUPERUSER:
                 self._roles[role.id] = SUPERUSER
-        self._lost = LostMemberships(theirs, theirs.keys() - self._roles.keys())
+        self._lost = LostMemberships(theirs, without_memberships(theirs, self._namesakes))
 
     async def _create_missing_roles(self, objects: list[Descriptor], *, same_oids: bool = False) -> None:
         for role in roles_to_create(objects, self._contents.roles, self._roles):

@@ -100,3 +100,20 @@ async def test_an_object_whose_owner_was_dropped_gets_an_owner_without_rights(na
         assert owner.startswith("dropped_role_")
         await run_script(session, "SET ROLE reader")
         assert await run(session, "TABLE report") == [("open",)]
+
+
+async def test_a_role_that_an_earlier_restore_has_created_frees_nobody_from_a_restrictive_policy() -> None:
+    made = """CREATE ROLE interns; CREATE ROLE ann LOGIN IN ROLE interns;
+        CREATE TABLE earlier (n int); GRANT SELECT ON earlier TO interns;
+        CREATE TABLE t AS SELECT generate_series(1, 3) n; GRANT SELECT ON t TO PUBLIC;
+        ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY everybody ON t USING (true);
+        CREATE POLICY few ON t AS RESTRICTIVE TO interns USING (n = 1)"""
+    async with backed_up(made) as site, elsewhere(site, "CREATE ROLE ann LOGIN") as other:
+        await other.restore("earlier")
+        await other.restore("t")
+        await run(other.session, "GRANT interns TO ann")
+        await other.restore("t", name="later")
+        named = "SELECT roles::text FROM pg_policies WHERE (tablename, policyname) = ('later', 'few')"
+        assert await other.value(named) == "{interns}"
+        await run_script(other.session, "REVOKE interns FROM ann; SET ROLE ann")
+        assert await other.value("SELECT count(*) FROM t") == 1
