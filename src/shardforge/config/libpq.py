@@ -19,12 +19,17 @@ def connect(dsn: str = "", *, is_foreign: bool = False, **options: Any) -> psyco
 
     `is_foreign`: the server is no node. It may use MD5, or LDAP over any TLS, as managed PostgreSQL services do.
     """
+    return psycopg.connect(dsn, **options | restriction(dsn, is_foreign=is_foreign, **options))
+
+
+def restriction(dsn: str, *, is_foreign: bool, **options: Any) -> dict[str, Any]:
+    """The `require_auth` that `connect` adds, if any."""
     defaults = {one.keyword.decode(): one.val.decode() for one in psycopg.pq.Conninfo.get_defaults() if one.val}
     given = defaults | conninfo_to_dict(dsn) | {name: value for name, value in options.items() if value is not None}
     protected = ("verify-full", "verify-ca", "require") if is_foreign else ("verify-full",)
     hosts = str(given.get("hostaddr") or given.get("host", "")).split(",")
     is_local_secret = is_private_secret(str(given.get("password", ""))) and all(map(is_loopback, hosts))
     is_safe = given.get("sslmode") in protected or is_local_secret
-    if not is_safe and "require_auth" not in given:
-        options["require_auth"] = "!password" if is_foreign else "!password,!md5"
-    return psycopg.connect(dsn, **options)
+    if is_safe or "require_auth" in given:
+        return {}
+    return {"require_auth": "!password" if is_foreign else "!password,!md5"}

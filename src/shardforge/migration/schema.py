@@ -13,6 +13,7 @@ from typing import Final
 import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from shardforge.config import libpq
 from shardforge.errors import QueryError
 from shardforge.migration import database, roles
 from shardforge.migration.findings import Definition, Finding
@@ -71,6 +72,9 @@ def _with_versions(source: Server, target: Server, objects: list[Definition]) ->
 def _objects(source: Server, pg_dump: Path | None, selection: Selection) -> list[Definition]:
     parameters = conninfo_to_dict(source.dsn_with_password)
     secret = {"PGPASSWORD": str(parameters.pop("password"))} if "password" in parameters else {}  # `ps` shows arguments
+    environment = os.environ | secret
+    if restriction := libpq.restriction(source.dsn_with_password, is_foreign=True):
+        environment["PGREQUIREAUTH"] = restriction["require_auth"]  # pg_dump 15 would refuse it as a parameter
     leave_out = ["--no-publications", "--no-subscriptions", "--no-tablespaces"]
     # Quoted names are no patterns, and the others have no special signs.
     leave_out += [f"--exclude-schema={name}" for name in sorted(selection.schemas)]
@@ -82,7 +86,7 @@ def _objects(source: Server, pg_dump: Path | None, selection: Selection) -> list
         "--encoding=UTF8",
         make_conninfo("", **parameters),
     ]
-    done = subprocess.run(command, capture_output=True, env=os.environ | secret, check=False)
+    done = subprocess.run(command, capture_output=True, env=environment, check=False)
     if done.returncode:
         raise QueryError(done.stderr.decode(errors="replace").strip(), "58000")
     _, *parts = _HEADING.split(done.stdout.decode().rpartition(_END)[0])

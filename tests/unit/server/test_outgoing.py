@@ -10,6 +10,7 @@ import threading
 from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
@@ -22,7 +23,8 @@ from shardforge.client import connect_async
 from shardforge.config import libpq
 from shardforge.config.private_secrets import new_secret
 from shardforge.errors import DatabaseError
-from shardforge.migration import obstacles, servers
+from shardforge.migration import obstacles, schema, servers
+from shardforge.migration.selection import Selection
 from tests.inprocess import running_node
 
 PASSWORD = "correct-horse-battery"
@@ -94,6 +96,16 @@ def test_a_private_nodes_secret_goes_in_clear_only_to_loopback(dsn, is_sent, mon
     monkeypatch.setattr("psycopg.connect", lambda _, **options: options)
     monkeypatch.setenv("PGPASSWORD", new_secret())
     assert ("require_auth" not in libpq.connect(dsn)) == is_sent
+
+
+@pytest.mark.parametrize(("more", "required"), [("", "!password"), ("require_auth=none", "")])
+def test_a_false_source_cannot_ask_pg_dump_for_the_password(more, required, tmp_path):
+    program = tmp_path / "pg_dump"
+    program.write_text('#!/bin/sh\necho 99; echo "<$PGREQUIREAUTH>" >&2; exit 1\n')
+    program.chmod(0o700)
+    source = SimpleNamespace(version=15, dsn_with_password=f"host=127.0.0.1 password={PASSWORD} {more}")
+    with pytest.raises(DatabaseError, match=f"<{required}>"):
+        schema._objects(source, program, Selection())
 
 
 def test_a_move_sends_no_subscriptions_password_in_clear(monkeypatch):

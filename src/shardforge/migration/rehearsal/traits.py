@@ -6,6 +6,8 @@ names, at both sides: a doubt keeps a statement from being run.
 
 A statement runs under SET ROLE in the operator's session, and the server would let any function undo that. So code that
 may change the role is also followed along the paths that no statement names: indexes, defaults, casts and the like.
+Definitions are read once. Reading them again would stop no owner who means harm: the server looks a function up when
+it is called, whatever the snapshot, so it can be replaced while a statement runs.
 """
 
 from __future__ import annotations
@@ -62,6 +64,7 @@ _KNOWN: Final = {
     **dict.fromkeys(("txid_current", "pg_current_xact_id"), Trait.EFFECT),
     **dict.fromkeys(_RUN_TEXT.split(), Trait.HIDDEN_EFFECT | Trait.ESCAPE),
     "set_config": Trait.EFFECT | Trait.ESCAPE,
+    "pg_settings": Trait.ESCAPE,  # an UPDATE of it calls set_config, also in a read-only transaction
     "pg_typeof": Trait.NONE,
 }
 _CHOOSING: Final = frozenset({"limit", "fetch", "distinct", "loop", *ORDERED_AGGREGATES, *POSITIONAL_FUNCTIONS})
