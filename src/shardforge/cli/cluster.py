@@ -193,11 +193,15 @@ def key(data_dir: Annotated[Path, typer.Option(help="The data directory of any m
 @with_remote
 def rotate_key(remote: Remote) -> None:
     """Replace the cluster key while the nodes run. The old key, and nodes that have left, are then refused."""
-    members = _active_members(remote)
-    _rotate(remote)
-    while gone := members - (members := _active_members(remote)):
-        typer.echo(f"node {min(gone)} was taken out meanwhile and may know the new key: rotating again", err=True)
-        _rotate(remote)
+    members, goal = _active_members(remote), _ask_rotation(remote, 0)[0]
+    try:
+        _await_rotation(remote, goal)
+        while gone := members - (members := _active_members(remote)):
+            typer.echo(f"node {min(gone)} was taken out meanwhile and may know the new key: rotating again", err=True)
+            _await_rotation(remote, _ask_rotation(remote, 0)[0])
+    except (KeyboardInterrupt, DatabaseError):
+        typer.echo("The key may still change, but nobody is known to be locked out. Run this command again.", err=True)
+        raise
     typer.echo("The cluster has a new key. `shardforge cluster key` prints it: replace the key files of new nodes.")
     if remote.tls or remote.node.tls_ca:
         typer.echo("A node's certificate still admits it. To lock that out, change the authority.")
@@ -207,15 +211,20 @@ def _active_members(remote: Remote) -> set[int]:
     return {node["id"] for node in ask_status(remote)["nodes"] if node["state"] == "active"}
 
 
-def _rotate(remote: Remote) -> None:
-    """Request one rotation, and wait for its end."""
-    goal, told, answered = 0, "", time.monotonic()
+def _ask_rotation(remote: Remote, goal: int) -> tuple[int, bool, str]:
+    """A rotation's goal, whether it is done, and what it waits for. The goal 0 requests a new one."""
+    goal, done, obstacle = msgspec.msgpack.decode(remote.ask("key.rotate", msgspec.msgpack.encode(goal)))[:3]
+    return goal, done, obstacle
+
+
+def _await_rotation(remote: Remote, goal: int) -> None:
+    told, answered = "", time.monotonic()
     while True:
         try:
-            goal, done, obstacle = msgspec.msgpack.decode(remote.ask("key.rotate", msgspec.msgpack.encode(goal)))[:3]
+            _, done, obstacle = _ask_rotation(remote, goal)
             answered = time.monotonic()
         except DatabaseError:  # the last step ends this connection too, and the controller may change
-            if not goal or time.monotonic() > answered + SILENCE_SECONDS:
+            if time.monotonic() > answered + SILENCE_SECONDS:
                 raise
             done, obstacle = False, told
         if done:

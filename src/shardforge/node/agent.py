@@ -116,6 +116,7 @@ class NodeAgent:
             edition=edition,
             name=self._live.now.cluster.node_name,
             is_exposed=self._is_exposed,
+            admits_anybody=not self._live.now.security.require_cluster_key,
         )
 
     async def report_from(self, node: NodeId, last: NodeReport | None) -> NodeReport:

@@ -87,6 +87,8 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     name: str = ""
     is_exposed: bool = False
     """Whether it listens beyond loopback, which its address need not show."""
+    admits_anybody: bool = False
+    """Whether security.require_cluster_key is off there."""
 
     @property
     def meta_shard(self) -> list[ShardReport]:

@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from shardforge.cluster.key import ClusterKey, begun, leaving, rotation_goal
+from shardforge.cluster.members import present
 from shardforge.errors import ConsensusError
 from shardforge.ids import NodeId
 from shardforge.node.agent import NodeAgent
@@ -29,6 +30,17 @@ class RotationProgress(msgspec.Struct, frozen=True, array_like=True):
 
 ROTATE_KEY: Final = Method("key.rotate", int, RotationProgress, since=ClusterVersion.V0_7)
 """Takes 0 for a new request. The caller repeats it with the goal until it is done, at whichever controller."""
+
+
+def _check_closed(controller: ClusterController) -> None:
+    """Raises: 55000 if a member takes the old key, or none, for a member's. It would give away the new one."""
+    for member in present(controller.members):
+        if (report := controller.reports.get(member.id)) is not None and report.admits_anybody:
+            raise ConsensusError(
+                f"node {member.id} admits nodes without the cluster key, so a new key would lock nobody out",
+                "55000",
+                hint="Restart it with security.require_cluster_key = true first.",
+            )
 
 
 class KeyRotation:
@@ -57,6 +69,7 @@ class KeyRotation:
             return await self._peering.calls.to_controller(ROTATE_KEY, goal)
         if controller is None or store is None:
             raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")
+        _check_closed(controller)
         if 0 < goal <= keyring.distributed_step:
             return RotationProgress(goal, done=True)
 
