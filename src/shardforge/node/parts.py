@@ -189,10 +189,15 @@ class Parts:
         """Refuse a caller that has proved nothing, unless it could join, or no login is possible yet at loopback."""
         sessions = self._sessions
         is_open = not sessions.config.security.require_cluster_key or (sessions.lacks_roles and is_loopback(address[0]))
-        if standing is Standing.UNKNOWN and not is_open:
-            hint = "Give a role's password in PGPASSWORD, or a node's --config or --certs."
-            raise NetworkError("the status of the cluster needs a login", "42501", hint=hint)
-        return await work()
+        if standing is not Standing.UNKNOWN or is_open:
+            return await work()
+        with suppress(ConsensusError):
+            await sessions.await_roles(ROLES_SECONDS / 2)
+        if sessions.lacks_roles:
+            hint = "Ask on its machine at 127.0.0.1, or give a node's --config or --certs."
+            raise ConsensusError("the node cannot check a password: it has had no majority since its start", hint=hint)
+        hint = "Give a role's password in PGPASSWORD, or a node's --config or --certs."
+        raise NetworkError("the status of the cluster needs a login", "42501", hint=hint)
 
     def _audited(
         self, method: str, standing: Standing, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]

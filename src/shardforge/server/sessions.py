@@ -11,6 +11,7 @@ import asyncio
 import hmac
 from collections.abc import Callable, Mapping
 from functools import partial
+from secrets import token_bytes
 from typing import Any, Protocol
 
 from shardforge.config import Config
@@ -27,7 +28,7 @@ from shardforge.server.redaction import redacted
 from shardforge.server.siblings import Siblings
 from shardforge.server.statement_log import StatementLog
 from shardforge.sql.catalog.descriptors import Role
-from shardforge.sql.catalog.passwords import login_key
+from shardforge.sql.catalog.passwords import KEY_BYTES, login_key
 from shardforge.sql.catalog.privileges import access_of, rights_of
 from shardforge.sql.catalog.roles import session_defaults
 from shardforge.sql.catalog.store import CatalogStore
@@ -44,6 +45,8 @@ from shardforge.txn.store import Store
 
 SERVING_SECONDS = 10.0
 """How long a client that connects waits for this node to serve."""
+STATUS_SECONDS = 0.5
+"""How long a caller of the status waits for that, before the last known roles decide its login."""
 LEASE_TICK_SECONDS = 0.1
 """How often it looks meanwhile whether a lapsed lease has been renewed."""
 SHOWN_CHARACTERS = 200
@@ -145,8 +148,9 @@ class Sessions:
         self._served: asyncio.Future[None] | None = None
         """Done when this node next begins to serve; None while nobody waits for that."""
         self._login_key = b""
-        self._last_superuser: Role | None = None
-        """The superuser as the last incarnation knew it."""
+        self._interim_login_key = token_bytes(KEY_BYTES)
+        self._ended: Instance | None = None
+        """The last incarnation's instance, until the next one serves. Only logins read it."""
         self._lock_waits = LockWaitLog()
         self._siblings = siblings
         if siblings is not None:
@@ -161,7 +165,7 @@ class Sessions:
 
     def serve(self, instance: Instance) -> None:
         """Let sessions begin."""
-        self.instance = instance
+        self.instance, self._ended = instance, None
         self._attach(instance)
         if self._siblings is not None and isinstance(instance.store, Store):
             self._siblings.note_incarnation(instance.store.membership.incarnation)
@@ -216,18 +220,28 @@ class Sessions:
                 self._served = loop.create_future()
             await asyncio.wait([self._served], timeout=min(LEASE_TICK_SECONDS, deadline - loop.time()))
 
+    async def for_status(self) -> Instance:
+        """The instance whose roles may see the status, which is needed most without a majority. Raises 57P03."""
+        try:
+            return await self.serving(STATUS_SECONDS)
+        except ConsensusError:
+            return self._last_known() or await self.serving()
+
+    def _last_known(self) -> Instance | None:
+        instances = self.instances
+        return instances[0] if instances else self._ended
+
     def trusts(self, origin: Origin) -> bool:
         """Whether a client would be the superuser without a password, as far as this node knows without waiting."""
-        return self.logins.trusts(self.config.security, origin, self._superuser())
-
-    def _superuser(self) -> Role | None:
-        instances = self.instances
-        return instances[0].catalog.role_named(SUPERUSER) if instances else self._last_superuser
+        known = self._last_known()
+        return self.logins.trusts(
+            self.config.security, origin, None if known is None else known.catalog.role_named(SUPERUSER)
+        )
 
     @property
     def lacks_roles(self) -> bool:
-        """Whether this node cannot tell yet whom it `trusts`, because it has had no majority since its start."""
-        return self.config.security.is_automatic and self._superuser() is None
+        """Whether this node cannot check a login yet, because it has had no majority since its start."""
+        return self._last_known() is None
 
     async def await_roles(self, seconds: float) -> None:
         """Wait until a node that has just started can tell whom it `trusts`. Raises ConsensusError 57P03."""
@@ -338,6 +352,8 @@ class Sessions:
     async def login_key(self, instance: Instance) -> bytes:
         """The cluster's key for what clients are shown of passwords."""
         if not self._login_key:
+            if not (instance.is_stale or self.serves):  # reading it needs a majority
+                return self._interim_login_key
             self._login_key = await login_key(instance.store.coordinator, writes=not instance.is_stale)
         return self._login_key
 
@@ -347,7 +363,7 @@ class Sessions:
         """End every session of the instance that served, telling its client why."""
         instance, self.instance = self.instance, None
         if instance is not None:
-            self._last_superuser = instance.catalog.role_named(SUPERUSER)
+            self._ended = instance
             await self.end_sessions(instance, reason)
 
     async def end_sessions(self, instance: Instance, reason: TransactionError) -> None:

@@ -9,11 +9,13 @@ import aiohttp
 import pytest
 
 from shardforge.config import load
-from shardforge.errors import TransactionError
+from shardforge.errors import DatabaseError, TransactionError
 from shardforge.node import Node, parts
 from shardforge.node.admin import LOCKS
+from shardforge.server.sessions import Sessions
 from shardforge.sql.session.process import Origin
-from tests.doors import ALL_DOORS, LOGINS, ask_as_stranger, is_admitted, open_doors
+from shardforge.sql.session.session import Session
+from tests.doors import ALL_DOORS, LOGINS, ask_as_stranger, client_of, is_admitted, open_doors
 from tests.inprocess import MEMORY, on_disk, run, run_each, running_node, session_of
 from tests.peers import until
 from tests.unit.server.test_web import WATCHED, Tab
@@ -108,15 +110,49 @@ async def test_a_node_that_has_ceased_to_serve_goes_by_what_it_knew(change, trus
         assert (node.sessions.instances, node.sessions.trusts(LOOPBACK)) == ([], trusts)
 
 
-async def test_the_status_is_open_without_a_login_only_at_loopback_until_the_node_has_read_the_roles(monkeypatch):
+@pytest.mark.parametrize("authentication", ["auto", "scram-sha-256"])
+async def test_the_status_is_open_without_a_login_only_at_loopback_until_the_node_has_read_the_roles(
+    authentication, monkeypatch
+):
     monkeypatch.setattr(parts, "ROLES_SECONDS", 0.01)
-    async with running_node() as node:
+    async with running_node(secured(MEMORY, authentication=authentication)) as node:
         await run(session_of(node), PROTECT)
         assert not await is_admitted(ask_as_stranger(node, "status"))
         sessions, instance = node.sessions, node.instance
         sessions.instance = None
-        assert sessions.lacks_roles
         assert await is_admitted(ask_as_stranger(node, "status"))
         monkeypatch.setattr(parts, "is_loopback", lambda _: False)
-        assert not await is_admitted(ask_as_stranger(node, "status"))
+        with pytest.raises(DatabaseError, match="cannot check a password") as raised:
+            await ask_as_stranger(node, "status")
+        assert raised.value.sqlstate == "57P03"
         sessions.serve(instance)
+
+
+async def test_the_status_needs_a_login_after_the_superuser_is_renamed():
+    async with running_node() as node:
+        await run_each(session_of(node), PROTECT, "CREATE USER boss SUPERUSER")
+        await run(Session(node.instance, user="boss", database="shardforge"), "ALTER ROLE shardforge RENAME TO root")
+        assert not await is_admitted(ask_as_stranger(node, "status"))
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_a_node_that_has_lost_its_majority_gives_the_status_for_a_password(has_ended, monkeypatch):
+    async def unavailable(*_, **__):
+        pytest.fail("this needs a majority")
+
+    monkeypatch.setattr("shardforge.server.sessions.STATUS_SECONDS", 0.01)
+    async with running_node() as node:
+        await run(session_of(node), PROTECT)
+        node.sessions.serving_seconds = 0.01
+        monkeypatch.setattr(Sessions, "serves", False)
+        monkeypatch.setattr("shardforge.server.sessions.login_key", unavailable)
+        if has_ended:
+            await node.sessions.end_incarnation(TransactionError("declared dead", "57P01"))
+        for password in (None, "wrong", "right"):
+            async with client_of(node, password=password) as client:
+                assert (
+                    await is_admitted(client.status()) == await is_admitted(client.metrics()) == (password == "right")
+                )
+                with pytest.raises(DatabaseError, match="no node serves"):
+                    await client.execute("SELECT 1")

@@ -46,7 +46,8 @@ class Authenticator:
         sessions, attempt = self._sessions, Attempt(origin, split_user(request.user)[0], request.database)
         connection.ticket.advance()
         follower = await follower_of(sessions, attempt.user, attempt.database, request.settings)
-        instance = follower or await sessions.serving()
+        # The status names no database. Other calls check the token against the roles of a node that serves.
+        instance = follower or await (sessions.serving() if request.database else sessions.for_status())
         if request.client_final:
             connection.signer.check(_begun(request), request.nonce)
         try:

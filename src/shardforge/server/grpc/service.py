@@ -272,14 +272,14 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
     async def _admit_observer(self, call: Call) -> bool:
         """Log in the caller of the status or the metrics, and return whether it is a superuser. Raises DatabaseError.
 
-        A superuser whom the node trusts is admitted without a majority too.
+        Without a majority a password may be outdated, so it earns only an ordinary role's view.
         """
         sessions, client = self._sessions, self._client(call)
         given = credentials_in(tuple(call.context.invocation_metadata()))
         await call.reader.only(admit_nobody)
         if given.user == SUPERUSER and (sessions.logins.is_secret(given.password) or sessions.trusts(client)):
             return True
-        return (await self._log_in(call, await sessions.serving(), "")).role.superuser
+        return (await self._log_in(call, await sessions.for_status(), "")).role.superuser and sessions.serves
 
     async def _serve(self, method: str, work: Work, call: Call) -> None:
         """Answer with the result of `work` for a caller who is let in. Raises what it raises, and DatabaseError."""
