@@ -144,3 +144,12 @@ async def get_rows(store: Store, *keys: bytes) -> list[bytes | None]:
     found = await transaction.get_many(keys)
     await transaction.rollback()
     return found
+
+
+async def salvaged_rows(store: Store, *keys: bytes) -> list[bytes | None]:
+    """Read rows as `shardforge salvage` does."""
+    transaction = store.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
+    transaction.passes_gap = lambda _gap: None
+    found = await transaction.get_many(keys)
+    await transaction.rollback()
+    return found

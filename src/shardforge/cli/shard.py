@@ -13,7 +13,7 @@ from shardforge.cluster.names import resolve
 from shardforge.rpc.calls import PATIENT_SECONDS
 
 app = typer.Typer(
-    help="Split, merge, move and scatter shards by hand.",
+    help="Manage shards by hand.",
     no_args_is_help=True,
     callback=config_before_command,
 )
@@ -80,3 +80,14 @@ def merge(
     """Make the next shard in key order a part of a shard while it serves."""
     answer = remote.ask("shard.merge", msgspec.msgpack.encode(shard), PATIENT_SECONDS)
     typer.echo(f"shard {msgspec.msgpack.decode(answer)} is a part of shard {shard} now")
+
+
+@app.command()
+@with_remote
+def accept_loss(
+    remote: Remote,
+    shard: Annotated[int, typer.Option(help="The shard's id, as in `cluster shards`.")],
+) -> None:
+    """Let a quarantined shard answer again, without what it has lost."""
+    remote.ask("shard.accept_loss", msgspec.msgpack.encode(shard), PATIENT_SECONDS)
+    typer.echo(f"shard {shard} answers again; check it: shardforge cluster verify --constraints")

@@ -1,4 +1,4 @@
-"""Finds the replicas that do not work, and says why: damaged, stopped, silent, stuck, or far behind.
+"""Finds the replicas that do not work, and says why: quarantined, damaged, stopped, silent, stuck, or far behind.
 
 A replica is behind as long as it has not applied what its leader had applied when that was looked at last; so one that
 keeps up under load is never behind for long, however many entries it lacks.
@@ -15,6 +15,9 @@ from shardforge.ids import NodeId, ShardId
 BEHIND_SECONDS = 10.0
 """A replica that is behind for so long does not count as one."""
 SILENT = "the node does not answer"
+QUARANTINED = "quarantined"
+DAMAGED = "damaged"
+"""The first words of these problems."""
 
 Problems: TypeAlias = dict[ShardId, dict[NodeId, str]]
 """The replicas' problems in words, by shard and node."""
@@ -28,6 +31,7 @@ class ReplicaState(NamedTuple):
     damage: str = ""
     last: int = 0
     """The newest entry of its log."""
+    quarantine: str = ""
 
 
 class GroupState(NamedTuple):
@@ -112,8 +116,10 @@ class Health:
 
 
 def _problem(replica: ReplicaState, applied: int, behind_seconds: float, *, lone: bool) -> str:
+    if replica.quarantine:
+        return f"{QUARANTINED}: {replica.quarantine}"
     if replica.damage:
-        return f"damaged, {'and there is no other copy' if lone else 'to be made anew'}: {replica.damage}"
+        return f"{DAMAGED}, {'and there is no other copy' if lone else 'to be made anew'}: {replica.damage}"
     if replica.failure:
         return f"stopped: {replica.failure}"
     if replica.applied and behind_seconds > BEHIND_SECONDS:  # one that has nothing yet is being copied

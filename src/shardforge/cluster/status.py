@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import asdict
 
+from shardforge.cluster.health import DAMAGED, QUARANTINED
 from shardforge.cluster.links import Link, in_words
-from shardforge.cluster.members import ACTIVE, Member, machine_count, odd
+from shardforge.cluster.members import ACTIVE, DRAINING, Member, machine_count, odd
 from shardforge.cluster.sickness import Symptom
 from shardforge.encoding.keys import without_values
 from shardforge.ids import NodeId, ShardId
@@ -150,8 +151,12 @@ def _verdict(found: Mapping[str, Any], machines: int, cuts: Sequence[str]) -> tu
         faults.append(f"the disk is full at {_named(full)}")
     wrong_clocks = {node["id"]: node["clock_offset_us"] for node in nodes if node["alive"] and node["clock_wrong"]}
     faults += [f"the clock of node {node} is {offset_in_words(offset)}" for node, offset in wrong_clocks.items()]
-    if count := found["unavailable_shards"]:
-        faults.append(f"{count} of {shards} shards {'has' if count == 1 else 'have'} no leader")
+    faults += _blocked_drains(nodes, found["shards"])
+    if found["unavailable_shards"]:
+        quarantined = [shard["id"] for shard in found["shards"] if shard["quarantined"]]
+        faults += [f"shard {shard} is quarantined, because its rows may be wrong" for shard in quarantined]
+        if count := found["unavailable_shards"] - len(quarantined):
+            faults.append(f"{count} of {shards} shards {'has' if count == 1 else 'have'} no leader")
         return UNAVAILABLE, f"The cluster is unavailable in part: {', and '.join(faults)}."
     if count := found["under_replicated_shards"]:
         remedy = ". Add a node, or lower replication.factor" if machines < wanted else ""
@@ -162,6 +167,18 @@ def _verdict(found: Mapping[str, Any], machines: int, cuts: Sequence[str]) -> tu
     who = "its node answers" if len(nodes) == 1 else f"all {len(nodes)} nodes answer"
     copies = "one copy" if wanted == 1 else f"{wanted} copies"
     return HEALTHY, f"The cluster is healthy: {who}, and every shard has {copies}."
+
+
+def _blocked_drains(nodes: Sequence[Mapping[str, Any]], shards: Sequence[Mapping[str, Any]]) -> list[str]:
+    """A leader with damaged files gives up no replica, because that may be the last intact one."""
+    draining = {node["id"] for node in nodes if node["state"] == DRAINING}
+    return [
+        f"{_named(waiting)} cannot leave while the leader of shard {shard['id']} is {state}"
+        for shard in shards
+        for state in (DAMAGED, QUARANTINED)
+        if shard["problems"].get(str(shard["leader"]), "").startswith(state)
+        and (waiting := sorted(draining.intersection((*shard["voters"], *shard["learners"]))))
+    ]
 
 
 def _named(nodes: Sequence[int]) -> str:
@@ -203,7 +220,8 @@ def _node(node: NodeStatus) -> dict[str, Any]:
 def _shard(shard: ShardStatus, alive: Collection[NodeId], wanted: int) -> dict[str, Any]:
     voters = [NodeId(node) for node in shard.members.voters]
     living = [node for node in voters if node in alive]
-    available = shard.leader is not None and len(living) * 2 > len(voters)
+    quarantined = shard.leader is not None and shard.problems.get(shard.leader, "").startswith(QUARANTINED)
+    available = shard.leader is not None and len(living) * 2 > len(voters) and not quarantined
     broken = shard.problems.keys() & alive
     lags = {node: max(0, shard.last - index) for node, index in shard.match.items()}
     return {
@@ -221,6 +239,7 @@ def _shard(shard: ShardStatus, alive: Collection[NodeId], wanted: int) -> dict[s
         "bytes": shard.size_bytes,
         "load": round(shard.load, 1),
         "available": available,
+        "quarantined": quarantined,
         "replicated": available and len(living) >= wanted and not shard.members.voters_outgoing and not broken,
         "problems": {str(node): problem for node, problem in sorted(shard.problems.items())},
     }

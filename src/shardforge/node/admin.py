@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any, cast
 from msgspec.structs import replace
 
 from shardforge import __version__
-from shardforge.cluster.health import Problems
+from shardforge.cluster.health import QUARANTINED, Problems
 from shardforge.cluster.members import Member, machine_count, present
 from shardforge.cluster.status import Known, NodeStatus, ShardStatus, copies_wanted, counts, document, for_anybody
-from shardforge.errors import ConsensusError, DatabaseError
+from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.controller.boundaries import check_boundary
@@ -32,12 +32,15 @@ from shardforge.raft.messages import ConfState
 from shardforge.rpc.calls import NOTHING, PATIENT_SECONDS, Method
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.server.peer.opening import Standing
+from shardforge.shard.host.quarantine import accept_loss
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.descriptor import ShardDescriptor
 from shardforge.sql.session.cluster import lock_view
 from shardforge.sql.session.commands import shard_view
+from shardforge.storage.files import failure
 from shardforge.storage.layout import NodeIdentity
 from shardforge.telemetry.jobs import JobStatus
+from shardforge.versions import ClusterVersion
 
 if TYPE_CHECKING:
     from shardforge.config.live import LiveConfig
@@ -51,6 +54,8 @@ SPLIT = Method("shard.split", tuple[ShardId, bytes], ShardId, SPLIT_SECONDS)
 MERGE = Method("shard.merge", ShardId, ShardId, PATIENT_SECONDS)
 MOVE = Method("shard.move", tuple[ShardId, NodeId, NodeId], NOTHING, PATIENT_SECONDS)
 SCATTER = Method("shard.scatter", tuple[str, str, str], tuple[int, int])
+ACCEPT_LOSS = Method("shard.accept_loss", ShardId, NOTHING, PATIENT_SECONDS, since=ClusterVersion.V0_7)
+END_QUARANTINE = Method("shard.end_quarantine", ShardId, NOTHING, PATIENT_SECONDS, since=ClusterVersion.V0_7)
 ALIVE_SECONDS = 3 * ROUND_SECONDS
 
 
@@ -85,6 +90,8 @@ class Operations:
         calls.serve(MERGE, self._on_merge)
         calls.serve(MOVE, self._on_move)
         calls.serve(SCATTER, self._on_scatter)
+        calls.serve(ACCEPT_LOSS, self._on_accept_loss)
+        calls.answer(END_QUARANTINE, self._on_end_quarantine)
 
     # ---- asked here ------------------------------------------------------------------------------
 
@@ -211,6 +218,22 @@ class Operations:
             return controller.moves.scatter(shard_view.shards_of(instance, *asked))
         return controller.moves.scatter(None)
 
+    async def _on_accept_loss(self, shard: ShardId) -> None:
+        controller = self._require()
+        controller.sight_of(shard)
+        problems = (await controller.tick_now()).get(shard, {})
+        nodes = sorted(node for node, problem in problems.items() if problem.startswith(QUARANTINED))
+        if not nodes:
+            raise QueryError(f"shard {shard} is not quarantined", "55000")
+        for node in nodes:
+            await self._calls.to(node, END_QUARANTINE, shard)
+
+    async def _on_end_quarantine(self, shard: ShardId) -> None:
+        try:
+            await accept_loss(self._host, shard)
+        except OSError as error:
+            raise failure(error, f"end the quarantine of shard {shard}") from error
+
     def _require(self) -> ClusterController:
         controller = self._lifecycle.controller
         if controller is None:
@@ -260,6 +283,8 @@ class Operations:
         )
 
     def _shard_status(self, replica: Replica) -> ShardStatus:
+        quarantine = replica.files.quarantine
+        problem = f"{QUARANTINED}: {quarantine}" if quarantine else replica.damage or replica.failure
         return ShardStatus(
             replica.id,
             replica.descriptor.span,
@@ -270,7 +295,7 @@ class Operations:
             replica.group.members,
             replica.group.followers() if replica.group.is_leader else {},
             replica.machine.size_bytes,
-            problems={self._host.node: str(problem)} if (problem := replica.damage or replica.failure) else {},
+            problems={self._host.node: str(problem)} if problem else {},
         )
 
     def _node_status(

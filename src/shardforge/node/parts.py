@@ -17,7 +17,7 @@ from shardforge.config.values import is_loopback
 from shardforge.errors import ConsensusError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.node import standby
-from shardforge.node.admin import DECOMMISSION, LEAVE, LOCKS, MERGE, MOVE, SCATTER, SPLIT, Operations
+from shardforge.node.admin import ACCEPT_LOSS, DECOMMISSION, LEAVE, LOCKS, MERGE, MOVE, SCATTER, SPLIT, Operations
 from shardforge.node.controller.consistency_check import VERIFY, Verification
 from shardforge.node.controller.loop import ClusterController
 from shardforge.node.controller.supervisor import Founders
@@ -58,7 +58,7 @@ ROLES_SECONDS: Final = 4.0
 """How long a command waits for a starting node to read the roles. It is below the timeout of commands."""
 FOR_OPERATORS: Final[tuple[Method[Any, Any], ...]] = (
     *(LEAVE, DECOMMISSION, MAY_STOP, CHECK_STOP, ROTATE_KEY),
-    *(SPLIT, MERGE, MOVE, SCATTER),
+    *(SPLIT, MERGE, MOVE, SCATTER, ACCEPT_LOSS),
     *(LOCKS, VERIFY, BEGIN_CHECK, POLL_CHECK),
     *standby.METHODS,
 )

@@ -9,6 +9,7 @@ from itertools import count
 
 import msgspec
 
+from shardforge.cluster.health import ReplicaState
 from shardforge.cluster.members import Member
 from shardforge.cluster.upgrade import Stance
 from shardforge.cluster.usage import ProcessUse, ShardUse
@@ -55,6 +56,8 @@ class ShardReport(msgspec.Struct, frozen=True, array_like=True):
     """Whether it is being compacted, and will hold less soon."""
     copied_bytes: int = 0
     """The bytes that have arrived of the snapshot that it is pulling."""
+    quarantine: str = ""
+    """Why its rows may be wrong."""
 
 
 class NodeReport(msgspec.Struct, frozen=True, array_like=True):
@@ -99,6 +102,10 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     def data_shards(self) -> list[ShardReport]:
         """The reports of the other shards."""
         return self.shards[len(self.meta_shard) :]
+
+    def state_of(self, one: ShardReport) -> ReplicaState:
+        """What counts for the health of one of its replicas."""
+        return ReplicaState(one.applied, one.failure, self.damaged.get(one.shard, ""), one.last, one.quarantine)
 
     @property
     def stance(self) -> Stance:
@@ -231,4 +238,5 @@ class Reporter:
             replica.id in self._led and self._led[replica.id].occupied,
             replica.compactions.busy,
             self._host.fetch.pulled.get(replica.id, 0),
+            replica.files.quarantine,
         )

@@ -21,6 +21,7 @@ from shardforge.scheduler.waiting import Signal, settle
 from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.pauses import loads_paused
+from shardforge.shard.leader.quarantine import refusal
 from shardforge.shard.leader.work_sample import Piece, WorkSample
 from shardforge.shard.replica.merge_copy import MergeCopy, Page, sparing_cut_key
 from shardforge.shard.replica.replica import Replica
@@ -127,6 +128,7 @@ class ShardLeaders:
     async def _change_from(self, asked: tuple[ShardId, ConfState, ConfChange]) -> bool:
         shard, members, change = asked
         replica = self._led(shard, serving=False)
+        _check_not_quarantined(replica)
         group, is_damaged = replica.group, replica.damage is not None
         return (
             group.members == members
@@ -137,6 +139,7 @@ class ShardLeaders:
     async def _hand_over(self, asked: tuple[ShardId, NodeId, bool]) -> None:
         shard, to, forced = asked
         replica = self._led(shard, serving=False)
+        _check_not_quarantined(replica)
         replica.group.tell_commits()
         await self._calls.to(to, CATCH_UP, (shard, replica.machine.applied))
         if not forced and (self._leader(shard).occupied or not _keeps_up(replica, to)):
@@ -156,8 +159,9 @@ class ShardLeaders:
             raise ConsensusError(f"the members of shard {shard} are changing", hint="Try again.")
         if node in nodes_of(replica.group.members):
             raise ConsensusError(f"node {node} is a member of shard {shard}", "55000")
+        _check_not_quarantined(replica)
         if replica.damage is not None:  # the removed replica may be the last intact one
-            raise ConsensusError(f"the leader of shard {shard} has damaged files", hint="Try again.")
+            raise ConsensusError(f"the leader of shard {shard} has damaged files", "XX001", hint="Try again.")
         return replica.machine.applied
 
     async def _forecast(self, shard: ShardId) -> Forecast:
@@ -256,6 +260,8 @@ class ShardLeaders:
         if isinstance(command, Absorb) and command.first:
             command = await sparing_cut_key(command, self._led(shard).machine.engine, self._blocking)
         replica = self._led(shard)
+        if not isinstance(command, Seal) or command.sealed:
+            _check_not_quarantined(replica)
         if isinstance(command, BeginMerge | Absorb):
             done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
             replica.propose(command, partial(settle, done))
@@ -278,6 +284,12 @@ class ShardLeaders:
         if machine.merge_copy is None:
             machine.merge_copy = MergeCopy(machine.descriptor, attempt, machine.applied)
         return await machine.merge_copy.page(number, machine.engine, self._blocking)
+
+
+def _check_not_quarantined(replica: Replica) -> None:
+    """Raise XX001 for a quarantined replica. Another leader, member or shard would serve its rows."""
+    if replica.files.quarantine:
+        raise refusal(replica.id, replica.files.quarantine)
 
 
 def _keeps_up(replica: Replica, node: NodeId) -> bool:

@@ -168,6 +168,8 @@ class _Mistakes(logging.Handler):
 def _tells_of_fault(record: logging.LogRecord) -> bool:
     """Whether a client was told of the simulated fault. A task that dies of the same error is still a mistake."""
     sqlstate = getattr(record, "fields", {}).get("sqlstate")
+    if sqlstate == "XX001":
+        return "is quarantined" in record.getMessage()
     return sqlstate in ("58030", "58000") and record.getMessage().endswith(
         (os.strerror(errno.EIO), "bulk work has ended")
     )

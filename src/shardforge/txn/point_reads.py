@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from shardforge import limits
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import ROWS, each, takes_long, yield_point
 from shardforge.shard.calls.messages import Done
-from shardforge.shard.calls.reads import ReadKeys
+from shardforge.shard.calls.reads import ReadKeys, ScanPastDamage
 from shardforge.shard.calls.replies import Later
 from shardforge.shard.client.client import Shard, ask_all
 from shardforge.shard.replica.reader import LargeRowError
 from shardforge.storage.damage import DamageError
 from shardforge.storage.newest_cache import Entry
+from shardforge.storage.past_damage import Gap
 
 if TYPE_CHECKING:
     from shardforge.txn.coordinator import Coordinator
@@ -38,6 +39,27 @@ async def values_at(coordinator: Coordinator, keys: Sequence[bytes], timestamp: 
     """The committed values of keys at a timestamp, in their order."""
     versions = await versions_at(coordinator, keys, timestamp)
     return [entry[1] for entry in versions]
+
+
+async def values_past_damage(
+    coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp, passes_gap: Callable[[Gap], None]
+) -> list[bytes | None]:
+    """As `values_at`, also from a quarantined shard. An unreadable row is reported, and counts as absent."""
+    found: list[bytes | None] = []
+    for key in keys:
+        past = await coordinator.client.ask_at(key, ScanPastDamage(key, key + b"\x00", timestamp))
+        if past.gap is not None and not past.rows:
+            passes_gap(past.gap)
+        found.append(past.rows[0][1] if past.rows else None)
+    return found
+
+
+async def stored_values(transaction: Transaction, keys: Sequence[bytes], timestamp: Timestamp) -> list[bytes | None]:
+    """The committed values of keys, as a transaction is to read them."""
+    passes_gap = transaction.passes_gap
+    if passes_gap is None:
+        return await values_at(transaction.coordinator, keys, timestamp)
+    return await values_past_damage(transaction.coordinator, keys, timestamp, passes_gap)
 
 
 async def versions_at(coordinator: Coordinator, keys: Sequence[bytes], timestamp: Timestamp) -> list[Entry]:
@@ -98,7 +120,7 @@ async def get_many(transaction: Transaction, keys: Sequence[bytes]) -> list[byte
     timestamp = transaction.snapshot or await transaction.read_timestamp()
     writes, reads, streamed = transaction.writes, transaction.reads, transaction.streamed
     if reads is None and not transaction.has_written:
-        return await values_at(transaction.coordinator, keys, timestamp)
+        return await stored_values(transaction, keys, timestamp)
     found: list[bytes | None] = []
     stored: list[int] = []
     intents: dict[bytes, bytes | None] = {}
@@ -113,7 +135,7 @@ async def get_many(transaction: Transaction, keys: Sequence[bytes]) -> list[byte
             if reads is not None:
                 reads.keys[key] = None
         found.append(own)
-    values = await values_at(transaction.coordinator, [keys[place] for place in stored], timestamp)
+    values = await stored_values(transaction, [keys[place] for place in stored], timestamp)
     for place, value in zip(stored, values, strict=True):
         found[place] = value
     return found

@@ -289,7 +289,7 @@ class SpanScan(Scan):
         size = min(max(goal, self._page), CHUNK_MAX)
         given = self._remote_filter
         data = given.data if given is not None and (remote or given.onward is not None) else b""
-        return ScanSpans(spans, self._timestamp, self.reverse, self.most, size, data)
+        return ScanSpans(spans, self._timestamp, self.reverse, self.most, size, data, self._view.passes_gap is not None)
 
     def _ask_ahead(self, shard: Shard, goal: int) -> list[int]:
         """The scan is about to wait for a shard, so ask the others too. Return the places of that one's later spans."""

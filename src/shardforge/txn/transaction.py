@@ -40,7 +40,7 @@ from shardforge.txn.lock_batches import lock_portion
 from shardforge.txn.locking import may_write, note_lock, set_back, try_lock_row
 from shardforge.txn.many_rows import lock_run
 from shardforge.txn.numbers.counter import PRESENT, committed_key
-from shardforge.txn.point_reads import get_many, try_version, values_at
+from shardforge.txn.point_reads import get_many, stored_values, try_version
 from shardforge.txn.read_views import PresentView, ReadView
 from shardforge.txn.reader import Reader
 from shardforge.txn.row_locks import KEYS_A_CALL, RowLocks
@@ -267,7 +267,7 @@ class Transaction(Reader):
         if self.reads is not None:
             self.reads.keys[key] = None
         found = try_version(self.coordinator.router.shard_of(key), key, timestamp)
-        return (await values_at(self.coordinator, (key,), timestamp))[0] if found is None else found[1]
+        return (await stored_values(self, (key,), timestamp))[0] if found is None else found[1]
 
     def try_newest(self, key: bytes) -> Entry | None:
         """Return the row for a READ COMMITTED statement that reads nothing but `key`, or None if `get` is needed.

@@ -32,7 +32,7 @@ from shardforge.storage.memory import MemoryEngine
 from shardforge.txn.hosts import rocksdb_engines
 from shardforge.versions import NEWEST, OLDEST, VersionState
 from tests.reshaping import map_of, settled
-from tests.stores import put_rows, running_store
+from tests.stores import put_rows, running_store, salvaged_rows
 
 CONFIG = replace(Config(), sharding=replace(Config().sharding, initial_shard_count=2))
 LOW, HIGH = b"h\x00\x00low", b"h\xff\x00high"
@@ -66,6 +66,11 @@ async def write(path: Path, value: bytes, *, mapped: bool = True) -> int:
 async def read(path: Path) -> list[bytes | None]:
     async with running_store(path, CONFIG, threads=8) as store:
         return [await store.coordinator.read_latest(key) for key in (LOW, HIGH)]
+
+
+async def salvage(path: Path) -> list[bytes | None]:
+    async with running_store(path, CONFIG, threads=8) as store:
+        return await salvaged_rows(store, LOW, HIGH)
 
 
 async def split(path: Path) -> ShardId:
@@ -330,21 +335,21 @@ def test_a_loss_is_not_forgotten_if_the_disk_has_no_room_for_its_note(tmp_path: 
 
 
 @pytest.mark.slow
-def test_a_shard_whose_log_has_only_its_mark_left_is_read(tmp_path: Path) -> None:
+def test_a_shard_whose_log_has_only_its_mark_left_is_salvaged(tmp_path: Path) -> None:
     asyncio.run(write(tmp_path, b"row"))
     for segment in folder_of(tmp_path, 2).glob("wal/*.log"):
         segment.unlink()
     assert asyncio.run(read_only_shards(tmp_path)) == {2: "the last commits, as its files are gone"}
-    assert asyncio.run(read(tmp_path)) == [b"row", b"row"]
+    assert asyncio.run(salvage(tmp_path)) == [b"row", b"row"]
 
 
 @pytest.mark.slow
-def test_a_child_without_the_folder_of_its_log_is_read(tmp_path: Path) -> None:
+def test_a_child_without_the_folder_of_its_log_is_salvaged(tmp_path: Path) -> None:
     asyncio.run(write(tmp_path, b"row"))
     shard = asyncio.run(split(tmp_path))
     lose_files(tmp_path, shard, "wal")
     assert asyncio.run(read_only_shards(tmp_path)) == {shard: "the last commits, as its files are gone"}
-    assert asyncio.run(read(tmp_path)) == [b"row", b"row"]
+    assert asyncio.run(salvage(tmp_path)) == [b"row", b"row"]
 
 
 @pytest.mark.slow

@@ -140,9 +140,10 @@ async def test_definitions_that_are_lost_are_named_and_the_others_are_read(tmp_p
             assert told == [f'the definition of table or view "{name}", "{name}_pkey" is lost' for name in sorted(lost)]
             for name in left:
                 assert await run(session, f"SELECT count(*) FROM {name}") == [(1,)]
-            for statement in (f"DELETE FROM {min(left)}", "CREATE TABLE another (id int)"):
+            for statement, state in ((f"DELETE FROM {min(left)}", "XX001"), ("CREATE TABLE another ()", "25006")):
                 error = await failure(session, statement)
-                assert (error.sqlstate, "salvage" in error.hint) == ("25006", True)
+                assert (error.sqlstate, "salvage" in error.hint) == (state, True)
+            assert (await failure(session_of(node), f"TABLE {min(left)}")).sqlstate == "XX001", "it may lack a policy"
             assert largest.name in node.host.frozen[META_SHARD].reason
 
 

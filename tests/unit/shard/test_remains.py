@@ -1,7 +1,8 @@
-"""A lone node with damaged files opens what is left: all of it where the log has it, else the shard is only read."""
+"""A lone node with damaged files opens what is left: all of it where the log has it, else the shard is quarantined."""
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import shutil
 from collections.abc import AsyncIterator
@@ -12,20 +13,25 @@ from unittest.mock import patch
 
 import pytest
 
+from shardforge.backup import creation
+from shardforge.backup.local import LocalCluster
 from shardforge.config import Config
 from shardforge.errors import StorageError
-from shardforge.ids import ShardId
+from shardforge.ids import META_SHARD, ShardId
+from shardforge.node.admin import ACCEPT_LOSS
 from shardforge.shard.disk.files import DiskFiles
+from shardforge.shard.host.quarantine import accept_loss
 from shardforge.shard.log.consensus import FIRST
 from shardforge.shard.repair.salvage import drop_torn_files
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.command import Ingest, Piece, encode
+from shardforge.sim.workloads.backups import memory_archive
 from shardforge.storage.layout import DataDirectory
 from shardforge.storage.memory import MemoryEngine
 from shardforge.storage.rocksdb.options import files_of
 from shardforge.storage.wal.format import unpack_mark
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
-from tests.stores import LoneStore, put_rows, running_store
+from tests.stores import LoneStore, put_rows, running_store, salvaged_rows
 
 SHARD = ShardId(1)
 KEYS = [b"h\x00\x00%03d" % number for number in range(40)]
@@ -43,6 +49,14 @@ async def running(path: Path, config: Config | None = None) -> AsyncIterator[Lon
 async def values(store: LoneStore) -> list[bytes | None]:
     """What the rows hold now."""
     return [await store.coordinator.read_latest(key) for key in KEYS]
+
+
+async def quarantined_values(store: LoneStore) -> list[bytes | None]:
+    """What is left of the rows, which no ordinary read gets."""
+    with pytest.raises(StorageError, match="shard 1 is quarantined") as caught:
+        await store.coordinator.read_latest(KEYS[0])
+    assert caught.value.sqlstate == "XX001"
+    return await salvaged_rows(store, *KEYS)
 
 
 def replica_of(store: LoneStore) -> Replica:
@@ -119,7 +133,7 @@ async def test_a_manifest_is_made_anew_where_the_log_is_short(tmp_path: Path) ->
     flip(manifest_of(shard), 100)
     for _ in range(2):
         async with running(tmp_path) as store:
-            assert await values(store) == ROWS
+            assert await quarantined_values(store) == ROWS, "deleted rows may be back"
             assert "MANIFEST" in store.host.frozen[SHARD].reason
             assert SHARD in store.host.damaged()
 
@@ -157,7 +171,7 @@ async def test_a_data_file_that_a_new_manifest_lacks_is_told_as_lost_commits(tmp
     flip(manifest_of(file.parent.parent), 100)
     async with running(tmp_path) as store:
         assert file.name in store.host.frozen[SHARD].commits
-        assert (await values(store))[:2] == ROWS[:2]
+        assert (await quarantined_values(store))[:2] == ROWS[:2]
 
 
 @pytest.mark.interpreted
@@ -189,7 +203,7 @@ async def test_only_commits_that_the_log_cannot_give_back_are_lost(tmp_path: Pat
     flip_text(tmp_path, ROWS[20])
     for _ in range(2):
         async with running(tmp_path) as store:
-            found = await values(store)
+            found = await quarantined_values(store)
             assert found == [*ROWS[:20], None, *ROWS[21:]]
             why = store.host.frozen[SHARD]
             assert why.commits.startswith("1 of the last ")
@@ -214,15 +228,16 @@ async def test_a_log_that_is_gone_may_have_had_more_than_the_data_files(tmp_path
     for file in shard.glob("wal/*"):
         file.unlink()
     async with running(tmp_path) as store:
-        assert await values(store) == ROWS
+        assert await quarantined_values(store) == ROWS
         assert store.host.frozen[SHARD].commits == "the last commits, as its files are gone"
-    (shard / "read-only").unlink()
+        await accept_loss(store.host, SHARD)
+        assert await values(store) == ROWS
     async with running(tmp_path) as store:
         assert not store.host.frozen
         await put_rows(store, {KEYS[0]: b"later"})
 
 
-async def test_clients_are_told_which_rows_lack_lost_commits(tmp_path: Path) -> None:
+async def test_a_shard_that_lacks_commits_is_only_salvaged_until_the_loss_is_accepted(tmp_path: Path) -> None:
     config = replace(MEMORY, storage=Config().storage)
     live = replace(config, cluster=replace(config.cluster, data_directory=str(tmp_path / "live")))
     async with running_node(live) as node:
@@ -230,19 +245,35 @@ async def test_clients_are_told_which_rows_lack_lost_commits(tmp_path: Path) -> 
         await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
         for number in range(9):
             await run(session, f"INSERT INTO t VALUES ({number}, 'text {number}')")
+        await run(session, "SELECT lo_from_bytea(77, 'large')")
         # A thread may rename the draft of the cluster key meanwhile.
         shutil.copytree(tmp_path / "live", tmp_path / "data", ignore=shutil.ignore_patterns("*.draft"))
     flip_text(tmp_path / "data", b"text 5")
     again = replace(live, cluster=replace(live.cluster, data_directory=str(tmp_path / "data")))
     async with running_node(again) as node:
         session = session_of(node)
+        for statement in (
+            *("SELECT count(*) FROM t", "SELECT v FROM t WHERE id = 5", "SELECT lo_get(77)"),
+            *("INSERT INTO t VALUES (5)", "DELETE FROM t WHERE id = 5", "CREATE INDEX ON t (v)"),
+        ):
+            assert (await failure(session, statement)).sqlstate == "XX001", statement
+        with pytest.raises(StorageError, match="quarantined"):
+            await creation.create(LocalCluster(node.instance), memory_archive(), keep_seconds=60.0)
+        while node.controller is None:  # noqa: ASYNC110 - nothing tells of it
+            await asyncio.sleep(0.01)
+        status = await node.operations.status()
+        assert (status["health"], "shard 1 is quarantined" in status["summary"]) == ("unavailable", True)
         await run(session, "SET shardforge.skip_damaged = on")
+        assert await run(session, "SELECT lo_get(77)") == [(b"large",)]
         assert await run(session, "SELECT count(*), max(id) FROM t") == [(8, 8)]
         [commits, rows] = [notice.message for _, notice in session.notices]
         assert commits.startswith("the log of shard 1 lost 1 of the last ")
         assert rows == 'rows of table "t" lack changes that are lost: (id)=(5)'
-        error = await failure(session, "UPDATE t SET v = ''")
-        assert error.sqlstate == "25006"
+        assert (await failure(session, "UPDATE t SET v = ''")).sqlstate == "XX001"
+        await node.peering.calls.to_controller(ACCEPT_LOSS, SHARD)
+        await run(session_of(node), "INSERT INTO t VALUES (5, 'again')")
+        assert await run(session_of(node), "SELECT count(*) FROM t") == [(9,)]
+        assert (await node.operations.status())["health"] == "healthy"
 
 
 async def test_the_end_of_a_log_is_missed(tmp_path: Path) -> None:
@@ -251,17 +282,21 @@ async def test_the_end_of_a_log_is_missed(tmp_path: Path) -> None:
     assert mark is not None
     flip(shard / "wal" / f"{mark.sequence:016d}.log", mark.offset - 1)
     async with running(tmp_path) as store:
-        assert (await values(store))[:-1] == ROWS[:-1]
+        assert (await quarantined_values(store))[:-1] == ROWS[:-1]
         assert "the last commits" in store.host.frozen[SHARD].commits
 
 
-async def test_the_catalog_goes_on_without_what_its_log_lost(tmp_path: Path) -> None:
+async def test_the_catalog_goes_on_without_what_its_log_lost_once_that_is_accepted(tmp_path: Path) -> None:
     await fill(tmp_path, crash=True)
     log = next((tmp_path / "shards" / "shard_000").glob("wal/*.log"))
     flip(log, 250)
     async with running(tmp_path) as store:
+        assert "shard 0: the log was damaged" in store.host.repaired[0]
+        assert await quarantined_values(store) == ROWS
+    async with running(tmp_path) as store:
+        assert await quarantined_values(store) == ROWS
+        await accept_loss(store.host, META_SHARD)
         before = store.coordinator.oracle.last
         assert await values(store) == ROWS
         await put_rows(store, {KEYS[0]: b"later"})
         assert store.coordinator.oracle.last > before
-        assert "shard 0: the log was damaged" in store.host.repaired[0]

@@ -535,8 +535,7 @@ class ClusterController:
         replicas: dict[ShardId, dict[NodeId, ReplicaState]] = {}
         for node, report in told.items():
             for one in report.shards:
-                state = ReplicaState(one.applied, one.failure, report.damaged.get(one.shard, ""), one.last)
-                replicas.setdefault(one.shard, {})[node] = state
+                replicas.setdefault(one.shard, {})[node] = report.state_of(one)
             for shard, damage in report.damaged.items():
                 replicas.setdefault(shard, {}).setdefault(node, ReplicaState(0, "it could not be opened", damage))
         groups = {

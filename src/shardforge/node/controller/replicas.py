@@ -48,6 +48,8 @@ class ReplicaKeeper:
         self._leaders = leaders
         self._event = event
         self._taken: dict[ShardId, tuple[Step, float]] = {}
+        self._blocked: set[tuple[ShardId, NodeId]] = set()
+        """The spare replicas that stay because of a damaged leader, and have had their event."""
 
     async def step(self, goals: Iterable[tuple[ShardSight, Goal]], view: View, now: float) -> bool:
         """Take each shard's next step towards its goal, all at once; whether any was taken."""
@@ -113,5 +115,9 @@ class ReplicaKeeper:
             index = await self._leaders.spare(shard.leader, shard.descriptor.id, node)
         except DatabaseError as error:
             log.debug("node %d keeps its replica of shard %d: %s", node, shard.descriptor.id, error)
+            if error.sqlstate == "XX001" and (shard.descriptor.id, node) not in self._blocked:
+                self._blocked.add((shard.descriptor.id, node))
+                self._event(f"node {node} keeps shard {shard.descriptor.id}, and cannot leave: {error.message}")
             return None
+        self._blocked.discard((shard.descriptor.id, node))
         return Drop(shard.descriptor.id, index)

@@ -36,6 +36,8 @@ class ScanSpans(Call["Scanned"], frozen=True, tag=2):
     most: int
     rows_max: int
     remote_filter: bytes = b""
+    is_salvage: bool = False
+    """Whether a quarantined shard answers too. `ScanPastDamage` cannot read backwards."""
 
 
 class Scanned(Answer, frozen=True, tag=104):

@@ -42,7 +42,9 @@ from shardforge.storage.wal.log import RaftLog
 from shardforge.storage.wal.recovery import has_segments
 
 KEPT = "read-only"
-"""The name of the file that marks a damaged shard without another copy. Only a person removes it."""
+"""The name of the file that marks a damaged shard without another copy."""
+QUARANTINE = "quarantine"
+"""The name of the file that says why a replica's rows may be wrong. Lost commits in `KEPT` count as such a reason."""
 
 
 class ReadOnly(msgspec.Struct, frozen=True):
@@ -62,6 +64,8 @@ class ShardFiles(ABC):
     """The kind of files that it exports and receives."""
     damage: DamageError | None = None
     """The damage that was found outside the engine and the log."""
+    quarantine = ""
+    """Why the replica's rows may be wrong without an error, or empty. It is known once the files are open."""
 
     @property
     def alone(self) -> bool:
@@ -120,6 +124,14 @@ class ShardFiles(ABC):
 
     def keep_files(self, why: ReadOnly) -> None:  # noqa: B027
         """Keep future engines from rewriting files, because some are damaged and there is no other copy."""
+
+    def put_in_quarantine(self, reason: str) -> None:
+        """Set `quarantine`, also for later starts. Raises OSError, and it is set all the same."""
+        self.quarantine = reason
+
+    def accept_loss(self) -> None:
+        """Clear `quarantine`. Only damaged data files keep the shard read-only after that. Raises OSError."""
+        self.quarantine = ""
 
     def copy_catalog(self, engine: Engine, since: int) -> None:  # noqa: B027
         """Make sure that a second copy of the engine exists, as of entry `since` or a later one. Raises OSError."""
@@ -227,6 +239,7 @@ class DiskFiles(ShardFiles):
 
     def open(self) -> tuple[Engine, ShardLog]:
         """Engine and log as they were left, after finishing the installation of a snapshot."""
+        self._read_quarantine()
         path, installing = self._directory.engine_folder(self._shard)
         if not has_segments(self._files, self._folder.wal):
             self._check_data_left(path)
@@ -348,9 +361,37 @@ class DiskFiles(ShardFiles):
         return engine, log
 
     def _note_loss(self, loss: Loss) -> None:
-        damage, commits, writes = loss
+        damage, commits, writes, is_silent = loss
+        if is_silent or (commits and self._shard == META_SHARD):
+            self.put_in_quarantine(damage if is_silent else _log_lost(commits))
         if damage or (commits and self._shard != META_SHARD):
-            self.keep_files(ReadOnly(damage or f"its log lost {commits}", commits, writes))
+            self.keep_files(ReadOnly(damage or _log_lost(commits), commits, writes))
+        self._read_quarantine()
+
+    def _read_quarantine(self) -> None:
+        try:
+            self.quarantine = self._files.read(self._folder.path / QUARANTINE).decode(errors="replace") or "unknown"
+        except FileNotFoundError:
+            kept = self.kept
+            if kept is not None and kept.commits:
+                self.quarantine = f"it lost {kept.commits}"
+
+    def put_in_quarantine(self, reason: str) -> None:
+        """Write the reason into the shard's folder."""
+        super().put_in_quarantine(reason)
+        write_whole(self._files, self._folder.path / QUARANTINE, reason.encode())
+
+    def accept_loss(self) -> None:
+        """Remove the notes of the loss."""
+        kept = self.kept
+        if kept is not None and kept.reason == _log_lost(kept.commits):
+            self._files.remove(self._note)
+        elif kept is not None:
+            self.keep_files(ReadOnly(kept.reason))
+        with suppress(FileNotFoundError):
+            self._files.remove(self._folder.path / QUARANTINE)
+        self._files.sync_folder(self._folder.path)
+        super().accept_loss()
 
     @property
     def alone(self) -> bool:
@@ -365,7 +406,7 @@ class DiskFiles(ShardFiles):
         except FileNotFoundError:
             return None
         except msgspec.MsgspecError:
-            return ReadOnly()
+            return ReadOnly(commits="an unknown number of commits, as the note of its damage is unreadable")
 
     def keep_files(self, why: ReadOnly) -> None:
         """Open engines from now on that rewrite no files."""
@@ -446,6 +487,10 @@ def fork(files: ShardFiles, division: Division, engine: Engine) -> Forked | None
     """Make and open the child of a split. Return None if it exists already, as in a replay. This blocks."""
     made = files.fork(division, engine)
     return None if made is None else (made, *made.open())
+
+
+def _log_lost(commits: str) -> str:
+    return f"its log lost {commits}"
 
 
 def metadata_of(shard: ShardDescriptor) -> ShardMetadata:

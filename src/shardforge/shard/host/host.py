@@ -101,7 +101,7 @@ class Host:
         self._on_failure = on_failure
         self._blocking = blocking
         self._tasks = Tasks()
-        self._reopening = Reopener(clock, self._tasks, self._reopen, self._give_up)
+        self._reopening = Reopener(clock, self._tasks, self.reopen, self._give_up)
         self._clock = clock
         self._replicas: dict[ShardId, Replica] = {}
         self._ticked: list[Replica] | None = None
@@ -145,7 +145,7 @@ class Host:
             self.fetch,
             randomness,
             self._failed,
-            self._changed,
+            self.announce,
             self._divided,
             self._merged,
             self._keeps_logs,
@@ -249,6 +249,7 @@ class Host:
         return salvage
 
     def _look_whether_kept(self, replica: Replica) -> None:
+        self.frozen.pop(replica.id, None)
         if (why := replica.files.kept) is not None:
             self.frozen[replica.id] = why
 
@@ -272,8 +273,8 @@ class Host:
         if not self._closing:
             self._reopening.consider(replica, error)
 
-    async def _reopen(self, replica: Replica) -> None:
-        """Put another replica over the same files in the place of one that has stopped."""
+    async def reopen(self, replica: Replica) -> None:
+        """Put another replica over the same files in the place of one, which is closed first."""
         await replica.close()
         if self._closing or self._replicas.get(replica.id) is not replica:
             return
@@ -288,12 +289,12 @@ class Host:
         self._put(again)
         self._look_whether_kept(again)
         again.start()
-        self._changed(again)
+        self.announce(again)
 
     def _give_up(self, replica: Replica, damage: DamageError) -> None:
         """Mark a stopped replica as damaged for good, so that the controller replaces it."""
         replica.group.failure = damage
-        self._changed(replica)
+        self.announce(replica)
 
     async def drop(self, shard: ShardId) -> None:
         """Close a replica that its group has removed. The caller deletes its files."""
@@ -321,7 +322,7 @@ class Host:
         before = self.space
         self.disk.learn(space, unwritten)
         if before.pressure is not space.pressure and (meta := self.find_meta()) is not None:
-            self._changed(meta)
+            self.announce(meta)
 
     def unwritten_bytes(self) -> int:
         """The bytes that the replicas have accepted, and still have to write to the disk."""
@@ -391,7 +392,7 @@ class Host:
     def _reshaped(self, replica: Replica) -> None:
         for listener in list(self.reshape_listeners):
             listener(replica)
-        self._changed(replica)
+        self.announce(replica)
 
     def _divided(
         self,
@@ -424,7 +425,8 @@ class Host:
         """Whether the replicas here hold every key. The child of a split on other nodes may be missing."""
         return tiles(replica.descriptor for replica in self.live)
 
-    def _changed(self, replica: Replica) -> None:
+    def announce(self, replica: Replica) -> None:
+        """Tell the listeners that a replica has changed."""
         for listener in list(self._listeners):
             listener(replica)
         self._heard.send()

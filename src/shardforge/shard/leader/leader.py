@@ -26,9 +26,11 @@ from shardforge.shard.calls.replies import Later
 from shardforge.shard.calls.stored import Describe
 from shardforge.shard.client.door import Tenure
 from shardforge.shard.host.lease import Lease
+from shardforge.shard.host.quarantine import quarantine_of
 from shardforge.shard.leader import fragments
 from shardforge.shard.leader.garbage import Superseded
 from shardforge.shard.leader.lone_changes import LoneChanges
+from shardforge.shard.leader.quarantine import restricted
 from shardforge.shard.leader.receipts import Receipts
 from shardforge.shard.leader.request_rate import RequestRate
 from shardforge.shard.leader.span_locks import HeldSpans, spans_in_way
@@ -134,7 +136,12 @@ class Leader(Tenure):
         self.counters = leaders.counters
         self.now = leaders.client.now
         self._client = leaders.client
+        self.quarantine = quarantine_of(leaders.host, replica)
+        """Why the shard's rows may be wrong, so that this tenure gives none out; or else empty."""
         self._handlers = leaders.handlers
+        if self.quarantine:
+            is_own = bool(replica.files.quarantine)
+            self._handlers = restricted(leaders.handlers, replica.id, self.quarantine, is_own=is_own)
         self._call_tasks = leaders.call_tasks
         self.term = replica.led_term
         self.tenure = Timestamp(0)
@@ -279,11 +286,15 @@ class Leader(Tenure):
 
     # ---- reads -----------------------------------------------------------------------------------
 
+    def may_read(self) -> bool:
+        """Whether this process may read the shard without a call."""
+        return self.lease.held() and not self.quarantine
+
     def reads_at(self, timestamp: int) -> bool:
         """Whether the engine and the pending commits have every commit up to a timestamp that was allocated."""
         self.priority.reads += 1
         if timestamp > self._leased:
-            if not self.lease.held():
+            if not self.may_read():
                 return False
             self._leased = self.oracle.last
         return timestamp >= self.machine.collected
@@ -292,7 +303,7 @@ class Leader(Tenure):
         """The newest committed version, if that is known without waiting (rule R2)."""
         try:
             commit = self.pending.on(key)
-            if not self.lease.held() or (commit is not None and not commit.committed):
+            if not self.may_read() or (commit is not None and not commit.committed):
                 return None
             if counted:
                 self.count(key)

@@ -46,7 +46,7 @@ class LocalLeader(Door):
 
     @property
     def serves(self) -> bool:
-        return self.leader.open and self.leader.lease.held()
+        return self.leader.open and self.leader.may_read()
 
     def try_lock(self, txn: TxnId, step: int, key: bytes, strength: LockStrength, version: int) -> bool:
         holder = self.leader.holder(txn)
@@ -58,7 +58,7 @@ class LocalLeader(Door):
         if leader.spans and any(leader.meets_spans(txn, key, LockStrength.UPDATE) for key in keys):
             return None
         try:
-            deleted = leader.deletions(keys) if leader.lease.held() and leader.locks.are_free(keys) else None
+            deleted = leader.deletions(keys) if leader.may_read() and leader.locks.are_free(keys) else None
         except DamageError:
             return None
         return None if deleted is None else max(deleted.values(), default=0)
@@ -71,7 +71,7 @@ class LocalLeader(Door):
 
     def try_rows(self, keys: Sequence[bytes]) -> list[tuple[int, bytes]] | None:
         try:
-            rows = newest_run(self.leader, keys) if self.leader.lease.held() else []
+            rows = newest_run(self.leader, keys) if self.leader.may_read() else []
         except DamageError:  # the call for one key waits for the repair
             return None
         return rows if len(rows) == len(keys) else None
@@ -95,7 +95,7 @@ class LocalLeader(Door):
         return self.leader.open
 
     def try_commit(self, call: OnePhaseCommit) -> LocalDecision | None:
-        if not self.leader.open or call.early or self.leader.expects_late_calls(call.txn):
+        if not self.leader.open or call.early or self.leader.expects_late_calls(call.txn) or self.leader.quarantine:
             return None
         outcome = LocalDecision()
         Decision(self.leader, call, outcome).join_turn()

@@ -13,6 +13,7 @@ from shardforge.scheduler.waiting import Tasks, settle
 from shardforge.shard.calls.lone_changes import DECLINED
 from shardforge.shard.calls.messages import Handler
 from shardforge.shard.client.client import ShardClient
+from shardforge.shard.host.quarantine import quarantine_of
 from shardforge.shard.host.rest import Lull
 from shardforge.shard.leader import (
     bulk_loads,
@@ -133,7 +134,9 @@ class Leaders:
         if leader is not None:
             leader.lease.drop()
             leader.changed.send()
-            if leader.replica.led_term == leader.term and leader.descriptor.epoch == leader.replica.descriptor.epoch:
+            is_same = leader.descriptor.epoch == leader.replica.descriptor.epoch
+            is_same = is_same and leader.quarantine == quarantine_of(self.host, leader.replica)
+            if leader.replica.led_term == leader.term and is_same:
                 return
             self._end(leader)
         if replica.led_term and not replica.machine.sealed and shard not in self._reshaping and not self._stopped:

@@ -8,8 +8,8 @@
     the log           entries that cannot be read become entries without effect                 their commits
     all files         an empty engine and an empty log are made, but never for the catalog      all commits
 
-Where anything is lost the shard is only read from then on, and its file `read-only` has the reason. The files as they
-were found are kept in `damaged/`.
+Where anything is lost the shard is only read from then on, and its file `read-only` has the reason. Where no read
+would fail for the loss, the shard is quarantined too. The files as they were found are kept in `damaged/`.
 """
 
 from __future__ import annotations
@@ -72,6 +72,8 @@ class Loss(NamedTuple):
     """A description of the missing commits."""
     writes: Sequence[KeyValue] = ()
     """Some of what they wrote, as far as it can be told."""
+    is_silent: bool = False
+    """Whether reads may be wrong because of the `damage`, and not fail."""
 
 
 def open_salvaged(
@@ -111,7 +113,7 @@ def open_salvaged(
         lost, writes, rewrite = _salvage_log(directory.files, wal, engine, base)
         if is_log_gone:
             lost = f"{'the last' if applied.index else 'all'} commits, as its files are gone"
-        note(Loss(loss.damage, ", and ".join(filter(None, (loss.commits, lost))), writes))
+        note(loss._replace(commits=", and ".join(filter(None, (loss.commits, lost))), writes=writes))
         rewrite()
         log = RaftLog.open(wal, directory.files)
         what = f"It lost {lost}" if lost else "Nothing is lost, as the data files have its commits"
@@ -164,7 +166,9 @@ def _salvage_engine(
             damage = "its log and its data files are gone"
         elif shard.epoch > 1:
             damage, commits = "its data files are gone", "the commits before its last split or merge"
-    return engine, Loss(damage, commits)
+    # A rebuilt catalog simply lacks what was unreadable, and a rebuilt MANIFEST may bring deleted rows back.
+    is_rebuilt = shard.id == META_SHARD or engines.folder_of(engine).name != path.name
+    return engine, Loss(damage, commits, is_silent=bool(damage) and is_rebuilt)
 
 
 def _timestamp_at(meta: Engine, wall_us: int) -> int:

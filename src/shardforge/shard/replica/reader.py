@@ -135,9 +135,9 @@ class ShardReader(VersionReader):
         return not self.pending.commits or not self.pending.visible_in(start, end, Timestamp(timestamp))
 
     def is_current(self) -> bool:
-        """Whether the replica was not split, merged, replaced, removed or found damaged since."""
+        """Whether the replica was not split, merged, replaced, removed, found damaged or quarantined since."""
         machine = self.machine
-        if machine.descriptor is not self.descriptor or machine.engine is not self.engine:
+        if machine.descriptor is not self.descriptor or machine.engine is not self.engine or machine.files.quarantine:
             return False
         return self.replica.group.failure is None and not machine.installing and self.engine.damage is None
 

@@ -554,7 +554,8 @@ class Replica:
     @property
     def is_whole(self) -> bool:
         """Whether the replica has a sound state, which it could send to another node."""
-        return self.failure is None and self.damage is None and not self.machine.installing and self.machine.applied > 0
+        is_sound = self.failure is None and self.damage is None and not self.files.quarantine
+        return is_sound and not self.machine.installing and self.machine.applied > 0
 
     def fail(self, error: Exception) -> None:
         """Stop after an error, and tell the node. The replica serves, answers and sends nothing from now on."""

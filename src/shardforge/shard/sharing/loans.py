@@ -18,6 +18,7 @@ from shardforge.scheduler.yielding import unbroken
 from shardforge.shard.calls.copies import Lent
 from shardforge.shard.copies.boards import PREWRITTEN, PREWRITTEN_MANY, REMOVED, WRITING, WRITING_MUCH, Board, Page
 from shardforge.shard.copies.pending_keys import listed_keys, running
+from shardforge.shard.host.quarantine import quarantine_of
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.service import Leaders
 from shardforge.shard.locks.pending import Pending, PendingCommit, PendingWatcher
@@ -128,7 +129,8 @@ class Loans:
 
     def _may_lend(self, replica: Replica) -> bool:
         """On a disk that is short of room, RocksDB's log must not be what fills it."""
-        return replica.is_whole and replica.id not in self._host.frozen and not self._host.lacks_space()
+        is_sound = replica.is_whole and replica.id not in self._host.frozen and not quarantine_of(self._host, replica)
+        return is_sound and not self._host.lacks_space()
 
     def _on_change(self, replica: Replica) -> None:
         loan = self._loans.get(replica.id)

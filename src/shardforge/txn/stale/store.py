@@ -26,7 +26,9 @@ WAIT_SECONDS: Final = 1.0
 
 def holds_all(host: Host) -> bool:
     """Whether every key's shard has a replica here, with a state in it that can be read."""
-    return host.whole and all(replica.machine.applied and replica.damage is None for replica in host.live)
+    return host.whole and all(
+        replica.machine.applied and replica.damage is None and not replica.files.quarantine for replica in host.live
+    )
 
 
 class StaleStore:

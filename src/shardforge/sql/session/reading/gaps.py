@@ -69,7 +69,12 @@ class GapNotices:
             self._notice("WARNING", "XX001", what)
         table_of = table_finder(self._catalog().tables())
         tables: dict[int | None, Table] = {table.id: table for table in self._catalog().tables()}
-        for shard, why in self._instance.store.coordinator.frozen.items():
+        frozen = self._instance.store.coordinator.frozen
+        for replica in self._instance.store.host.replicas:
+            is_named = replica.id in frozen and (frozen[replica.id].commits or lost)
+            if replica.files.quarantine and not is_named:
+                self._notice("WARNING", "XX001", f"shard {replica.id} is quarantined: {replica.files.quarantine}")
+        for shard, why in frozen.items():
             if not (why.commits and tables):
                 continue
             self._notice("WARNING", "XX001", f"the log of shard {shard} lost {why.commits}")

@@ -1,0 +1,47 @@
+"""The calls that a quarantined leader still answers (`shard/host/quarantine.py`). All others fail with XX001.
+
+Every read, lock, commit, feed and backup needs a call to the leader, or `Leader.may_read` in the leader's process.
+So a new kind of call is refused until somebody lists it here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from shardforge.errors import StorageError
+from shardforge.ids import META_SHARD, ShardId
+from shardforge.shard.calls.commits import Finish, ForgetRecords, Inquire, ListPending, Settle, UndoPrewrite
+from shardforge.shard.calls.locks import Unlock
+from shardforge.shard.calls.lone_changes import FindReceipt
+from shardforge.shard.calls.messages import Handled, Handler
+from shardforge.shard.calls.reads import ScanPastDamage, ScanSpans
+from shardforge.shard.calls.stored import AskTally, Describe, LandmarksIn, Measure
+
+_ENDINGS: Final = (Finish, ForgetRecords, Inquire, ListPending, Settle, UndoPrewrite, Unlock, FindReceipt)
+"""Other shards would wait for the outcomes of transactions for ever."""
+_ESTIMATES: Final = (Describe, Measure, AskTally, LandmarksIn)
+ANSWERED: Final = frozenset[type]((*_ENDINGS, *_ESTIMATES, ScanPastDamage))
+
+
+def refusal(shard: ShardId, reason: str, *, is_own: bool = True) -> StorageError:
+    """Return the error of a quarantined shard. Unless the quarantine `is_own`, it is that of the meta shard."""
+    return StorageError(
+        f"shard {shard} is quarantined, because its rows may be wrong: {reason}",
+        "XX001",
+        hint="Restore a backup, save what is left with `shardforge salvage`,"
+        f" or continue with it: shardforge shard accept-loss --shard {shard if is_own else META_SHARD}",
+    )
+
+
+def restricted(
+    handlers: Mapping[type, Handler[Any]], shard: ShardId, reason: str, *, is_own: bool
+) -> dict[type, Handler[Any]]:
+    """Return the handlers of a quarantined tenure."""
+
+    def refuse(leader: object, call: object) -> Handled[Any]:
+        if isinstance(call, ScanSpans) and call.is_salvage:
+            return handlers[ScanSpans](leader, call)
+        raise refusal(shard, reason, is_own=is_own)
+
+    return {kind: handler if kind in ANSWERED else refuse for kind, handler in handlers.items()}
