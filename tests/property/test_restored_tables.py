@@ -10,6 +10,7 @@ import pytest
 
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
+from shardforge.backup.omissions import Omitted
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.node import Node
@@ -86,7 +87,7 @@ async def check_copy(shape: str, features: Sequence[str]) -> None:
         await create(cluster, archive)
         catalog, dumped, original = descriptors(node), await dump(session), await rows(session, "TABLE app.t")
 
-        await restore(cluster, archive, wanted=Selection("shardforge", "app.t", "copy"))
+        await restore(cluster, archive, wanted=Selection("shardforge", "app.t", "copy"), accept=tuple(Omitted))
         now = descriptors(node)
         assert {oid: now[oid] for oid in catalog} == catalog
         check_closed([found for oid, found in now.items() if oid not in catalog], list(catalog.values()))
@@ -97,7 +98,7 @@ async def check_copy(shape: str, features: Sequence[str]) -> None:
         assert descriptors(node) == catalog
         assert await dump(session) == dumped
 
-        await restore(cluster, archive, wanted=Selection("shardforge", "", "twin"))
+        await restore(cluster, archive, wanted=Selection("shardforge", "", "twin"), accept=tuple(Omitted))
         twin = session_of(node, database="twin")
         check_closed(list(descriptors(node, "twin").values()), [])
         assert {oid for found in descriptors(node, "twin").values() for oid in own_oids(found)}.isdisjoint(
@@ -136,7 +137,9 @@ async def test_a_table_works_in_a_cluster_that_has_nothing_of_what_it_names(shap
         await run_script(session, "".join(f"CREATE TABLE s{n} (id serial PRIMARY KEY);" for n in range(20)))
         catalog = descriptors(target)
 
-        await restore(LocalCluster(target.instance), archive, wanted=Selection("shardforge", "app.t"))
+        await restore(
+            LocalCluster(target.instance), archive, wanted=Selection("shardforge", "app.t"), accept=tuple(Omitted)
+        )
         check_closed([found for oid, found in descriptors(target).items() if oid not in catalog], [])
         assert await rows(session, "TABLE app.t") == await rows(session_of(node), "TABLE app.t")
         await dump(session)

@@ -161,6 +161,14 @@ class Survey(NamedTuple):
     folders: Mapping[str, Folder]
     """The listing that all this was made from."""
 
+    def without_manifest(self, after: str) -> list[str]:
+        """The backups after an id that have lost their manifests. One that is being made has its `started` instead."""
+        return [
+            name
+            for name, folder in sorted(self.folders.items())
+            if name > after and folder.names.is_unfinished and f"{name}/started" not in folder.names.sizes
+        ]
+
     @property
     def locked(self) -> dict[str, str]:
         """Those of the unusable backups whose key is missing."""

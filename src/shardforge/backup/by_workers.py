@@ -225,7 +225,7 @@ class FileLanding:
             async def store() -> int:
                 if kept is None:
                     await work.begin(
-                        RestoreRequest(plan.tables, plan.types, str(work.folder), work.plain, keys.left_out)
+                        RestoreRequest(plan.tables, plan.types, str(work.folder), work.plain, keys.left_out, plan.regs)
                     )
                 await self._make_room(ahead)
                 return await self._store(work, data, check)

@@ -132,6 +132,8 @@ class Landing(msgspec.Struct, frozen=True):
     position: bytes
     """Everything up to this key is there, from an attempt before."""
     notices: Sequence[str]
+    losses: Mapping[str, str] = {}
+    """The kind of each notice that reports a loss."""
     takes_blocks: bool = False
     """Whether pages may be `restored_pages.Blocks`, which nodes of release 0.4.0 do not know."""
 

@@ -108,7 +108,7 @@ class _Planned(NamedTuple):
 
 
 def _planned(attempt: int, plan: Plan) -> _Planned:
-    return _Planned(attempt, plan, Keys(plan.tables, Numbers(plan.types)))
+    return _Planned(attempt, plan, Keys(plan.tables, Numbers(plan.types), regs=plan.regs))
 
 
 class LocalCluster:
@@ -220,7 +220,7 @@ class LocalCluster:
                 await continue_numbers(transaction, rows.get(COUNTER_KEY), is_promotion=False)
             _, plan, keys = await self._plan(name, state)
             notices = [] if plan.cluster is None else await replacement_notices(self._catalog, plan)
-            return Landing(keys.spans, state.position, (*notices, *plan.notices), takes_blocks=True)
+            return Landing(keys.spans, state.position, (*notices, *plan.notices), plan.losses, takes_blocks=True)
 
         return await transact(self._coordinator, begin)
 

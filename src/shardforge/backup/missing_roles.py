@@ -20,9 +20,12 @@ from shardforge.sql.catalog.snapshot import PG_TOAST, Descriptor
 from shardforge.sql.stored.references import ROLES, Kind, pruned, references
 
 
-def roles_to_create(objects: Sequence[Descriptor], theirs: Mapping[int, Role], known: Collection[int]) -> list[Role]:
+def roles_to_create(
+    objects: Sequence[Descriptor], theirs: Mapping[int, Role], known: Collection[int], *, in_rows: bool
+) -> list[Role]:
     """A NOLOGIN role for each one that the objects name and that is not `known`. All oids are those of the backup.
 
+    `in_rows`: their rows may name any role, as those of large objects always may.
     The backup itself may lack an owner, because old releases let a role be dropped while it had objects.
     """
     names: dict[int, str] = {}
@@ -32,8 +35,9 @@ def roles_to_create(objects: Sequence[Descriptor], theirs: Mapping[int, Role], k
                 names[oid] = theirs[oid].name
             elif kind is Kind.OWNER and oid >= FIRST_USER_OID:
                 names[oid] = f"dropped_role_{oid}"
-        if isinstance(found, Table) and (found.schema_id, found.name) == (PG_TOAST, METADATA):
-            names |= {role.id: role.name for role in theirs.values()}  # the rows of large objects may name any
+        in_rows |= isinstance(found, Table) and (found.schema_id, found.name) == (PG_TOAST, METADATA)
+    if in_rows:
+        names |= {role.id: role.name for role in theirs.values()}
     return [Role(oid, name, login=False, checked=True) for oid, name in sorted(names.items()) if oid not in known]
 
 

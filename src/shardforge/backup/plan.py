@@ -20,20 +20,24 @@ from shardforge.backup.missing_roles import (
     without_memberships,
     without_unknown_roles,
 )
-from shardforge.backup.names import Object, cut, password_notices, unquoted
+from shardforge.backup.names import Object, cut, described, password_notices, unquoted
+from shardforge.backup.omissions import Notices, Omitted
 from shardforge.backup.table_copy import table_copy
 from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import yield_point
+from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, SUPERUSER, Database, Role, Schema, Sequence, Table
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.stored.numbers import Numbers, lasting, renumber
+from shardforge.sql.stored.reg_values import UNCHANGED, RegColumns, RegMap
 from shardforge.sql.stored.staleness import as_restored
+from shardforge.sql.types.oids import REGROLE
 from shardforge.txn.numbers.counter import COUNTER_KEY
+from shardforge.versions import ClusterVersion
 
 CLUSTER_KEYS: Final = (codec.OID_COUNTER, codec.SETTINGS_KEY, COUNTER_KEY)
 """The rows that describe no object: the counters of oids and of transaction ids, and the settings of ALTER SYSTEM."""
@@ -85,6 +89,14 @@ class Plan(msgspec.Struct, frozen=True):
     """None: the objects are copies with new oids."""
     lent_types: tuple[LentType, ...] = ()
     """The living types for which the rows are written, as they were when the plan was made."""
+    losses: dict[str, str] = {}
+    """The kind of each notice that reports a loss."""
+    regs: RegMap = UNCHANGED
+
+    def with_notices(self, more: Notices) -> Plan:
+        """The plan with further notices."""
+        losses = {text: kind.value for text, kind in more.items() if kind is not None}
+        return replace(self, notices=(*self.notices, *more), losses=self.losses | losses)
 
     def position_rows(self) -> dict[bytes, bytes | None]:
         """The positions by their keys."""
@@ -157,7 +169,10 @@ class Planner:
         self._positions: dict[int, bytes] = {}
         self._types: dict[int, int] = {}
         self._lent_types: tuple[LentType, ...] = ()
-        self._notices: dict[str, None] = {}
+        self._notices: Notices = {}
+        self._reg_columns = RegColumns()
+        self._named: dict[int, int] = {}
+        """The oids of the objects here that have the names of the backup's."""
 
     async def plan(self, wanted: Selection) -> Plan:
         """Plan copies with new oids. Raises QueryError if something is in their way, or there is no such thing."""
@@ -172,9 +187,20 @@ class Planner:
             await self._all_roles()
             for database in self._contents.databases.values():
                 await self._database(database)
-        in_rows = self._types | self._roles
-        rows, tables, notices = tuple(self._rows), tuple(self._tables), tuple(self._notices)
-        return Plan(rows, tables, self._positions, notices, in_rows, lent_types=self._lent_types)
+        rows, tables, in_rows, regs = tuple(self._rows), tuple(self._tables), self._types | self._roles, self._reg_map()
+        plan = Plan(rows, tables, self._positions, types=in_rows, lent_types=self._lent_types, regs=regs)
+        return plan.with_notices(self._notices)
+
+    def _reg_map(self) -> RegMap:
+        """Map all reg values or none, so that those which were equal stay so."""
+        reasons = [f"{part} depends on them" for part in self._reg_columns.obstacles()]
+        if self._reg_columns.types and self._catalog.coordinator.cluster_version < ClusterVersion.V0_7:
+            reasons.append("the cluster's upgrade has not ended")
+        for reason in reasons:
+            self._notices[f"values of regclass and the other reg types keep their old oids: {reason}"] = (
+                Omitted.REG_VALUES
+            )
+        return UNCHANGED if reasons else self._reg_columns.map_by(self._named)
 
     async def plan_with_same_oids(self) -> Plan:
         """Plan all objects as they were, but for their storage numbers."""
@@ -191,10 +217,7 @@ class Planner:
             if isinstance(found, Table | Sequence):
                 new = replace(new, storage_id=storages[_storage_of(found)])
             self._add(home, found, new)
-        return Plan(tuple(self._rows), tuple(self._tables), self._positions, tuple(self._notices))
-
-    def _tell(self, notice: str) -> None:
-        self._notices[notice] = None
+        return Plan(tuple(self._rows), tuple(self._tables), self._positions).with_notices(self._notices)
 
     async def _make(self, database: int, objects: list[Descriptor], oids: dict[int, int], numbers: Numbers) -> None:
         """Add objects of the backup to the plan. `numbers` reads `oids`, which get the new oids of the objects."""
@@ -206,6 +229,7 @@ class Planner:
             await renumber(self._catalog, found, oids)
         for found in kept:
             self._add(0 if isinstance(found, Role | Database) else database, found, numbers.descriptor(found))
+        self._named |= oids
         self._types.update((old, new) for old, new in oids.items() if old >= RECORD_OIDS.start)
 
     def _add(self, database: int, old: Descriptor, new: Descriptor) -> None:
@@ -226,7 +250,7 @@ class Planner:
             known = self._catalog.role_named(role.name)
             self._roles[role.id] = await self._catalog.new_oid() if known is None else known.id
             if known is not None:
-                self._notices.update(dict.fromkeys(password_notices(known, role)))
+                self._notices.update(dict.fromkeys(password_notices(known, role), Omitted.PASSWORDS))
         await self._make(0, [*self._contents.roles.values()], self._roles, Numbers(self._roles))
 
     def _know_roles(self) -> None:
@@ -241,13 +265,15 @@ class Planner:
         self._lost = LostMemberships(theirs, without_memberships(theirs, self._namesakes))
 
     async def _create_missing_roles(self, objects: list[Descriptor], *, same_oids: bool = False) -> None:
-        for role in roles_to_create(objects, self._contents.roles, self._roles):
+        in_rows = REGROLE in self._reg_columns.types
+        for role in roles_to_create(objects, self._contents.roles, self._roles, in_rows=in_rows):
             if not same_oids and (known := self._catalog.role_named(role.name)) is not None:
                 self._roles[role.id] = known.id  # an earlier restore has created it
                 continue
             self._roles[role.id] = role.id if same_oids else await self._catalog.new_oid()
             self._add(0, role, replace(role, id=self._roles[role.id]))
-            self._tell(f'role "{role.name}" is missing: it is created as NOLOGIN, without attributes or memberships')
+            notice = f'role "{role.name}" is missing: it is created as NOLOGIN, without attributes or memberships'
+            self._notices[notice] = Omitted.ROLES
 
     # ---- a database, or a table ------------------------------------------------------------------
 
@@ -255,7 +281,8 @@ class Planner:
         stored = self._contents.objects.get(database.id, [])
         for found in stored:
             if isinstance(found, Subscription):
-                self._tell(f'subscription "{found.name}" is left out: two subscribers cannot share a slot')
+                notice = f'subscription "{found.name}" is left out: two subscribers cannot share a slot'
+                self._notices[notice] = Omitted.SUBSCRIPTIONS
         return lasting(stored)
 
     async def _database(self, database: Database) -> None:
@@ -276,16 +303,26 @@ class Planner:
                     oids[schema.id] = living.id
                 elif inside.schema_by_id(schema.id) is not None:
                     oids[schema.id] = await self._catalog.new_oid()
+        self._reg_columns.add(objects, objects)
         await self._make(oids[database.id], [database, *objects], oids, Numbers(oids))
 
     async def _table(self, database: Database, wanted: Selection) -> None:
         inside = self._catalog.current(database.name)
-        copy = table_copy(lasting(self._contents.objects.get(database.id, [])), inside, wanted.table, wanted.name)
+        objects = lasting(self._contents.objects.get(database.id, []))
+        copy = table_copy(objects, inside, wanted.table, wanted.name)
+        self._reg_columns.add(copy.made, objects)
         oids = self._roles | copy.lent | {database.id: inside.database.id}
         self._lent_types = lent_types(inside, copy.lent.values())
         for found in copy.made:
             if found.id < FIRST_USER_OID:  # the schema `public`, whose oid a renamed one may have
                 oids[found.id] = await self._catalog.new_oid()
-        self._notices.update(dict.fromkeys(copy.notices))
+        self._notices |= copy.notices
         made = [as_restored(one, database, inside.database) if isinstance(one, Table) else one for one in copy.made]
         await self._make(inside.database.id, made, oids, Numbers(oids, copy.namesakes))
+        for found in each(objects):
+            for oid in self._reg_columns.nameable(found):
+                if (namesake := copy.namesake(oid)) is not None:
+                    self._named[oid] = namesake
+                elif oid not in oids:
+                    notice = f"values of a reg type may name {described(found)} or a part of it, which is not here"
+                    self._notices[notice] = Omitted.REG_VALUES

@@ -11,7 +11,7 @@ import asyncio
 import hashlib
 import logging
 from collections import deque
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Collection
 from contextlib import aclosing
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -23,11 +23,13 @@ from shardforge import limits
 from shardforge.backup.archive import Archive
 from shardforge.backup.cluster import NO_WORKER, Cluster, Landing
 from shardforge.backup.gauge import Gauge, Progress, silent
+from shardforge.backup.omissions import Omitted
 from shardforge.backup.patience import BACKOFF, patient
 from shardforge.backup.plan import CATALOG_SPANS, Selection
 from shardforge.backup.state import Rows, State
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
+from shardforge.losses import Losses
 from shardforge.rpc.retry import retry
 from shardforge.scheduler.waiting import spawn
 
@@ -58,6 +60,7 @@ class Restored(NamedTuple):
     rows: int
     """Index entries included."""
     notices: list[str]
+    """The accepted losses are among them."""
 
 
 async def restore(
@@ -67,21 +70,29 @@ async def restore(
     within_us: int = 0,
     wanted: Selection = EVERYTHING,
     progress: Progress = silent,
+    accept: Collection[str] = (),
 ) -> Restored:
-    """Bring back a moment, as `State.find` takes it, so that nothing is seen before all is there."""
-    state = await State.find(archive, at, within_us)
-    unusable = (await archive.survey()).unusable if at is None else {}
-    notices = [
-        f"the newer backup {name} cannot be restored: {why}"
-        for name, why in unusable.items()
-        if name > state.backups[-1].id
-    ]
+    """Bring back a moment, as `State.find` takes it, so that nothing is seen before all is there.
+
+    Raises: LossError, before any row is sent, for a loss whose kind is not in `accept`.
+    """
+    state, losses = await State.find(archive, at, within_us), Losses(accept)
+    this_moment = f"--to {(_EPOCH + timedelta(microseconds=state.time_us)).isoformat()}"
+    notices = await _lost_backups(archive, state) if at is None else []
+    for notice in notices:
+        losses.add(Omitted.BACKUPS, notice, this_moment)
     catalog = []
     async with aclosing(state.rows(CATALOG_SPANS)) as parts:
         async for rows in parts:
             catalog += rows
     name = _name(archive, state, wanted)
     landing = await patient(lambda: cluster.begin_restore(name, _encode(catalog), wanted))
+    for notice in landing.notices:
+        if notice in landing.losses:
+            losses.add(landing.losses[notice], notice)
+    if losses.refused and not landing.position:  # the user may remove the cause, so the next attempt plans again
+        await patient(lambda: cluster.cancel_restore(name))
+    losses.check("Nothing was restored.")
     total = 0
     gauge = Gauge(progress, state.size_bytes * (1 if landing.takes_blocks else 3))  # rows travel without compression
     position = landing.position
@@ -108,8 +119,7 @@ async def restore(
         gauge.end()
     except BaseException:  # also Ctrl-C
         if at is None:
-            moment = _EPOCH + timedelta(microseconds=state.time_us)
-            log.warning("to go on with this restore after a newer backup, add --to %s", moment.isoformat())
+            log.warning("to go on with this restore after a newer backup, add %s", this_moment)
         raise
     finally:
         for _, _, task in sending:
@@ -121,6 +131,16 @@ async def restore(
             await patient(lambda: cluster.cancel_restore(name))
         raise
     return Restored(state.time_us, total, [*notices, *landing.notices])
+
+
+async def _lost_backups(archive: Archive, state: State) -> list[str]:
+    """A notice for each backup that is newer than a state, and cannot be restored."""
+    survey, last = await archive.survey(), state.backups[-1].id
+    lost = {name: why for name, why in survey.unusable.items() if name > last}
+    for name in survey.without_manifest(last):
+        if await archive.folder(name) == survey.folders[name]:  # a listing is no snapshot of one that is being finished
+            lost.setdefault(name, "it has lost its manifest")
+    return [f"the newer backup {name} cannot be restored: {why}" for name, why in lost.items()]
 
 
 def _lacks_worker(error: DatabaseError) -> bool:

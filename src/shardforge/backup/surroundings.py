@@ -15,6 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from shardforge.backup.names import InSchema, Names, Object, described
+from shardforge.backup.omissions import Notices, Omitted
 from shardforge.sql.catalog.descriptors import (
     FIRST_USER_OID,
     Column,
@@ -80,7 +81,7 @@ class Surroundings:
         """The living oids of the objects that are lent."""
         self.namesakes: dict[int, int] = {}
         """The living oids of the objects that stored queries name."""
-        self.notices: list[str] = []
+        self.notices: Notices = {}
 
     def has(self, reference: Reference) -> bool:
         """Whether a restored object can keep a reference."""
@@ -95,10 +96,10 @@ class Surroundings:
             return oid in EXTENSION_OIDS and self._inside.has_type(oid)
         found = self._holders[oid]
         if kind is Kind.USE and isinstance(found, Routine) and oid != found.id:  # an operator is not restored
-            return self._can_lend(oid) and self._namesake(oid) is not None
+            return self._can_lend(oid) and self.namesake(oid) is not None
         if kind is Kind.USE:
             return self._can_lend(oid) or self._can_restore(oid)
-        if self._namesake(oid) is not None:
+        if self.namesake(oid) is not None:
             return self._answers_to_its_name(oid)
         if isinstance(found, Schema) or (isinstance(found, Routine) and (found.operators or found.casts)):
             return False  # the query may call the function by an operator, which is not restored
@@ -123,12 +124,12 @@ class Surroundings:
                 raise MissingError(reference)
             if kind not in (Kind.PLACE, Kind.USE, Kind.NAMED, Kind.MENTIONED) or oid not in self._holders:
                 continue
-            if kind in (Kind.NAMED, Kind.MENTIONED) and (namesake := self._namesake(oid)) is not None:
+            if kind in (Kind.NAMED, Kind.MENTIONED) and (namesake := self.namesake(oid)) is not None:
                 self.namesakes[oid] = namesake
             elif kind is Kind.MENTIONED:
                 continue
             elif self._can_lend(oid):
-                self.lent[oid] = self._namesake(oid) or oid
+                self.lent[oid] = self.namesake(oid) or oid
             elif oid not in self.made:
                 self._restore(self._holders[oid])
 
@@ -139,9 +140,9 @@ class Surroundings:
         if isinstance(new, RangeType):
             new = replace(new, multirange=self._names.take(new, new.multirange))
         if new.name == old.name:
-            self.notices.append(f"{described(old)} is restored too")
+            self.notices[f"{described(old)} is restored too"] = None
         else:
-            self.notices.append(f'{described(old)} has changed: the table\'s is restored as "{new.name}"')
+            self.notices[f'{described(old)} has changed: the table\'s is restored as "{new.name}"'] = Omitted.NAMES
         self.made[old.id] = new
         self.provide(new)
 
@@ -179,7 +180,7 @@ class Surroundings:
     def _is_same(self, oid: int) -> bool:
         """Whether a living object has the name of one, and takes all its values or gives the same results."""
         found = self._holders[oid]
-        if oid in self._own or self._namesake(oid) is None:
+        if oid in self._own or self.namesake(oid) is None:
             return False
         if isinstance(found, Schema | Sequence) or (isinstance(found, Table | View) and oid != found.type_oid):
             return True
@@ -204,7 +205,7 @@ class Surroundings:
             return self._can_lend(oid) and [one.id for one in found.columns] == [one.id for one in known.columns]
         return self._can_lend(oid)
 
-    def _namesake(self, oid: int) -> int | None:
+    def namesake(self, oid: int) -> int | None:
         """The oid of the living object with the name and the kind of one."""
         found = self._holders[oid]
         if isinstance(found, Schema):
@@ -238,7 +239,7 @@ class Surroundings:
                 return oid
             if isinstance(self._holders[oid], Routine) and not isinstance(found, InSchema):
                 return oid  # a parameter's default is no part of a signature, and may call its own routine
-            return self._namesake(oid) or _NO_NAMESAKE
+            return self.namesake(oid) or _NO_NAMESAKE
 
         return rewritten(found, new_oid)[0]
 

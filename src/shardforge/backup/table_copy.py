@@ -7,13 +7,14 @@ PURE.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import deepcopy
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from shardforge.backup.names import Names, Object, cut, described, readings, unquoted
+from shardforge.backup.omissions import Notices, Omitted
 from shardforge.backup.surroundings import Surroundings
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, Policy, Schema, Table, View
@@ -42,8 +43,9 @@ class TableCopy(NamedTuple):
     made: list[Object]
     lent: dict[int, int]
     namesakes: dict[int, int]
-    """These two are as in `Surroundings`."""
-    notices: list[str]
+    namesake: Callable[[int], int | None]
+    """These three are as in `Surroundings`."""
+    notices: Notices
 
 
 def table_copy(objects: Sequence[Object], inside: CatalogSnapshot, wanted: str, name: str) -> TableCopy:
@@ -62,7 +64,7 @@ class _Family:
         self._schemas = {found.id: found for found in objects if isinstance(found, Schema)}
         self._holders = {oid: found for found in objects for oid in own_oids(found)}
         self._names = Names(inside, self._schemas)
-        self._notices: list[str] = []
+        self._notices: Notices = {}
         self._root = root = self._table_named(wanted)
         self._name = cut(unquoted(name)) or root.name
         if not self._names.is_free(root, self._name):
@@ -87,8 +89,8 @@ class _Family:
         except MissingError as error:
             message = f"the table needs {around.describe(error.reference.oid)}"
             raise QueryError(message, "42704", hint="Restore the whole database under another name.") from None
-        notices = dict.fromkeys([*self._notices, *around.notices, *self._left_behind()])
-        return TableCopy([*around.made.values(), *made], around.lent, around.namesakes, list(notices))
+        notices = self._notices | around.notices | dict.fromkeys(self._left_behind())
+        return TableCopy([*around.made.values(), *made], around.lent, around.namesakes, around.namesake, notices)
 
     # ---- who belongs to it -----------------------------------------------------------------------
 
@@ -149,48 +151,57 @@ class _Family:
         new = replace(old, name=self._new_names[old.id])
         missing = next((one for one in references(new) if not self._around.has(one)), None)
         if missing is not None:
-            self._notices.append(f"{described(old)} is left out: it needs {self._around.describe(missing.oid)}")
+            kind = Omitted.SEQUENCES if isinstance(old, SequenceDescriptor) else Omitted.STATISTICS
+            self._notices[f"{described(old)} is left out: it needs {self._around.describe(missing.oid)}"] = kind
             return None
         if old is not self._holders[old.id]:
-            self._notices.append(f'{described(old)} is not shared: the copy has its own, "{new.name}"')
+            self._notices[f'{described(old)} is not shared: the copy has its own, "{new.name}"'] = None
         return new
 
     def _table(self, old: Table) -> Table:
         """Raises: MissingError."""
         new, omissions = pruned(replace(old, triggers=(), rules=(), policies=()), self._around.has)
-        self._notices += [notice for omission in omissions for notice in self._told(old, omission)]
+        self._notices.update(notice for omission in omissions for notice in self._told(old, omission))
         # Triggers and rules would write to living tables, which their texts name.
-        self._notices += [f'trigger "{one.name}" is left out' for one in old.triggers if one.parent not in self._own]
-        self._notices += [f'rule "{one.name}" is left out' for one in old.rules]
+        triggers = (one for one in old.triggers if one.parent not in self._own)
+        self._notices |= {f'trigger "{one.name}" is left out': Omitted.TRIGGERS for one in triggers}
+        self._notices |= {f'rule "{one.name}" is left out': Omitted.RULES for one in old.rules}
         name = self._new_names[old.id]
         if name != old.name and old is not self._root:
-            self._notices.append(f'{described(old)} comes with it, as "{name}"')
+            self._notices[f'{described(old)} comes with it, as "{name}"'] = None
         new = self._with_free_names(old, replace(new, name=name, policies=self._policies(old)))
         query = None if new.query is None else replace(new.query, name=name)
         return replace(new, query=query, populated=new.populated or query is None, inheritance=self._inheritance(new))
 
-    def _told(self, table: Table, omission: Omission) -> Iterator[str]:
+    def _told(self, table: Table, omission: Omission) -> Iterator[tuple[str, Omitted]]:
         """The notice for what a table has lost. A link that only mirrors another one has none."""
         holder, field, value, cause = omission
         needs = f"it needs {self._around.describe(cause.oid)}"
         if isinstance(value, ForeignKey | Index) and value.parent in self._own:
             return
         if isinstance(value, ForeignKey):
-            yield f'foreign key "{value.name}" is left out: its rows may not be in the other table'
-        elif isinstance(value, Check | Index):
-            yield f'{"index" if isinstance(value, Index) else "check constraint"} "{value.name}" is left out: {needs}'
+            yield (
+                f'foreign key "{value.name}" is left out: its rows may not be in the other table',
+                Omitted.FOREIGN_KEYS,
+            )
+        elif isinstance(value, Index):
+            yield f'index "{value.name}" is left out: {needs}', Omitted.INDEXES
+        elif isinstance(value, Check):
+            yield f'check constraint "{value.name}" is left out: {needs}', Omitted.CHECKS
         elif isinstance(holder, Column):
-            yield f'the default of column "{holder.name}" is left out: {needs}'
+            yield f'the default of column "{holder.name}" is left out: {needs}', Omitted.DEFAULTS
         elif field == "query":
-            yield f"{described(table)} comes as a plain table: {needs}"
+            yield f"{described(table)} comes as a plain table: {needs}", Omitted.QUERIES
         elif field == "bound":
             parent = described(self._holders[cause.oid])
-            yield f"{described(table)} is no partition of {parent} any more: ATTACH PARTITION makes it one again"
+            remedy = "ATTACH PARTITION makes it one again"
+            yield f"{described(table)} is no partition of {parent} any more: {remedy}", Omitted.PARENTS
         elif field == "parents":
             parent = described(self._holders[cause.oid])
-            yield f"{described(table)} does not inherit from {parent} any more: INHERIT makes it do so again"
+            remedy = "INHERIT makes it do so again"
+            yield f"{described(table)} does not inherit from {parent} any more: {remedy}", Omitted.PARENTS
         elif cause.kind is not Kind.LINK:
-            yield f'"{field}" of {described(table)} is left out: {needs}'
+            yield f'"{field}" of {described(table)} is left out: {needs}', Omitted.PARTS
 
     def _with_free_names(self, old: Table, new: Table) -> Table:
         """The copy with names for its indexes that no living relation has. Comments follow their constraints."""
@@ -224,9 +235,10 @@ class _Family:
                 kept.append(replace(policy, using=self._query(policy.using), check=self._query(policy.check)))
             except MissingError as error:
                 needed = self._around.describe(error.reference.oid)
-                self._notices.append(f'policy "{policy.name}" is left out: it needs {needed}')
+                self._notices[f'policy "{policy.name}" is left out: it needs {needed}'] = Omitted.POLICIES
                 if not policy.permissive:
-                    self._notices.append(f"all policies of {described(table)} are left out: that one restricts them")
+                    notice = f"all policies of {described(table)} are left out: that one restricts them"
+                    self._notices[notice] = Omitted.POLICIES
                     return ()
         return tuple(kept)
 

@@ -20,7 +20,7 @@ from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
 from rich.table import Table
 
-from shardforge.cli.output import fail
+from shardforge.cli.output import Accept, fail
 from shardforge.cli.remote import Remote, local_path, with_remote, with_tls
 from shardforge.config import values
 from shardforge.errors import DatabaseError, QueryError
@@ -328,6 +328,7 @@ def restore(
     database: Annotated[str, typer.Option("--database", help="Only this database.")] = "",
     table: Annotated[str, typer.Option("--table", help="Only this table of the database, as [SCHEMA.]NAME.")] = "",
     name: Annotated[str, typer.Option("--as", help="What the database, or the table, is to be called.")] = "",
+    accept: Accept = None,
     key_file: KeyFile = None,
     tls: Tls = False,
 ) -> None:
@@ -354,7 +355,7 @@ def restore(
             cluster = RemoteCluster(client.call)
             wanted = Selection(database, table, name)
             found = await _with_progress(
-                "restore", lambda progress: bring(cluster, archive, moment, within_us, wanted, progress)
+                "restore", lambda progress: bring(cluster, archive, moment, within_us, wanted, progress, accept or ())
             )
         for notice in found.notices:
             typer.echo(notice)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from textwrap import indent
-from typing import NoReturn
+from typing import Annotated, NoReturn
 
 import typer
 
@@ -12,6 +12,8 @@ from shardforge.errors import DatabaseError
 EXIT_UNUSABLE = 2
 EXIT_SUPERSEDED = 78
 """Another process is this node, and a supervisor should not start this one again. It is EX_CONFIG of sysexits.h."""
+
+Accept = Annotated[list[str] | None, typer.Option(metavar="KIND", help="Accept this loss.")]
 
 
 def explain(error: DatabaseError) -> None:

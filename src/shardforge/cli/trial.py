@@ -12,6 +12,7 @@ import msgspec
 
 from shardforge.backup.archive import Archive
 from shardforge.backup.local import LocalCluster
+from shardforge.backup.omissions import Omitted
 from shardforge.backup.recovery import restore
 from shardforge.cli.integrity import finding_text
 from shardforge.config import Config
@@ -47,7 +48,7 @@ async def trial_restore(archive: Archive, at: Timestamp | None, progress: Callab
         await node.start()
         try:
             assert node.instance is not None, "it serves"
-            await restore(LocalCluster(node.instance), archive, at, progress=progress)
+            await restore(LocalCluster(node.instance), archive, at, progress=progress, accept=tuple(Omitted))
             check = IntegrityCheck(node.instance)
             await preemptible(check.run())
             lines = [finding_text(msgspec.to_builtins(finding)) for finding in check.findings]

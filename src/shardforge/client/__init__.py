@@ -180,14 +180,16 @@ class Client:
         table: str = "",
         name: str = "",
         key_file: str | Path | None = None,
+        accept: Sequence[str] = (),
     ) -> Restored:
         """Restore a backup into this cluster, by default its last moment. For superusers.
 
-        `database`: only that one; `table`: only that one in it; `name`: what it is to be called. Raises DatabaseError.
+        `database`: only that one; `table`: only that one in it; `name`: its new name; `accept`: as `--accept`.
+        Raises DatabaseError.
         """
         return self._awaited(
             lambda client: client.restore(
-                destination, to=to, database=database, table=table, name=name, key_file=key_file
+                destination, to=to, database=database, table=table, name=name, key_file=key_file, accept=accept
             )
         )
 
@@ -315,12 +317,13 @@ class AsyncClient:
         table: str = "",
         name: str = "",
         key_file: str | Path | None = None,
+        accept: Sequence[str] = (),
     ) -> Restored:
         """Restore a backup into this cluster, as `Client.restore` does. For superusers."""
         from shardforge.backup.plan import Selection
         from shardforge.client import backups
 
-        return await backups.restore(self.call, destination, key_file, to, Selection(database, table, name))
+        return await backups.restore(self.call, destination, key_file, to, Selection(database, table, name), accept)
 
     async def call(self, method: str, request: object, timeout: float | None) -> Any:
         """Make a call of the API, as proto/database.proto has it, and return its answer. Raises DatabaseError."""

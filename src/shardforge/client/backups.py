@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -99,7 +99,7 @@ class RemoteCluster:
         catalog = msgpack.encode([row for row in rows if row[0] not in CLUSTER_KEYS])
         answer = await self._send("BeginRestore", request, "catalog", catalog)
         spans, notices = [(span.start, span.end) for span in answer.spans], list(answer.notices)
-        return Landing(spans, answer.position, notices, answer.takes_blocks)
+        return Landing(spans, answer.position, notices, dict(answer.losses), answer.takes_blocks)
 
     async def write(self, name: str, data: bytes, position: bytes) -> int:
         """Send rows of a restore. With them, everything up to `position` has been sent."""
@@ -141,12 +141,17 @@ async def backups(destination: str | Path, key_file: str | Path | None) -> list[
 
 
 async def restore(
-    call: Call, destination: str | Path, key_file: str | Path | None, at: datetime | None, wanted: Selection
+    call: Call,
+    destination: str | Path,
+    key_file: str | Path | None,
+    at: datetime | None,
+    wanted: Selection,
+    accept: Collection[str],
 ) -> Restored:
     """Restore a backup; see `Client.restore`."""
     archive = await Archive.open(StoredPlace(str(destination)), _path(key_file))
     moment, within_us = await moment_of(archive, at)
-    return await recovery.restore(RemoteCluster(call), archive, moment, within_us, wanted)
+    return await recovery.restore(RemoteCluster(call), archive, moment, within_us, wanted, accept=accept)
 
 
 def _path(file: str | Path | None) -> Path | None:

@@ -368,20 +368,22 @@ class ListBackupsResponse(_message.Message):
     def __init__(self, backups: _Optional[_Iterable[_Union[Backup, _Mapping]]] = ...) -> None: ...
 
 class RestoreBackupRequest(_message.Message):
-    __slots__ = ("destination", "key", "to", "database", "table", "new_name")
+    __slots__ = ("destination", "key", "to", "database", "table", "new_name", "accept")
     DESTINATION_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     TABLE_FIELD_NUMBER: _ClassVar[int]
     NEW_NAME_FIELD_NUMBER: _ClassVar[int]
+    ACCEPT_FIELD_NUMBER: _ClassVar[int]
     destination: str
     key: bytes
     to: _timestamp_pb2.Timestamp
     database: str
     table: str
     new_name: str
-    def __init__(self, destination: _Optional[str] = ..., key: _Optional[bytes] = ..., to: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., database: _Optional[str] = ..., table: _Optional[str] = ..., new_name: _Optional[str] = ...) -> None: ...
+    accept: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, destination: _Optional[str] = ..., key: _Optional[bytes] = ..., to: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., database: _Optional[str] = ..., table: _Optional[str] = ..., new_name: _Optional[str] = ..., accept: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RestoreBackupResponse(_message.Message):
     __slots__ = ("at", "notices")
@@ -524,18 +526,27 @@ class KeySpan(_message.Message):
     def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
 
 class BeginRestoreResponse(_message.Message):
-    __slots__ = ("spans", "position", "notices", "takes_blocks", "knows_cluster_rows")
+    __slots__ = ("spans", "position", "notices", "takes_blocks", "knows_cluster_rows", "losses")
+    class LossesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     SPANS_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     NOTICES_FIELD_NUMBER: _ClassVar[int]
     TAKES_BLOCKS_FIELD_NUMBER: _ClassVar[int]
     KNOWS_CLUSTER_ROWS_FIELD_NUMBER: _ClassVar[int]
+    LOSSES_FIELD_NUMBER: _ClassVar[int]
     spans: _containers.RepeatedCompositeFieldContainer[KeySpan]
     position: bytes
     notices: _containers.RepeatedScalarFieldContainer[str]
     takes_blocks: bool
     knows_cluster_rows: bool
-    def __init__(self, spans: _Optional[_Iterable[_Union[KeySpan, _Mapping]]] = ..., position: _Optional[bytes] = ..., notices: _Optional[_Iterable[str]] = ..., takes_blocks: _Optional[bool] = ..., knows_cluster_rows: _Optional[bool] = ...) -> None: ...
+    losses: _containers.ScalarMap[str, str]
+    def __init__(self, spans: _Optional[_Iterable[_Union[KeySpan, _Mapping]]] = ..., position: _Optional[bytes] = ..., notices: _Optional[_Iterable[str]] = ..., takes_blocks: _Optional[bool] = ..., knows_cluster_rows: _Optional[bool] = ..., losses: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class WriteRestoreRequest(_message.Message):
     __slots__ = ("name", "rows", "position", "list", "offset", "bytes_left")

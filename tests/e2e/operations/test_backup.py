@@ -17,6 +17,7 @@ import grpc
 import psycopg
 import pytest
 
+from shardforge.backup.omissions import Omitted
 from shardforge.client import connect
 from shardforge.errors import DatabaseError
 from shardforge.v1 import database_pb2 as pb
@@ -202,7 +203,7 @@ def test_pg_dump_finds_nothing_of_a_copy_that_was_dropped(fresh: ServerProcess, 
     before = _dump(fresh, "shardforge")
     with connect(f"127.0.0.1:{fresh.port}") as database:
         database.backup(tmp_path / "b")
-        database.restore(tmp_path / "b", database="shardforge", table="app.t", name="back")
+        database.restore(tmp_path / "b", database="shardforge", table="app.t", name="back", accept=tuple(Omitted))
         assert any(line.startswith("CREATE") and "app.back" in line for line in _dump(fresh, "shardforge"))
         database.execute(f"DROP {'MATERIALIZED VIEW' if 'view' in shape else 'TABLE'} app.back CASCADE")
     assert _dump(fresh, "shardforge") == before

@@ -253,14 +253,18 @@ async def test_a_table_comes_back_beside_the_living_one(node: Node, archive: Arc
     await run(session, "DROP TABLE place")
     await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "place"))
     assert await run(session, "SELECT town FROM place WHERE street = 'street 41'") == [("town 1",)]
-    found = await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "visit", "visits"))
+    found = await recovery.restore(
+        cluster_of(node), archive, wanted=Selection("shardforge", "visit", "visits"), accept=["foreign-keys"]
+    )
     assert "visit_person_fkey" in found.notices[0]
     found = await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "booking", "booked"))
     assert not found.notices, "its types are still the same"
     found = await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "article", "same"))
     assert not found.notices, "its configuration is still the same"
     await run(session, "ALTER TEXT SEARCH CONFIGURATION app.fr DROP MAPPING FOR word")
-    found = await recovery.restore(cluster_of(node), archive, wanted=Selection("shardforge", "article", "other"))
+    found = await recovery.restore(
+        cluster_of(node), archive, wanted=Selection("shardforge", "article", "other"), accept=["names"]
+    )
     assert found.notices == ['text search configuration "fr" has changed: the table\'s is restored as "fr1"']
     for table, words in (("same", ""), ("other", "'hotel':1")):
         made = await run(session, f"INSERT INTO {table} VALUES ('Hôtel') RETURNING words::text")

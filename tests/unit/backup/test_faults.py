@@ -22,6 +22,7 @@ from shardforge.backup.place import StoredPlace
 from shardforge.backup.plan import Selection
 from shardforge.backup.state import moment_of
 from shardforge.errors import DatabaseError, StorageError
+from shardforge.losses import LossError
 from shardforge.node import Node
 from tests.asynchronous import async_fixture
 from tests.inprocess import run, session_of
@@ -45,10 +46,10 @@ class Site:
         await run(self.session, "UPDATE counter SET n = n + 1")
         return await creation.create(self.cluster, await self.archive(place), full=full)
 
-    async def restored(self) -> tuple[int, list[str]]:
+    async def restored(self, *accept: str) -> tuple[int, list[str]]:
         """The counter that a restore brings, and its notices."""
         wanted = Selection("shardforge", "counter", "back")
-        found = await recovery.restore(self.cluster, await self.archive(), wanted=wanted)
+        found = await recovery.restore(self.cluster, await self.archive(), wanted=wanted, accept=accept)
         [(number,)] = await run(self.session, "SELECT n FROM back")
         await run(self.session, "DROP TABLE back")
         return number, found.notices
@@ -73,7 +74,9 @@ async def test_a_damaged_manifest_costs_only_the_backups_that_need_it(site):
         assert await (await site.archive()).backups() == [first]
     assert await site.problems() == [second.id, third.id]
     assert await site.problems(first.id) == []
-    number, notices = await site.restored()
+    with pytest.raises(LossError):
+        await site.restored()
+    number, notices = await site.restored("backups")
     assert number == 1
     assert [second.id in notices[0], third.id in notices[1]] == [True, True]
     assert await upkeep.prune(await site.archive(), third.until) == []

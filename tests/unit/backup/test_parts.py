@@ -11,6 +11,7 @@ import pytest
 from shardforge.backup.archive import Archive
 from shardforge.backup.creation import create
 from shardforge.backup.local import LocalCluster
+from shardforge.backup.omissions import Omitted
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.backup.surroundings import Surroundings
@@ -37,7 +38,8 @@ class Site:
         self.cluster, self.session = LocalCluster(node.instance), session_of(node)
 
     async def restore(self, table: str = "", name: str = "", database: str = "shardforge") -> list[str]:
-        return (await restore(self.cluster, self.archive, wanted=Selection(database, table, name))).notices
+        wanted = Selection(database, table, name)
+        return (await restore(self.cluster, self.archive, wanted=wanted, accept=tuple(Omitted))).notices
 
     async def value(self, query: str) -> object:
         [(found,)] = await run(self.session, query)

@@ -17,7 +17,7 @@ from shardforge.backup.archive import Archive, Survey, id_of
 from shardforge.backup.lineage import remembers
 from shardforge.backup.standby.applying import Applier
 from shardforge.backup.standby.history import Doubt, own_doubt
-from shardforge.backup.standby.offer import RESYNC_HINT, Offer, hindrance, offer_of, readable, without_manifest
+from shardforge.backup.standby.offer import RESYNC_HINT, Offer, hindrance, offer_of, readable
 from shardforge.backup.standby.record import RECORD_KEY, Record, locked_record, read_record, record_in, write_record
 from shardforge.backup.standby.sequences import further_positions
 from shardforge.backup.standby.source import OpenFollowed, answer_of, watched
@@ -223,7 +223,7 @@ class Follower:
     async def _end_promotion(self, archive: Archive, survey: Survey, offer: Offer, record: Record) -> None:
         """Promote a standby that has no step left, unless that would give up more than the operator has said."""
         obstacle, doubt = self._obstacle(survey, offer, record), self._own_doubt(record)
-        if not obstacle and (lost := without_manifest(survey, record)):
+        if not obstacle and (lost := survey.without_manifest(id_of(record.applied))):
             if (await archive.survey(lost[0])).folders.get(lost[0]) != survey.folders[lost[0]]:
                 return  # a listing is no snapshot, and the backup was being finished
             obstacle = f"backup {lost[0]} has lost its manifest"

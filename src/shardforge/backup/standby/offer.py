@@ -98,12 +98,3 @@ def _fault(survey: Survey, offer: Offer, reached: Timestamp, newest: Timestamp) 
     if folder := min(later, default=max(faults, default="") if is_behind else ""):
         return f"backup {folder} cannot be applied: {faults[folder]}"
     return "no full backup leads to the later backups" if is_behind else ""
-
-
-def without_manifest(survey: Survey, record: Record) -> list[str]:
-    """The later backups that have lost their manifests. One that is being made has its `started` in place of that."""
-    return [
-        name
-        for name, folder in sorted(survey.folders.items())
-        if name > id_of(record.applied) and folder.names.is_unfinished and f"{name}/started" not in folder.names.sizes
-    ]

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from shardforge.backup.omissions import Omitted
 from shardforge.backup.plan import ClusterState, Contents, Plan, Planner, Selection, new_oids_notice
 from shardforge.backup.standby.conflicts import lock_changed
 from shardforge.backup.standby.definitions import take_oids, write_definitions
@@ -14,7 +15,7 @@ from shardforge.backup.state import Versions
 from shardforge.backup.whole.commit_keys import RECORDS, remove_records, staging_table, take_records
 from shardforge.backup.whole.processes import release_oids
 from shardforge.backup.whole.replacement import Container, Placed, Replacement, is_empty
-from shardforge.backup.whole.settings import restored_settings
+from shardforge.backup.whole.settings import loss_of, restored_settings
 from shardforge.errors import TransactionError
 from shardforge.scheduler.yielding import each, preemptible, run_preemptible
 from shardforge.sql.catalog import codec
@@ -40,8 +41,8 @@ async def plan_everything(instance: Instance, contents: Contents) -> Plan:
     planner, settings = Planner(catalog, contents), settings_in(contents.cluster_rows.get(codec.SETTINGS_KEY))
     if reason := await _obstacle(catalog, contents):
         plan = await preemptible(planner.plan(Selection()))
-        left_out = [f'setting "{name}" is left out' for name in settings]
-        return replace(plan, notices=(*plan.notices, new_oids_notice(reason), *left_out))
+        left_out = {f'setting "{name}" is left out': loss_of(name) for name in settings}
+        return plan.with_notices({new_oids_notice(reason): Omitted.OIDS, **left_out})
     counters: Versions = dict(contents.cluster_rows)
     await transact(catalog.coordinator, lambda transaction: take_oids(transaction, counters))
     await release_oids(instance)
@@ -49,7 +50,7 @@ async def plan_everything(instance: Instance, contents: Contents) -> Plan:
     staging = staging_table(await catalog.new_oid())
     settings, notices = restored_settings(settings, instance.live)
     tables = (*plan.tables, (RECORDS, staging))
-    return replace(plan, tables=tables, notices=(*plan.notices, *notices), cluster=ClusterState(staging, settings))
+    return replace(plan, tables=tables, cluster=ClusterState(staging, settings)).with_notices(notices)
 
 
 async def _obstacle(catalog: CatalogStore, contents: Contents) -> str:

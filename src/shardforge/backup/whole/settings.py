@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from shardforge.backup.omissions import Notices, Omitted
 from shardforge.config import ConfigError
 from shardforge.config.live import SYSTEM_KEYS, LiveConfig, altered
 
 
-def restored_settings(theirs: Mapping[str, str], live: LiveConfig) -> tuple[dict[str, str], list[str]]:
+def restored_settings(theirs: Mapping[str, str], live: LiveConfig) -> tuple[dict[str, str], Notices]:
     """The backup's settings that this cluster takes, and notices. A value may be a secret, so they show none."""
     taken: dict[str, str] = {}
-    notices = []
+    notices: Notices = {}
     for name, value in theirs.items():
         if reason := _reason_to_leave_out(name, value, live, taken):
-            notices.append(f'setting "{name}" is left out: {reason}')
+            notices[f'setting "{name}" is left out: {reason}'] = loss_of(name)
             continue
         taken[name] = value
         if name in SYSTEM_KEYS and name.startswith("security.") and live.altered.get(name) != value:
@@ -22,10 +23,15 @@ def restored_settings(theirs: Mapping[str, str], live: LiveConfig) -> tuple[dict
                 "If it locks you out, start a node with cluster.alter_system = false"
                 ' and security.authentication = "trust-loopback"'
             )
-            notices.append(f'setting "{name}" of the backup decides the next login. {way_back}')
+            notices[f'setting "{name}" of the backup decides the next login. {way_back}'] = None
         elif live.altered.get(name, value) != value:
-            notices.append(f'setting "{name}" is replaced by that of the backup')
+            notices[f'setting "{name}" is replaced by that of the backup'] = None
     return taken, notices
+
+
+def loss_of(name: str) -> Omitted | None:
+    """The loss if a setting is left out. Some belong to one cluster as its address does, and never to a copy."""
+    return None if name.startswith("backup.") or name == "cluster.hold_version" else Omitted.SETTINGS
 
 
 def _reason_to_leave_out(name: str, value: str, live: LiveConfig, taken: Mapping[str, str]) -> str:

@@ -82,7 +82,7 @@ async def _restore(cluster: LocalCluster, data: bytes) -> bytes:
     archive = await _archive(request.destination, request.key)
     at, within_us = await moment_of(archive, request.to.ToDatetime(tzinfo=UTC) if request.HasField("to") else None)
     wanted = Selection(request.database, request.table, request.new_name)
-    found = await recovery.restore(cluster, archive, at, within_us, wanted)
+    found = await recovery.restore(cluster, archive, at, within_us, wanted, accept=request.accept)
     return answer(pb.RestoreBackupResponse(at=_moment(found.at), notices=found.notices))
 
 
@@ -183,6 +183,7 @@ async def _begin_restore(parts: Parts, cluster: LocalCluster, data: bytes) -> by
             spans=[pb.KeySpan(start=start, end=end) for start, end in landing.spans],
             position=landing.position,
             notices=landing.notices,
+            losses=landing.losses,
             takes_blocks=landing.takes_blocks,
             knows_cluster_rows=True,  # a command of release 0.6.0 warns of new oids without it
         )

@@ -27,6 +27,7 @@ from shardforge.backup.keys import ORIGINAL, Key, KeyFile
 from shardforge.backup.layout import HEADER
 from shardforge.backup.local import RESTORE_SECONDS, LocalCluster
 from shardforge.backup.merging import merge
+from shardforge.backup.omissions import Omitted
 from shardforge.backup.plan import Selection
 from shardforge.backup.process import Process
 from shardforge.backup.recovery import restore
@@ -254,7 +255,8 @@ class BackedUp:
                 return
             self._restoring = name, chosen
         name, moment = self._restoring
-        await ends_well(restore(asked(client), self._archive, moment, 0, Selection("shardforge", "", name)), *FORGOTTEN)
+        wanted, accept = Selection("shardforge", "", name), [Omitted.SUBSCRIPTIONS]
+        await ends_well(restore(asked(client), self._archive, moment, 0, wanted, accept=accept), *FORGOTTEN)
         self._restored[name] = moment
         self._restoring = None
 

@@ -14,6 +14,7 @@ from typing import Final
 
 from shardforge.backup.archive import Archive
 from shardforge.backup.local import RESTORE_SECONDS, LocalCluster
+from shardforge.backup.omissions import Omitted
 from shardforge.backup.plan import CATALOG_SPANS, PLANS_PREFIX, Selection
 from shardforge.backup.recovery import restore
 from shardforge.backup.state import State
@@ -100,7 +101,7 @@ class Recovery(BackedUp):
         def note(method: str) -> None:
             self._may_be_given_up &= method != "finish_restore"  # such a call may succeed without an answer
 
-        await ends_well(restore(asked(remote, note), self._archive, moment), *FORGOTTEN)
+        await ends_well(restore(asked(remote, note), self._archive, moment, accept=tuple(Omitted)), *FORGOTTEN)
         self._restoring, self._recovered = None, moment
 
     async def _look(self, session: Session) -> None:
@@ -147,7 +148,7 @@ class Recovery(BackedUp):
             if moment % 2:
                 await session.execute("DROP FUNCTION IF EXISTS audited CASCADE")
             again = Selection("shardforge", "audit", "again")
-            await restore(LocalCluster(session.instance), self._archive, moment, 0, again)
+            await restore(LocalCluster(session.instance), self._archive, moment, 0, again, accept=tuple(Omitted))
         query = "SELECT count(*) FROM again WHERE grade = 'high' AND (findings[1]).remark = 'late'"
         if await rows_of(session, query) != [(ACCOUNTS,)]:
             self.wrong.append("the restored audit has other rows")

@@ -21,6 +21,7 @@ from shardforge.backup.blocks import Codec
 from shardforge.backup.header import FORMAT, Header
 from shardforge.backup.layout import HEADER
 from shardforge.backup.local import LocalCluster
+from shardforge.backup.omissions import Omitted
 from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.backup.schedule.job import back_up_now
@@ -208,9 +209,8 @@ class Scheduled(BackedUp):
         for time_us in () if wrong else sorted({end for span in record.spans for end in span}):
             name, (moment, _) = f"listed{time_us}", await moment_of(self._archive, as_time(time_us))
             if moment is not None and name not in self._restored:
-                await restore(
-                    LocalCluster(session.instance), self._archive, moment, 0, Selection("shardforge", "", name)
-                )
+                wanted, accept = Selection("shardforge", "", name), [Omitted.SUBSCRIPTIONS]
+                await restore(LocalCluster(session.instance), self._archive, moment, 0, wanted, accept=accept)
                 self._restored[name] = moment
         return wrong
 

@@ -26,7 +26,7 @@ class Restoring:
     """Gives the rows of a restore their new numbers, and writes them as sorted files."""
 
     def __init__(self, request: RestoreRequest) -> None:
-        self._renumbered = Keys(request.tables, Numbers(request.types), request.left_out)
+        self._renumbered = Keys(request.tables, Numbers(request.types), request.left_out, request.regs)
         self._folder = Path(request.folder)
         self._plain = request.plain
         self._rows: list[Pair] = []

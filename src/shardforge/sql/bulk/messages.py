@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, NoReturn, TypeAlias
 import msgspec
 
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
+from shardforge.sql.stored.reg_values import UNCHANGED, RegMap
 from shardforge.sql.types.base import TypeSettings, reported_version, revision_of
 from shardforge.sql.types.xml import option_of
 
@@ -304,6 +305,7 @@ class RestoreRequest(msgspec.Struct, frozen=True, tag=True):
     plain: bool
     left_out: frozenset[tuple[int, int]] = frozenset()
     """The indexes of those tables whose pairs are not wanted, as `Keys` takes them."""
+    regs: RegMap = UNCHANGED
 
 
 class Renumbered(msgspec.Struct, frozen=True):

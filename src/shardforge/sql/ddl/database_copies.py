@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from shardforge.errors import unsupported
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Database, Sequence, Table
 from shardforge.sql.catalog.keyspace import storage_number
@@ -18,6 +19,7 @@ from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.stored.copied_pairs import Keys
 from shardforge.sql.stored.numbers import Numbers, lasting, renumber
+from shardforge.sql.stored.reg_values import RegColumns
 
 
 def objects_of(inside: CatalogSnapshot) -> Iterator[Descriptor]:
@@ -37,13 +39,17 @@ async def copy_database(ddl: Ddl, template: Database, database: Database) -> Non
     oids = {0: 0, template.id: database.id}
     for one in found:
         await renumber(ddl.store, one, oids)
-    numbers = Numbers(oids)
+    columns = RegColumns()
+    columns.add(found, found)
+    if obstacle := next(columns.obstacles(), ""):
+        raise unsupported(f"copying the values of regclass or another reg type in {obstacle}")
+    numbers, regs = Numbers(oids), columns.map_by(oids)
     changes = []
     for one in found:
         new = numbers.descriptor(one)
         changes.append(Change(KIND_OF[type(new)], database.id, new.id, new))
         if isinstance(one, Table) and isinstance(new, Table):
-            await _copy_rows(ddl, one, new, numbers)
+            await _copy_rows(ddl, one, new, Keys([(one, new)], numbers, regs=regs))
         elif isinstance(one, Sequence) and isinstance(new, Sequence):
             position = await ddl.store.sequences.position(one)
             ddl.transaction.put(codec.sequence_key(new.storage_id), codec.encode(position), blind=True)
@@ -70,9 +76,8 @@ async def _still(ddl: Ddl, template: Database) -> CatalogSnapshot:
             locked.add(table.id)
 
 
-async def _copy_rows(ddl: Ddl, old: Table, new: Table, numbers: Numbers) -> None:
+async def _copy_rows(ddl: Ddl, old: Table, new: Table, keys: Keys) -> None:
     """The rows and the entries of all indexes, as they are stored."""
-    keys = Keys([(old, new)], numbers)
     writer = BulkWriter(ddl, codec.Dropped(new))
     ddl.transaction.begin_statement()
     for start, end in keys.spans:

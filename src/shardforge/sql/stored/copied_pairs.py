@@ -3,30 +3,34 @@
 Keys name a table and an index by eight bytes, the *place*. They are behind the letter in keys of range-sharded tables,
 behind the bucket in those of hash-sharded ones, and behind the shard key in those of tables with one. Entries of
 secondary indexes hold a row's key, which changes as well.
-A composite value names the types of its fields by their oids, and a large object its roles. PURE.
+A composite value names the types of its fields by their oids, a large object its roles, and a value of `reg_values` any
+object. PURE.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from shardforge.encoding.storedtypes import RECORD_OIDS, kind_of
 from shardforge.ids import Bounds
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace, shard_key_skipper, storage_number
 from shardforge.sql.catalog.large_objects import METADATA, LargeObject
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.sql.catalog.snapshot import PG_TOAST
 from shardforge.sql.stored.numbers import Numbers
+from shardforge.sql.stored.reg_values import UNCHANGED, RegMap, changed_indexes, mapped
 from shardforge.sql.types.record import changed_records
 from shardforge.sql.types.values import Record
 from shardforge.storage.rows.rowcodec import RowCodec
 
 Places = frozenset[tuple[int, int]]
 """Indexes, each as the number of its table's storage and its own."""
+_Conversion = Callable[[bytes, bytes], list[tuple[bytes, bytes]]]
+"""Makes the new pairs of a stored row, given its key in the new place."""
 
 
 class _Index(NamedTuple):
@@ -34,8 +38,8 @@ class _Index(NamedTuple):
     """The index's place in the new keys."""
     shard_key: Sequence[int] | None
     """Types of the shard key's columns, for entries that hold a row's key; None: this is the primary index."""
-    row: Callable[[bytes], bytes] | None
-    """The function that converts a stored row to the new one; None when rows stay as they are."""
+    row: _Conversion | None
+    """None when rows stay as they are."""
 
 
 _PLACE_AT: Final = {b"r": 1, b"h": 3}
@@ -48,32 +52,60 @@ def _place(table: int, index: int) -> bytes:
     return table.to_bytes(4, "big") + index.to_bytes(4, "big")
 
 
-def _rows(table: Table, numbers: Numbers) -> Callable[[bytes], bytes] | None:
+def _rows(old: Table, new: Table, numbers: Numbers, regs: RegMap) -> _Conversion | None:
     """A function that renumbers the oids in a stored row; None for a table whose rows have none."""
-    types = [oid for _, oid in table.layouts[-1]]
-    has_roles = (table.schema_id, table.name) == (PG_TOAST, METADATA)
-    if not numbers.changes_any or not (has_roles or any(oid in RECORD_OIDS for oid in types)):
+    layout, named = old.layouts[-1], regs.columns.get(old.id, ())
+    has_roles = (old.schema_id, old.name) == (PG_TOAST, METADATA)
+    if not named and not (numbers.changes_any and (has_roles or any(oid in RECORD_OIDS for _, oid in layout))):
         return None
-    codec = RowCodec(table.layouts, missing_values(table))
+    codec, objects = RowCodec(old.layouts, missing_values(old)), Numbers(regs.oids)
+    changed = changed_indexes(new, named)
+    row_key = _key_maker(new, new.indexes[0]) if changed and changed[0].primary else None
+    entry_keys = [_key_maker(new, index) for index in changed if not index.primary]
 
-    def large_object(data: bytes) -> bytes:
+    def large_object(key: bytes, data: bytes) -> list[tuple[bytes, bytes]]:
         oid, owner, acl = LargeObject.of_row(codec.decode(data))
         grants = acl and tuple(replace(g, grantee=numbers.of(g.grantee), grantor=numbers.of(g.grantor)) for g in acl)
-        return codec.encode(LargeObject(oid, numbers.of(owner), grants).stored())
+        return [(key, codec.encode(LargeObject(oid, numbers.of(owner), grants).stored()))]
 
     def record(value: Record, _: int) -> Record:
         return Record(value, tuple(map(numbers.of, value.types)), value.names)
 
-    def row(data: bytes) -> bytes:
-        return codec.encode([changed_records(v, oid, record) for v, oid in zip(codec.decode(data), types, strict=True)])
+    def row(key: bytes, data: bytes) -> list[tuple[bytes, bytes]]:
+        values = [
+            changed_records(mapped(value, oid, objects) if column in named else value, oid, record)
+            for value, (column, oid) in zip(codec.decode(data), layout, strict=True)
+        ]
+        key = key if row_key is None else row_key(values)
+        return [(key, codec.encode(values)), *((entry_key(values), key) for entry_key in entry_keys)]
 
     return large_object if has_roles else row
+
+
+def _key_maker(table: Table, index: Index) -> Callable[[Sequence[Any]], bytes]:
+    """A function from the values of a stored row to its key in a plain index."""
+    space, position = IndexSpace(table, index), {column: at for at, (column, _) in enumerate(table.layouts[-1])}
+
+    def key(row: Sequence[Any]) -> bytes:
+        values = [row[position[part.column_id]] for part in index.columns]
+        shard = [row[position[column]] for column in space.shard_key]
+        if index.unique and (index.nulls_not_distinct or None not in values):
+            return space.unique_key(values, shard)
+        return space.plural_key([*values, *(row[position[p.column_id]] for p in table.indexes[0].columns)], shard)
+
+    return key
 
 
 class Keys:
     """Turns stored pairs of tables into those of the same tables with new numbers."""
 
-    def __init__(self, tables: Iterable[tuple[Table, Table]], numbers: Numbers, left_out: Places = frozenset()) -> None:
+    def __init__(
+        self,
+        tables: Iterable[tuple[Table, Table]],
+        numbers: Numbers,
+        left_out: Places = frozenset(),
+        regs: RegMap = UNCHANGED,
+    ) -> None:
         """`tables`: each as it was, and as it is to be; with the same indexes in the same order.
 
         The pairs of the indexes in `left_out` count as those of other tables.
@@ -90,9 +122,16 @@ class Keys:
             shard_key = () if row is None else tuple(row[2])
             if shard_key and shard_key not in self._shard_keys:
                 self._shard_keys.append(shard_key)
+            computed = changed_indexes(old, regs.columns[old.id]) if old.id in regs.columns else []
             for before, after in zip(old.indexes, new.indexes, strict=True):
+                if before in computed and not before.primary:
+                    continue  # its entries are made from the rows
                 place = _place(storage_number(new), after.number)
-                index = _Index(place, None, _rows(old, numbers)) if after.primary else _Index(place, shard_key, None)
+                index = (
+                    _Index(place, None, _rows(old, new, numbers, regs))
+                    if after.primary
+                    else _Index(place, shard_key, None)
+                )
                 self._indexes[_place(storage_number(old), before.number)] = index
                 if (storage_number(old), before.number) not in left_out:
                     self._wanted[_place(storage_number(old), before.number)] = index
@@ -123,7 +162,10 @@ class Keys:
                 new = key[:at] + index.place
                 changed = new + key[at + 8 :]
             if index.shard_key is None:
-                found.append((changed, value if index.row is None else index.row(value)))
+                if index.row is None:
+                    found.append((changed, value))
+                else:
+                    found += index.row(changed, value)
                 continue
             if not (old_row and value.startswith(old_row)):
                 old_row, new_row = self._heads(value, index.shard_key)

@@ -1,0 +1,34 @@
+"""What a restore reports. A notice with a kind is a loss, which fails it unless that kind is accepted. PURE."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+
+class Omitted(StrEnum):
+    """The kinds of loss, as `--accept` names them."""
+
+    BACKUPS = "backups"
+    CHECKS = "checks"
+    DEFAULTS = "defaults"
+    FOREIGN_KEYS = "foreign-keys"
+    INDEXES = "indexes"
+    NAMES = "names"
+    OIDS = "oids"
+    PARENTS = "parents"
+    PARTS = "parts"
+    PASSWORDS = "passwords"
+    POLICIES = "policies"
+    QUERIES = "queries"
+    REG_VALUES = "reg-values"
+    ROLES = "roles"
+    RULES = "rules"
+    SEQUENCES = "sequences"
+    SETTINGS = "settings"
+    STATISTICS = "statistics"
+    SUBSCRIPTIONS = "subscriptions"
+    TRIGGERS = "triggers"
+
+
+Notices = dict[str, Omitted | None]
+"""The texts of notices in their order, each with its kind of loss, or None if nothing is lost."""

@@ -1,0 +1,159 @@
+"""Stored values of regclass and the other reg types, in copies whose objects get new oids. PURE.
+
+Such a value is stored as an oid and means a name, as it does in a dump. So a copy maps it, wherever it is nested.
+Keys that hold one are computed again from the row, which is possible unless that takes an expression.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from shardforge.encoding.storedtypes import RECORD_OIDS, element_of
+from shardforge.scheduler.yielding import each
+from shardforge.sql.catalog import descriptors as d
+from shardforge.sql.catalog.indexes import NEAREST
+from shardforge.sql.catalog.named_objects import Collation, SearchConfiguration, SearchDictionary
+from shardforge.sql.catalog.snapshot import Descriptor
+from shardforge.sql.stored.numbers import Numbers
+from shardforge.sql.types import oids
+from shardforge.sql.types.values import Array, Record
+
+_NAMES: Final[Mapping[int, tuple[type, ...]]] = {
+    oids.REGCLASS: (d.Table, d.View, d.Sequence),
+    oids.REGTYPE: (d.Table, d.View, d.Enum, d.Domain, d.RangeType, d.CompositeType),
+    oids.REGPROC: (d.Routine,),
+    oids.REGPROCEDURE: (d.Routine,),
+    oids.REGOPER: (d.Routine,),
+    oids.REGOPERATOR: (d.Routine,),
+    oids.REGCONFIG: (SearchConfiguration,),
+    oids.REGDICTIONARY: (SearchDictionary,),
+    oids.REGCOLLATION: (Collation,),
+    oids.REGNAMESPACE: (d.Schema,),
+    oids.REGROLE: (d.Role,),
+}
+"""The descriptors that hold the objects which each reg type names."""
+_WITHOUT_OIDS: Final = frozenset({oids.BOOL, oids.TSVECTOR, oids.TSQUERY})
+"""A result of such a type stays the same if its arguments name the same objects."""
+
+
+class RegMap(msgspec.Struct, frozen=True):
+    """How the reg values of some tables change."""
+
+    oids: dict[int, int] = {}
+    columns: dict[int, tuple[int, ...]] = {}
+    """The ids of the columns that hold any, by their table's old oid."""
+
+
+UNCHANGED: Final = RegMap()
+
+
+class RegColumns:
+    """The columns of some tables that hold reg values."""
+
+    def __init__(self) -> None:
+        self._tables: dict[int, d.Table] = {}
+        self._columns: dict[int, tuple[int, ...]] = {}
+        self.types: set[int] = set()
+        """The reg types of those values."""
+
+    def add(self, copied: Iterable[Descriptor], database: Iterable[Descriptor]) -> None:
+        """Examine the tables among the `copied` objects of a `database`."""
+        row_types = {
+            found.id if isinstance(found, d.CompositeType) else found.type_oid: found
+            for found in each(database)
+            if isinstance(found, d.Table | d.View | d.CompositeType)
+        }
+        known: dict[int, set[int]] = {}
+
+        def inside(oid: int) -> set[int]:
+            oid = element_of(oid) or oid
+            if oid not in known:
+                fields = d.fields_of(row_types[oid]) if oid in row_types else ()
+                known[oid] = ({oid} & _NAMES.keys()).union(*(inside(field.type_oid) for field in fields))
+            return known[oid]
+
+        for table in each(copied):
+            if isinstance(table, d.Table) and (columns := [one for one in d.fields_of(table) if inside(one.type_oid)]):
+                self._tables[table.id], self._columns[table.id] = table, tuple(column.id for column in columns)
+                self.types.update(*(inside(column.type_oid) for column in columns))
+
+    def nameable(self, found: Descriptor) -> Iterator[int]:
+        """The oids of an object and of its parts that the values may be."""
+        for reg in sorted(self.types):
+            if not isinstance(found, _NAMES[reg]):
+                continue
+            if isinstance(found, d.Routine) and reg in (oids.REGOPER, oids.REGOPERATOR):
+                yield from (operator.oid for operator in found.operators)
+            elif isinstance(found, d.Table | d.View) and reg == oids.REGTYPE:
+                yield found.type_oid
+            else:
+                yield found.id
+                if isinstance(found, d.Table):
+                    yield from (index.id for index in found.indexes if index.name)
+
+    def obstacles(self) -> Iterator[str]:
+        """The parts of the tables that keep the values from being mapped."""
+        for oid, table in self._tables.items():
+            yield from (f'{part} of table "{table.name}"' for part in _obstacles(table, self._columns[oid]))
+
+    def map_by(self, new_oids: Mapping[int, int]) -> RegMap:
+        """The map for objects with these new oids.
+
+        A value that names a dropped object may equal a new oid. It takes a vacated one, so distinct values stay so.
+        """
+        if not self._columns:
+            return UNCHANGED
+        moved = {old: new for old, new in new_oids.items() if old != new and old >= d.FIRST_USER_OID}
+        taken = {new for new in moved.values() if new >= d.FIRST_USER_OID}
+        moved.update(zip(sorted(taken - moved.keys()), sorted(moved.keys() - taken), strict=False))
+        return RegMap(moved, self._columns)
+
+
+def changed_indexes(table: d.Table, columns: Collection[int]) -> list[d.Index]:
+    """The indexes whose keys change with the values of some columns. Each entry holds its row's key."""
+
+    def has_any(index: d.Index) -> bool:
+        return any(part.column_id in columns for part in index.columns)
+
+    moves_rows = has_any(table.indexes[0]) or any(one in columns for one in table.sharding.shard_key)
+    return [index for index in table.indexes if index.method not in NEAREST and (moves_rows or has_any(index))]
+
+
+def _obstacles(table: d.Table, columns: Collection[int]) -> Iterator[str]:
+    names = "|".join(re.escape(column.name.replace('"', '""')) for column in table.columns if column.id in columns)
+
+    def may_change(expression: str | None, type_oid: int) -> bool:
+        if expression is None or type_oid in _WITHOUT_OIDS:
+            return False
+        return (element_of(type_oid) or type_oid) in _NAMES or bool(re.search(rf"(?<!\w)({names})(?!\w)", expression))
+
+    changed = changed_indexes(table, columns)
+    for index in table.indexes:
+        is_computed = index.inverted or not index.plain
+        if (is_computed and index in changed) or any(may_change(p.expression, p.type_oid) for p in index.columns):
+            yield f'index "{index.name}"'
+    for column in d.fields_of(table):
+        if column.id not in columns and not column.virtual and may_change(column.generated, column.type_oid):
+            yield f'generated column "{column.name}"'
+    key = () if table.partitioning is None else table.partitioning.columns
+    if any(part.column_id in columns or may_change(part.expression, part.type_oid) for part in key):
+        yield "the partition key"
+
+
+def mapped(value: Any, oid: int, numbers: Numbers) -> Any:
+    """A value of a type, with new oids in the reg values that it has."""
+    if value is None:
+        return None
+    if oid in _NAMES:
+        return numbers.of(value)
+    if isinstance(value, Array):
+        element = element_of(oid)
+        return Array([mapped(item, element, numbers) for item in each(value.elements)], value.dims, value.lower)
+    if oid in RECORD_OIDS:
+        fields = [mapped(item, kind, numbers) for item, kind in zip(value, value.types, strict=True)]
+        return Record(fields, value.types, value.names)
+    return value
