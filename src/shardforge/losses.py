@@ -44,6 +44,11 @@ class Losses:
         self._found[Loss(kind, what, option or f"--accept {kind}")] = None
 
     @property
+    def found(self) -> list[Loss]:
+        """All losses, in the order in which they were added."""
+        return list(self._found)
+
+    @property
     def accepted(self) -> list[Loss]:
         """The losses that the user has accepted. The command still prints them."""
         return [loss for loss in self._found if loss.kind in self._accepted]

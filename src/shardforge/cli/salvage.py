@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
@@ -18,21 +18,25 @@ from rich.console import Console
 from rich.markup import escape
 from rich.progress import track
 
-from shardforge.cli.output import fail
+from shardforge.cli.output import Accept, explain, fail
 from shardforge.cli.remote import Remote, local_path, with_remote
 from shardforge.config import libpq
 from shardforge.errors import StorageError
+from shardforge.losses import LossError, Losses
 from shardforge.storage.private_files import OutputFolder, create_file
 
 MISSING = "missing.txt"
 TABLES = "tables.csv"
+SEQUENCES = "sequences.csv"
 EXIT_MISSING = 1
 PIECE_BYTES = 4 << 20
 
-_DATABASES = "SELECT datname FROM pg_catalog.pg_database WHERE NOT datistemplate ORDER BY 1"
-_TABLES = """
-SELECT n.nspname, c.relname FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-WHERE c.relkind = 'r' AND n.nspname NOT IN ('pg_catalog', 'information_schema') ORDER BY 1, 2"""
+_DATABASES = "SELECT datname, datallowconn FROM pg_catalog.pg_database WHERE datname <> 'template0' ORDER BY 1"
+_RELATIONS = """
+SELECT n.nspname, c.relname, c.relkind::text
+FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+WHERE c.relkind IN ('r', 'm', 'S') AND (c.relkind <> 'm' OR c.relispopulated) AND c.relpersistence <> 't'
+    AND n.nspname NOT IN ('pg_catalog', 'information_schema') ORDER BY 1, 2"""
 _LARGE_OBJECTS = "SELECT oid FROM pg_catalog.pg_largeobject_metadata ORDER BY 1"
 _PIECE = "SELECT pg_catalog.lo_get(%s::oid, %s::int8, %s::int4)"
 
@@ -44,57 +48,70 @@ def salvage(
     remote: Remote,
     out: Annotated[Path, typer.Argument(help="A new folder for the files.", callback=local_path)],
     dsn: Annotated[str, typer.Option(help="A PostgreSQL connection string.")] = "",
+    accept: Accept = None,
 ) -> None:
     """Write out all rows that a node with damaged files can still read, and say which ones are missing.
 
     Exit code 1 when some are.
     """
-    server = remote.dsn(dsn)
+    server, losses = remote.dsn(dsn), Losses(accept or ())
     try:
-        missing = _Salvage(out).run(server)
+        _Salvage(out, losses).run(server)
     except FileExistsError:
         fail(StorageError(f'"{out}" exists already', "58P02"))
     except (psycopg.Error, OSError) as error:
         fail(StorageError(str(error).strip()))
-    for line in missing:
-        typer.echo(line)
-    typer.echo(f"{'what is left' if missing else 'everything'} is in {out}")
-    raise typer.Exit(EXIT_MISSING if missing else 0)
+    for loss in losses.found:
+        typer.echo(loss.what)
+    typer.echo(f"{'what is left is' if losses.found else 'all rows are'} in {out}")
+    try:
+        losses.check()
+    except LossError as error:
+        explain(error)
+        raise typer.Exit(EXIT_MISSING) from None
 
 
 class _Salvage:
-    """Writes all tables and large objects of all databases."""
+    """Writes all tables, materialized views, sequences and large objects of all databases."""
 
-    def __init__(self, out: Path) -> None:
+    def __init__(self, out: Path, losses: Losses) -> None:
         """Raises FileExistsError."""
-        self._out = OutputFolder(out)
-        self._missing: list[str] = []
-        self._tables = io.StringIO()
-        self._listing = csv.writer(self._tables)
-        self._listing.writerow(("database", "schema", "table", "file"))
+        self._out, self._losses = OutputFolder(out), losses
+        self._tables: list[Sequence[object]] = [("database", "schema", "table", "file")]
+        self._sequences: list[Sequence[object]] = [("database", "schema", "sequence", "last_value", "is_called")]
 
-    def run(self, dsn: str) -> list[str]:
-        """Return a line for each gap."""
-        with libpq.connect(dsn, autocommit=True) as connection:
-            databases = [name for (name,) in connection.execute(_DATABASES).fetchall()]
-        for database in databases:
-            with libpq.connect(make_conninfo(dsn, dbname=database), autocommit=True) as connection:
-                self._database(connection, database)
-        for name, text in ((TABLES, self._tables.getvalue()), (MISSING, "".join(f"{gap}\n" for gap in self._missing))):
+    def run(self, dsn: str) -> None:
+        """Report each gap as a loss."""
+        with libpq.connect(dsn, autocommit=True, client_encoding="UTF8") as connection:
+            databases = connection.execute(_DATABASES).fetchall()
+        for database, is_open in databases:
+            if not is_open:
+                self._losses.add("databases", f"{database}: it does not allow connections")
+                continue
+            with libpq.connect(make_conninfo(dsn, dbname=database), autocommit=True, client_encoding="UTF8") as inside:
+                self._database(inside, database)
+        missing = "".join(f"{loss.what}\n" for loss in self._losses.found)
+        for name, text in ((TABLES, _csv(self._tables)), (SEQUENCES, _csv(self._sequences)), (MISSING, missing)):
             with create_file(self._out.path / name) as file:
                 file.write(text.encode())
-        return self._missing
 
     def _database(self, connection: Connection, database: str) -> None:
-        connection.add_notice_handler(lambda notice: self._missing.append(f"{database}: {notice.message_primary}"))
-        connection.execute("SET search_path = ''")  # the database's owner could shadow an operator of these queries
-        connection.execute("SET row_security = off")  # a policy would hide rows, and run its functions as this user
+        from shardforge.migration.servers import TEXT_FORMS  # other commands need neither
+        from shardforge.sql.catalog.replication.connections import UNHINDERED
+
+        connection.add_notice_handler(lambda notice: self._losses.add("rows", f"{database}: {notice.message_primary}"))
+        # The database's own settings could round values, hide rows, or shadow an operator of these queries.
+        connection.execute(f"{'; '.join(TEXT_FORMS)}; {UNHINDERED}")
         connection.execute("SET shardforge.skip_damaged = on")
         connection.execute("SET shardforge.columnar = off")
-        console, tables = Console(stderr=True), connection.execute(_TABLES).fetchall()
-        for schema, table in track(tables, escape(database), console=console, disable=not console.is_terminal):
-            with self._past_corruption(database, f'table "{schema}.{table}"'):
-                self._table(connection, database, schema, table)
+        console, relations = Console(stderr=True), connection.execute(_RELATIONS).fetchall()
+        for schema, name, kind in track(relations, escape(database), console=console, disable=not console.is_terminal):
+            with self._past_corruption(database, f'{"sequence" if kind == "S" else "table"} "{schema}.{name}"'):
+                if kind == "S":
+                    query = SQL("SELECT last_value, is_called::text FROM {}").format(Identifier(schema, name))
+                    self._sequences += [(database, schema, name, *row) for row in connection.execute(query)]
+                else:
+                    self._table(connection, database, schema, name, is_view=kind == "m")
         with self._past_corruption(database, "the list of large objects"):
             for (oid,) in connection.execute(_LARGE_OBJECTS).fetchall():
                 with self._past_corruption(database, f"large object {oid}"):
@@ -105,12 +122,13 @@ class _Salvage:
         try:
             yield
         except psycopg.errors.DataCorrupted as error:
-            self._missing.append(f"{database}: {what} could not be read to its end: {error.diag.message_primary}")
+            self._losses.add("rows", f"{database}: {what} could not be read to its end: {error.diag.message_primary}")
 
-    def _table(self, connection: Connection, database: str, schema: str, table: str) -> None:
+    def _table(self, connection: Connection, database: str, schema: str, table: str, *, is_view: bool) -> None:
         path, file = self._out.create([database], [schema, table], ".csv")
-        self._listing.writerow((database, schema, table, path))
-        statement = SQL("COPY {} TO STDOUT (FORMAT csv, HEADER)").format(Identifier(schema, table))
+        self._tables.append((database, schema, table, path))
+        source = SQL("(TABLE {})" if is_view else "{}").format(Identifier(schema, table))
+        statement = SQL("COPY {} TO STDOUT (FORMAT csv, HEADER)").format(source)
         with file, connection.cursor() as cursor, cursor.copy(statement) as rows:
             file.writelines(rows)
 
@@ -121,3 +139,9 @@ class _Salvage:
                 [(piece,)] = connection.execute(_PIECE, (oid, offset, PIECE_BYTES), binary=True).fetchall()
                 if file.write(piece) < PIECE_BYTES:
                     break
+
+
+def _csv(rows: Iterable[Sequence[object]]) -> str:
+    text = io.StringIO()
+    csv.writer(text).writerows(rows)
+    return text.getvalue()

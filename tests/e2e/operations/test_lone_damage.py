@@ -47,7 +47,8 @@ def test_what_is_left_can_be_read_past_damage_and_what_is_missing_is_told(tmp_pa
             connection.execute("DELETE FROM t WHERE id = 1")
         out = tmp_path / "saved"
         saved = command("salvage", out, "--dsn", node.dsn)
-        assert saved.returncode == 1, saved.stderr
+        assert (saved.returncode, saved.stderr.split()[-2:]) == (1, ["--accept", "rows"]), saved.stderr
+        assert command("salvage", tmp_path / "accepted", "--dsn", node.dsn, "--accept", "rows").returncode == 0
         with (out / "shardforge" / "public.t.csv").open() as file:
             kept = [int(row["id"]) for row in csv.DictReader(file)]
         [after, before] = map(int, re.findall(r"\(id\)=\((\d+)\)", saved.stdout))
