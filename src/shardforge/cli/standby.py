@@ -6,7 +6,7 @@ import json
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from typing import Annotated, Any, Final
 
@@ -14,8 +14,10 @@ import msgspec
 import typer
 
 from shardforge.cli.backup import moment_in, seconds_in
+from shardforge.cli.output import Accept
 from shardforge.cli.remote import Remote, config_before_command, with_remote
 from shardforge.errors import DatabaseError
+from shardforge.losses import Losses
 
 app = typer.Typer(
     help="Keep a second cluster ready, and switch to it. Each command may be run again.",
@@ -31,6 +33,8 @@ LONG_SECONDS: Final = 3.0
 """A request that lasts so long was at work. A promotion then tells what it waits for."""
 _AGAIN_SECONDS: Final = 0.5
 _PASSING: Final = ("08006", "57P03", "57P01", "40001", "40003")
+_COMMITS: Final = "commits"
+_REPLICATION: Final = "replication"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -92,13 +96,10 @@ def _awaited(standby: dict[str, Any], *, now: bool) -> str:
     return f"{having}, and waits for the backups that are left.{failure} {remedy}"
 
 
-def _lacking(remote: Remote) -> list[str]:
-    """The slots and subscriptions that a promotion has left behind. No failure may hold up the take-over."""
-    try:
-        return msgspec.msgpack.decode(_ask(remote, "standby.lacking"), type=list[str])
-    except DatabaseError as error:
-        _notice(f"replication slots and subscriptions have to be created again, and cannot be named: {error.message}")
-        return []
+def _add_lacking(losses: Losses, remote: Remote) -> None:
+    """Report the slots and subscriptions that a promotion leaves behind. Raises DatabaseError."""
+    for name in msgspec.msgpack.decode(_ask(remote, "standby.lacking"), type=list[str]):
+        losses.add(_REPLICATION, f"the former primary had the {name}, which this cluster lacks: create it again")
 
 
 def shown_moment(time_us: int) -> str:
@@ -139,6 +140,7 @@ def promote(
     force: Annotated[
         bool, typer.Option("--force", help="Undo `demote` although the place is another cluster's, or is away.")
     ] = False,
+    accept: Accept = None,
 ) -> None:
     """Let a standby take writes, and say up to which moment it has the commits. It also undoes `demote`."""
     to_us = (moment_in(to) - _EPOCH) // timedelta(microseconds=1) if to else 0
@@ -146,18 +148,28 @@ def promote(
         raise typer.BadParameter(f'"{to}" is before all backups')
     if to and now:
         raise typer.BadParameter("give either --to or --now")
+    losses = Losses([*(accept or ()), *([_COMMITS] if now or to else ())])
+    with suppress(DatabaseError):  # no failure to ask may hold up a failover, and it is asked again afterwards
+        if json.loads(remote.ask("status")).get("standby"):
+            _add_lacking(losses, remote)
+    losses.check("The standby is not promoted.")
     with _telling_of_a_wait(remote, now=now):
         answer = _ask(remote, "standby.promote", msgspec.msgpack.encode((to_us, now, force)))
     moment_us, error = msgspec.msgpack.decode(answer)
     having = f", and has the commits up to {shown_moment(moment_us)}" if moment_us else ""
     typer.echo(f"the cluster takes writes{having}")
     if error:
-        _notice(f"the place may have later commits, which were not applied: {error}")
-    for name in _lacking(remote):
-        _notice(f"the former primary had the {name}, which this cluster lacks: create it again")
+        losses.add(_COMMITS, f"the place may have later commits, which were not applied: {error}", "--now")
+    try:
+        _add_lacking(losses, remote)  # the last backups may have brought more
+    except DatabaseError as failure:
+        losses.add(_REPLICATION, f"replication slots and subscriptions cannot be named: {failure.message}")
+    for loss in losses.accepted:
+        _notice(loss.what)
     if take_over:
         place = msgspec.msgpack.decode(_ask(remote, "standby.take_over"))
         typer.echo(f"it backs up to {place}, which refuses the old cluster")
+    losses.check("The cluster is promoted all the same, and takes writes.")
 
 
 @app.command()

@@ -188,7 +188,8 @@ def test_a_delayed_standby_says_what_its_promotion_waits_for_and_is_promoted_now
         try:
             until(lambda: errors.exists() and "promote --now" in errors.read_text())
             done = command_at(second, "standby", "promote", "--now")
-            assert waiting.wait(END_SECONDS_MAX) == 0
+            assert waiting.wait(END_SECONDS_MAX) == 2, "it has not accepted the loss of the later commits"
+            assert "is promoted all the same" in errors.read_text()
         finally:
             waiting.kill()
             waiting.stdout.close()
@@ -210,6 +211,16 @@ def test_only_a_superuser_changes_the_role(fresh: ServerProcess, tmp_path: Path)
         assert connection.execute("SELECT pg_is_in_recovery()").fetchall() == [(False,)]
         assert "takes no writes" in command("standby", *demote, *host, settings={"PGPASSWORD": "right"}).stdout
         assert connection.execute("SELECT pg_is_in_recovery()").fetchall() == [(True,)]
+
+
+def test_a_standby_is_not_promoted_until_the_loss_of_slots_is_accepted(regions: Regions) -> None:
+    rows(regions.first, "SELECT pg_create_logical_replication_slot('feed', 'pgoutput')")
+    regions.run(blocks(PAGE, "sh", "A planned switch")[0].splitlines()[0])
+    until(lambda: shown_moment(status(regions.second)["standby"]["moment_us"]) == regions.moment)
+    refused = command_at(regions.second, "standby", "promote")
+    assert (refused.returncode, status(regions.second)["role"]) == (2, "standby")
+    done = command_at(regions.second, "standby", "promote", *refused.stderr.split()[-2:])
+    assert (done.returncode, 'replication slot "feed"' in done.stderr) == (0, True)
 
 
 def test_a_standby_whose_place_is_lost_is_promoted_only_by_now(regions: Regions) -> None:

@@ -70,7 +70,8 @@ def test_nothing_is_lost_and_the_standby_need_not_compare(tmp_path: Path) -> Non
             clients.all_advance()
             assert not catch_up(standby, primary)["last_comparison"]
         moment = run(primary, "standby", "demote").split()[-1]
-        assert 'replication slot "follower"' in run(standby, "standby", "promote", "--to", moment, "--take-over")
+        promote = ("standby", "promote", "--to", moment, "--take-over", "--accept", "replication")
+        assert 'replication slot "follower"' in run(standby, *promote)
         check_nothing_is_lost(standby, clients)
         assert_equal_dumps(primary.running[0], standby.running[0])
         standby.verify("--constraints")

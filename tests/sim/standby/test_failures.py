@@ -200,9 +200,10 @@ async def test_a_promotion_names_the_slots_and_subscriptions_that_it_lacks(pair:
         slot("late") + "SELECT pg_drop_replication_slot('gone');"
         "CREATE SUBSCRIPTION s CONNECTION 'host=127.0.0.1' PUBLICATION p WITH (connect = false)"
     )
+    before = await pair.roles.lacking()
     await pair.promote()
     names = 'replication slot "early"', 'replication slot "late"', 'subscription "s"'
-    assert await pair.roles.lacking() == [f'{name} in database "shardforge"' for name in names]
+    assert before == await pair.roles.lacking() == [f'{name} in database "shardforge"' for name in names]
 
 
 @pytest.mark.slow

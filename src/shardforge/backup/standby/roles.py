@@ -16,6 +16,7 @@ from shardforge.backup.schedule.job import back_up_now
 from shardforge.backup.schedule.record import iso
 from shardforge.backup.schedule.series import spans_of
 from shardforge.backup.standby import record as records
+from shardforge.backup.standby.definitions import left_behind
 from shardforge.backup.standby.history import descends, followed_line
 from shardforge.backup.standby.offer import RESYNC_HINT, readable
 from shardforge.backup.standby.source import OpenFollowed, watched
@@ -127,7 +128,9 @@ class Roles:
         return last.applied_us, last.error or (f"it has a backup of {iso(last.newest_us)}" if is_short else "")
 
     async def lacking(self) -> list[str]:
-        """The former primary's replication slots and subscriptions, which a promoted cluster does not have."""
+        """The former primary's replication slots and subscriptions, which a promotion leaves, or has left, behind."""
+        if await records.read_record(self._coordinator) is not None:
+            return list(await left_behind(self._instance.catalog))
         last = await records.read_promoted(self._coordinator)
         return [] if last is None else list(last.lacking)
 
