@@ -57,7 +57,6 @@ def defined(user: SequenceUser, oid: int) -> Sequence:
 class Draws(NamedTuple):
     """A session's use of sequences when a statement that may be retried began."""
 
-    is_outermost: bool
     position: int
     current: dict[int, int]
     last: int | None
@@ -81,10 +80,9 @@ class SequenceState:
 
     def begin_attempts(self) -> Draws:
         """Record the values that are drawn until `end_attempts`."""
-        is_outermost = self.drawn is None
         if self.drawn is None:
             self.drawn = []
-        return Draws(is_outermost, len(self.drawn), dict(self.current), self.last)
+        return Draws(len(self.drawn), dict(self.current), self.last)
 
     def replay(self, since: Draws) -> None:
         """Have the values of a failed attempt drawn again. Requires: all that it has written is undone."""
@@ -93,11 +91,10 @@ class SequenceState:
             self.replayed.setdefault(drawn[-1][0].id, []).append(drawn.pop())
         self.current, self.last = dict(since.current), since.last
 
-    def end_attempts(self, since: Draws) -> None:
-        """The statement has ended. Values that its last attempt has not needed are lost, as after a rollback."""
-        if since.is_outermost:
-            self.drawn = None
-            self.replayed.clear()
+    def end_attempts(self) -> None:
+        """The outermost statement has ended. Values that it has not drawn again are lost, as after a rollback."""
+        self.drawn = None
+        self.replayed.clear()
 
     def take_replayed(self, sequence: Sequence) -> int | None:
         """The next value that is to be drawn again, unless the sequence has been altered since."""

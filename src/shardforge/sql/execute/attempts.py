@@ -4,7 +4,10 @@ At READ COMMITTED, PostgreSQL evaluates a statement once. A retry here must look
 
     values of sequences       are drawn again by the next attempt
     advisory locks            are released when the statement ends
+    settings, notifications   are rolled back
     anything else             fails the statement with 40001
+
+Invariant: effects are observed in the session, so no declaration of a function can hide them.
 """
 
 from __future__ import annotations
@@ -13,10 +16,10 @@ from collections import Counter
 
 from shardforge.errors import QueryError
 from shardforge.sql.execute.host import ExecHost
-from shardforge.sql.execute.precautions import Precautions
+from shardforge.txn.coordinator import Transaction
 
 
-def not_retried() -> QueryError:
+def _not_retried() -> QueryError:
     """The error of a statement whose failed attempt cannot be undone."""
     return QueryError(
         "could not serialize access due to concurrent update",
@@ -29,26 +32,36 @@ def not_retried() -> QueryError:
 class Attempts:
     """The attempts of one statement. It has to be ended."""
 
-    def __init__(self, session: ExecHost, precautions: Precautions) -> None:
-        self._session = session
+    def __init__(self, session: ExecHost, transaction: Transaction, *, has_savepoint: bool) -> None:
+        self._session, self._transaction, self._has_savepoint = session, transaction, has_savepoint
+        self._is_outermost = session.sequences.drawn is None
+        self._mark()
+
+    def _mark(self) -> None:
+        session = self._session
         self._before = self._permanent_state()
         self._first_lock = self._last_lock = len(session.advisory.journal)
-        # Without a savepoint, a value may still be in a row that a statement trigger has written.
-        self._draws = session.sequences.begin_attempts() if precautions.needs_savepoint else None
+        self._draws = session.sequences.begin_attempts()
+        self._settings, self._channels = session.settings.mark(), session.channels.mark()
 
-    def undo(self, *, keeps_locks: bool) -> None:
-        """Prepare the next attempt. `keeps_locks`: a trigger that does not fire again may have taken them."""
+    def after_statement_triggers(self) -> None:
+        """Keep the effects of BEFORE STATEMENT triggers, unless a savepoint makes a retry fire these again."""
+        if not self._has_savepoint:
+            self._mark()
+
+    def undo(self) -> None:
+        """Prepare the next attempt. Raises: 40001."""
         session = self._session
         if self._permanent_state() != self._before or self._has_released_older_lock():
-            raise not_retried()
-        if self._draws is not None:
-            session.sequences.replay(self._draws)
-        if not keeps_locks:
-            self._last_lock = len(session.advisory.journal)
+            raise _not_retried()
+        session.sequences.replay(self._draws)
+        session.settings.rollback_to(self._settings)
+        session.channels.rollback_to(self._channels)
+        self._last_lock = len(session.advisory.journal)
 
-    def _permanent_state(self) -> tuple[int, list[tuple[object, int]]]:
-        session = self._session
-        return session.irreversible_calls, [(cursor, cursor.position) for cursor in session.cursors.values()]
+    def _permanent_state(self) -> tuple[int, int, list[tuple[object, int]]]:
+        session, writes = self._session, 0 if self._has_savepoint else self._transaction.writes.changes
+        return writes, session.irreversible_calls, [(cursor, cursor.position) for cursor in session.cursors.values()]
 
     def _has_released_older_lock(self) -> bool:
         taken: Counter[tuple[bytes, bool]] = Counter()
@@ -60,7 +73,7 @@ class Attempts:
 
     def end(self) -> None:
         """Release the advisory locks of the failed attempts. Any sooner, a waiter could get one between two."""
-        if self._draws is not None:
-            self._session.sequences.end_attempts(self._draws)
+        if self._is_outermost:
+            self._session.sequences.end_attempts()
         if self._last_lock > self._first_lock:
             self._session.advisory.take_back(self._first_lock, self._last_lock)

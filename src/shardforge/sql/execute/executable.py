@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from shardforge.sql.execute.attempts import Attempts, not_retried
+from shardforge.sql.execute.attempts import Attempts
 from shardforge.sql.execute.compiler import Compiler
 from shardforge.sql.execute.context import (
     AS_FETCHED,
@@ -34,7 +34,7 @@ from shardforge.sql.execute.cursors import ALL_ROWS, chunks
 from shardforge.sql.execute.dml.insert import Insert
 from shardforge.sql.execute.dml.insert_locks import Foresight
 from shardforge.sql.execute.dml.key_locks import FirstLocks
-from shardforge.sql.execute.dml.triggers import BEGUN, WRITTEN_BEFORE
+from shardforge.sql.execute.dml.triggers import BEGUN
 from shardforge.sql.execute.fastpath.onerow import OneRow
 from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.execute.fastpath.short_query import ShortQuery, short_query_of
@@ -216,7 +216,10 @@ class Executable:
         precautions, work = self.precautions, partial(self._attempt, wanted)
         choices = Choices() if precautions.skips else None
         first_locks = FirstLocks(has_savepoint=precautions.needs_savepoint) if precautions.changes_keys else None
-        attempts = Attempts(context.session, precautions) if precautions.has_changes else None
+        attempts = None
+        if precautions.may_retry:
+            assert context.transaction is not None, "a statement that locks rows is in a transaction"
+            attempts = Attempts(context.session, context.transaction, has_savepoint=precautions.needs_savepoint)
         retries = 0
         try:
             while True:
@@ -232,7 +235,8 @@ class Executable:
                     run.memo[Choices] = choices
                 if first_locks is not None:
                     run.memo[FirstLocks] = first_locks
-                written = run.transaction.writes.changes
+                if attempts is not None:
+                    run.memo[Attempts] = attempts
                 try:
                     result = await (with_changes(work, run) if precautions.keeps_with else work(run))
                 except Restart:
@@ -242,13 +246,10 @@ class Executable:
                         await context.session.savepoints.undo_keeping_locks(ATTEMPT)
                     else:
                         fired = run.memo.get(BEGUN)
-                        written += run.memo.get(WRITTEN_BEFORE, 0)  # these triggers do not fire again
-                        if run.transaction.writes.changes != written:  # as by a STABLE function's view
-                            raise not_retried() from None
                     if choices is not None:
                         choices.restart()
-                    if attempts is not None:
-                        attempts.undo(keeps_locks=bool(fired))
+                    assert attempts is not None, "only a statement that locks rows meets a changed one"
+                    attempts.undo()
                 else:
                     if choices is not None:
                         choices.release_unwanted(run.transaction)

@@ -47,8 +47,8 @@ class Precautions(NamedTuple):
     """Whether the order of its effects can show, so that it runs row by row."""
     reads_snapshot: bool
     """Whether it changes rows, and calls a stable function that reads tables."""
-    has_changes: bool
-    """Whether a failed attempt may leave changes that no savepoint undoes. Triggers that fire again count too."""
+    may_retry: bool
+    """Whether it may meet a changed row, so that the effects of its attempts are tracked (`attempts.py`)."""
 
 
 def precautions_for(root: nodes.Node) -> Precautions:
@@ -87,7 +87,7 @@ def precautions_for(root: nodes.Node) -> Precautions:
         changes_keys=bool(updates),
         singly=singly,
         reads_snapshot=reads_snapshot,
-        has_changes=needs_savepoint or bool(all_effects & effects.LOCK),
+        may_retry=needs_savepoint or locks or not (isinstance(root, nodes.Insert) and root.statement.conflict is None),
     )
 
 

@@ -385,3 +385,46 @@ async def test_later_frames_leave_the_states_of_earlier_ones_alone(one: Session)
     await run(one, "create aggregate listed(int) (sfunc = put, stype = int[], initcond = '{}')")
     query = "select listed(id) over (order by id)::text, rank() over (order by id desc) from job where id < 4"
     assert sorted(await run(one, query)) == [("{1}", 3), ("{2,2}", 2), ("{3,2,3}", 1)]
+
+
+HIDING = [
+    "language plpgsql immutable as 'begin return acts(); end'",
+    "language plpgsql stable as 'begin return (table acting); end'",
+]
+
+
+@pytest.mark.parametrize("hiding", HIDING)
+@pytest.mark.parametrize("trigger", ["after truncate", "before update"])
+async def test_a_retry_repeats_no_effect_that_a_declaration_hides(
+    one: Session, other: Session, hiding: str, trigger: str
+) -> None:
+    acts = """begin
+        perform pg_advisory_lock_shared(7), set_config('my.n', current_setting('my.n', true) || '+', false);
+        return nextval('ticket');
+    end"""
+    fires = "begin if current_setting('my.n', true) > '' then perform acts(); end if; return null; end"
+    await run_each(
+        one,
+        *JOBS,
+        "set my.n = 0",
+        f"create function acts() returns bigint language plpgsql as $$ {acts} $$",
+        f"create function fires() returns trigger language plpgsql as $$ {fires} $$",
+        f"create trigger t {trigger} on job execute function fires()",
+        "create view acting as select acts()",
+        f"create function f(int) returns bigint {hiding}",
+    )
+    await retried(one, other, "update job set n = 1 where id = 2 and seen < (select f(id) + 1 from job where id = 1)")
+    calls = 1 + (trigger == "before update")
+    assert await run(one, "select lastval(), current_setting('my.n')") == [(calls, "0" + "+" * calls)]
+    unlocked = await run(one, "select pg_advisory_unlock_shared(7) from generate_series(1, 4)")
+    assert unlocked.count((True,)) == calls
+
+
+@pytest.mark.parametrize("call", ["setval('ticket', 5)", "pg_advisory_unlock(1)"])
+async def test_a_hidden_permanent_effect_is_not_repeated(one: Session, other: Session, call: str) -> None:
+    body = f"begin perform {call}; return i; end"
+    hidden = f"create function f(i int) returns int language plpgsql immutable as $$ {body} $$"
+    await run_each(one, *JOBS, "select pg_advisory_lock(1)", hidden)
+    with pytest.raises(DatabaseError) as raised:
+        await retried(one, other, "select from job where f(id) > 0 for update")
+    assert raised.value.sqlstate == "40001"

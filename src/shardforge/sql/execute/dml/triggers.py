@@ -21,6 +21,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import ROWS, yield_point
 from shardforge.sql.catalog.descriptors import Table, Trigger
+from shardforge.sql.execute.attempts import Attempts
 from shardforge.sql.execute.constraints.work_queue import Task
 from shardforge.sql.execute.context import Account, Row, Run
 from shardforge.sql.types.values import Record
@@ -29,8 +30,6 @@ INSERT, UPDATE, DELETE, TRUNCATE = "INSERT", "UPDATE", "DELETE", "TRUNCATE"
 _LETTERS: Final = {INSERT: "i", UPDATE: "u", DELETE: "d", TRUNCATE: "t"}
 BEGUN: Final = "triggers"
 """In `run.memo`: the statements, as (table, operation), whose triggers have fired before it."""
-WRITTEN_BEFORE: Final = "writes of triggers"
-"""In `run.memo`: how much of `WriteBuffer.changes` is due to the BEFORE STATEMENT triggers of this run."""
 FOREIGN_KEY_NAME: Final = "RI_ConstraintTrigger"
 """Foreign keys take their turn among a row's AFTER triggers under this name, as in PostgreSQL."""
 
@@ -122,12 +121,11 @@ class Triggers:
             return
         begun.add((self._table.id, operation))
         routines, event = run.exec.session.routines, self._event(operation)
-        writes = run.transaction.writes
-        before = writes.changes
         for trigger in self.firing("b", operation, columns, row=False):
             if await routines.applies(trigger, event):
                 await routines.fire(trigger, event)
-        run.memo[WRITTEN_BEFORE] = run.memo.get(WRITTEN_BEFORE, 0) + writes.changes - before
+            if (attempts := run.memo.get(Attempts)) is not None:
+                attempts.after_statement_triggers()
 
     async def end(self, operation: str, run: Run, columns: Columns = None) -> None:
         """Queue the AFTER STATEMENT triggers behind those of the rows, in place of any that still wait."""
