@@ -250,6 +250,31 @@ async def test_functions_run_as_the_owner_and_what_fails_is_unchecked():
         }
 
 
+async def test_each_partition_key_runs_as_the_owner_of_its_table():
+    """Nor may the leaf's owner choose the search path of the others."""
+    key = """CREATE FUNCTION as_role(id int, name text) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN
+        IF current_setting('transaction_read_only')::bool AND (current_user <> name OR current_schema <> 'public') THEN
+            RAISE 'called as % in %', current_user, current_schema;
+        END IF;
+        RETURN id;
+    END$$"""
+    async with database("CREATE ROLE ann; CREATE ROLE bob; CREATE ROLE cid") as session:
+        for statement in (
+            key,
+            "CREATE TABLE top (id int) PARTITION BY LIST (as_role(id, 'ann'))",
+            "CREATE TABLE middle PARTITION OF top DEFAULT PARTITION BY LIST (as_role(id, 'bob'))",
+            "CREATE TABLE leaf PARTITION OF middle FOR VALUES IN (1)",
+            "INSERT INTO top VALUES (1)",
+            "ALTER TABLE leaf ADD CHECK (set_config('search_path', 'pg_catalog', true) <> '')",
+            "RESET search_path",
+            "ALTER TABLE top OWNER TO ann",
+            "ALTER TABLE middle OWNER TO bob",
+            "ALTER TABLE leaf OWNER TO cid",
+        ):
+            await run(session, statement)
+        assert await found(session) == []
+
+
 async def test_a_closed_database_is_checked_with_its_own_search_path(node):
     await run(session_of(node), "CREATE DATABASE shop")
     session = session_of(node, database="shop")

@@ -21,6 +21,7 @@ from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes.stale import difference_test
 from shardforge.sql.ddl.integrity.findings import Finding, Subject
 from shardforge.sql.plan.changes import ChangePlanner
+from shardforge.sql.plan.table_changes import Membership
 from shardforge.sql.stored.staleness import expressions_of
 
 Test: TypeAlias = Callable[[Row], str]
@@ -33,26 +34,32 @@ class _Rule(NamedTuple):
     compile: Callable[[Subject], Test]
     validated: bool = True
     enforced: bool = True
+    defined_by: Table | None = None
+    """The table above a partition whose key it evaluates."""
 
 
 async def check_rows(ddl: Ddl, findings: list[Finding], table: Table) -> None:
-    """Test each row by all rules. A rule that raises an error is reported, and the others go on."""
-    tests: list[tuple[Subject, Test]] = []
+    """Test each row by all rules. A rule that raises an error is reported, and the others go on.
+
+    Each runs as the owner of the table that defines it, and sees no setting that another rule has changed.
+    """
+    tests: list[tuple[Subject, Table, Test]] = []
     for rule in _rules(ddl, table):
         subject = Subject(ddl, findings, table, rule.kind, rule.name)
         if rule.validated and rule.enforced:
-            with subject.checking():
-                tests.append((subject, rule.compile(subject)))
+            definer = rule.defined_by or table
+            with subject.checking(), ddl.ctx.as_owner(definer):
+                tests.append((subject, definer, rule.compile(subject)))
         else:
             subject.note("skipped", "NOT VALID" if rule.enforced else "NOT ENFORCED")
     async with aclosing(scan_rows(ddl, table, ddl.transaction)) as chunks:
         while tests and (chunk := await anext(chunks, None)) is not None:
-            for subject, test in tests:
-                with subject.checking():
+            for subject, definer, test in tests:
+                with subject.checking(), ddl.ctx.as_owner(definer):
                     for key, row in each(chunk):
                         if problem := test(row):
                             subject.broken(problem, subject.row, key, row)
-            tests = [(subject, test) for subject, test in tests if not subject.has_failed]
+            tests = [(subject, definer, test) for subject, definer, test in tests if not subject.has_failed]
 
 
 def _rules(ddl: Ddl, table: Table) -> Iterator[_Rule]:
@@ -68,8 +75,12 @@ def _rules(ddl: Ddl, table: Table) -> Iterator[_Rule]:
         ids = {column.id: tree.ColumnId(column.id) for column in table.columns}
         for attnum, value in ChangePlanner(ddl.catalog).domains(table, ids):
             yield _Rule("column", column_of(table, attnum).name, partial(_domain, value))
-    if table.bound is not None:
-        yield _Rule("partition", table.name, _bounds)
+    below = table
+    for level in ChangePlanner(ddl.catalog).within(table):
+        above = below.bound and ddl.catalog.table_by_id(below.bound.parent)
+        assert above is not None, "each level has a partitioned table"
+        yield _Rule("partition", table.name, partial(_bounds, level), defined_by=above)
+        below = above
 
 
 def _not_null(column: Column, subject: Subject) -> Test:
@@ -117,13 +128,6 @@ def _with_valid_checks(subject: Subject, node: Any) -> tree.DomainCast | None:
     return replace(node, arg=walk.rewrite(node.arg, partial(_with_valid_checks, subject)), checks=valid)
 
 
-def _bounds(subject: Subject) -> Test:
-    ddl, table = subject.ddl, subject.table
-    within = ChangePlanner(ddl.catalog).within(table)
-    levels = [(level, [evaluator(ddl, table, value) for value in level.key]) for level in within]
-
-    def test(row: Row) -> str:
-        fits = all(level.map.find([value(row) for value in key]) == level.name for level, key in levels)
-        return "" if fits else "rows out of bounds"
-
-    return test
+def _bounds(level: Membership, subject: Subject) -> Test:
+    key = [evaluator(subject.ddl, subject.table, value) for value in level.key]
+    return lambda row: "" if level.map.find([value(row) for value in key]) == level.name else "rows out of bounds"

@@ -38,7 +38,7 @@ async def check_table(ddl: Ddl, table: Table) -> list[Finding]:
             await check_foreign_key(ddl, findings, table, key)
     if table.partitioning is not None:  # its partitions have the rows, and all its other constraints
         return findings
-    with Subject(ddl, findings, table, "table", table.name).checking(), ddl.ctx.as_owner(table):
+    with Subject(ddl, findings, table, "table", table.name).checking():
         await check_rows(ddl, findings, table)
     for index in table.indexes:
         for kind, check in _checks_of(index):
