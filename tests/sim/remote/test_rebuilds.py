@@ -464,6 +464,34 @@ async def function_that_is_no_longer_affected(cluster):
     assert await client.outcome("EXECUTE adding") == "ok"
 
 
+async def temporary_tables(cluster):
+    """No job rebuilds their indexes. So a unique one would enforce its former meaning for ever."""
+    client = await cluster.session(1)
+    await client.run(*FUNCTIONS, SPANS[0].replace("TABLE", "TEMP TABLE"), SPANS[1], "CREATE TEMP TABLE u (i interval)")
+    await client.run(f"CREATE INDEX direct ON t (({QUARTER}))", "CREATE INDEX called ON t (q(i))", "ANALYZE t")
+    await client.run(f"CREATE UNIQUE INDEX once ON u (({QUARTER}))", "INSERT INTO u VALUES ('-3 months')", TO_18)
+    queries = {
+        "direct": f"SELECT count(*) FROM t WHERE {QUARTER} = -1",
+        "called": "SELECT count(*) FROM t WHERE q(i) = -1",
+    }
+    assert [await client.value(query) for query in queries.values()] == [3, 3]
+    assert await client.outcome("INSERT INTO u VALUES ('-1 month')") == "55000"
+    await client.run("REINDEX TABLE t", "REINDEX INDEX once", "INSERT INTO u VALUES ('-1 month')")
+    assert await client.outcome("INSERT INTO u VALUES ('-2 months')") == "23505"
+    assert await reads(client, queries["direct"], "direct")
+
+
+async def function_that_never_returns(cluster):
+    client = await cluster.session(1)
+    body = f"BEGIN WHILE {QUARTER} = -1 LOOP PERFORM pg_sleep(1); END LOOP; RETURN 0; END"
+    await client.run(f"CREATE FUNCTION endless(i interval) RETURNS int IMMUTABLE LANGUAGE plpgsql AS '{body}'")
+    await client.run("CREATE TABLE a AS SELECT interval '-1 month' AS i", "CREATE INDEX stuck ON a (endless(i))")
+    await client.run(*SPANS, f"CREATE INDEX direct ON t (({QUARTER}))", "ANALYZE t", TO_18)
+    await asyncio.sleep(70)
+    assert await reads(client, f"SELECT * FROM t WHERE {QUARTER} = -1", "direct"), "the other table has waited"
+    assert 'index "stuck" of table "public.a" in database "shardforge": a function' in job_of(cluster).error
+
+
 async def failover(cluster):
     first = cluster.controller
     client = await cluster.session(first % 3 + 1)
@@ -758,6 +786,8 @@ def alone(scene):
         unit_from_a_column,
         planning_beside_current_indexes,
         function_that_is_no_longer_affected,
+        temporary_tables,
+        function_that_never_returns,
     ],
 )
 def test_a_change_of_the_reported_version(scene):

@@ -119,6 +119,11 @@ class Routines:
         """Whether a statement is one of a body."""
         return bool(self._frames)
 
+    @property
+    def outermost_call(self) -> object | None:
+        """An object that stays the same until the outermost running body returns. None if no body runs."""
+        return self._frames[0] if self._frames else None
+
     def definers(self) -> tuple[Routine, ...]:
         """The SECURITY DEFINER routines that are running, the outermost first."""
         running = [frame.body.routine for frame in self._frames]

@@ -81,20 +81,25 @@ def is_stale(catalog: CatalogSnapshot, table: Table, index: Index) -> bool:
     """Whether a query might find other rows by an index than by reading the table."""
     if catalog.database.revision >= KEYS_CHANGED and has_older_entries(table, index):
         return True
-    return any(not one.change.is_rare for one in missed_changes(catalog, table, index, index.semantics))
+    missed = missed_changes(catalog, table, index, index.semantics)
+    return any(not one.change.is_rare or table.temporary_session for one in missed)
 
 
 def with_stale_constraints(catalog: CatalogSnapshot, table: Table) -> Table:
     """The table for its writers. A constraint's index has the state 'stale' if they cannot compute its old entries.
 
+    The former meaning is enforced only until the rebuild, which a temporary table never gets.
     Until a database has a revision, nothing can be rebuilt, so its tables are written as release 0.6.0 writes them.
     """
 
     def marked(index: Index) -> Index:
         if index.state != "public" or not (index.unique or index.guarded):
             return index
-        missed = missed_changes(catalog, table, index, index.semantics)
-        is_enforced = all(one.change.is_rare or _is_reproduced(one, index.semantics) for one in missed)
+        if table.temporary_session:
+            is_enforced = index.primary or not is_stale(catalog, table, index)
+        else:
+            missed = missed_changes(catalog, table, index, index.semantics)
+            is_enforced = all(one.change.is_rare or _is_reproduced(one, index.semantics) for one in missed)
         return index if is_enforced else replace_struct(index, state="stale")
 
     indexes = tuple(map(marked, table.indexes)) if catalog.database.revision else table.indexes

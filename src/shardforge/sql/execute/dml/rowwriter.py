@@ -288,7 +288,8 @@ def _being_rebuilt(index: Index) -> QueryError:
         f'index "{index.name}" cannot enforce its constraint until it is rebuilt',
         "55000",
         detail="The results of a function that it calls have changed.",
-        hint="Retry after the background rebuild. `shardforge cluster status` shows whether that fails.",
+        hint="Run REINDEX, or retry after the background rebuild, which temporary tables do not get."
+        " `shardforge cluster status` shows whether that fails.",
     )
 
 

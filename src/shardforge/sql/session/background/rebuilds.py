@@ -42,6 +42,8 @@ POLL_SECONDS: Final = 1.0
 """How often it checks whether waiting work can start."""
 RETRY_SECONDS: Final = 10.0
 """The shortest pause after a failure that the rows cause. It is ten times the attempt's duration if that is more."""
+CALL_SECONDS: Final = 15.0
+"""How often it looks at the running call of a user's function. One that it sees twice fails the attempt."""
 _FIRST_TIMEOUT_MS: Final = 200
 """It gives way to a user's DDL before the search for deadlocks could end that. Each failure doubles the timeout."""
 _TIMEOUT_MS_MAX: Final = 600_000
@@ -55,16 +57,23 @@ T = TypeVar("T")
 log = logging.getLogger("shardforge.catalog")
 
 
+class _EndlessCallError(DatabaseError):
+    """A call of a user's function has outlasted `CALL_SECONDS`."""
+
+
 class _Steps:
     """Runs the transactions of one attempt."""
 
     def __init__(self, instance: Instance, catalog: CatalogSnapshot, timeout_ms: int) -> None:
         self._open = partial(upkeep_session, instance, catalog, lock_timeout=f"{timeout_ms}ms")
-        self._store = instance.catalog
+        self._store, self._clock = instance.catalog, instance.clock
         self._seconds = timeout_ms / 1000
 
     async def run(self, work: Callable[[Ddl], Awaitable[T]]) -> T:
-        """Raises: 55P03 if it has given way to a user's DDL, behind which other statements queue."""
+        """Raises: 55P03 if it has given way to a user's DDL, behind which other statements queue.
+
+        Raises 54000 if a function does not return, so that the other tables get their turn.
+        """
         session, locks = self._open(), self._store.locks
 
         async def step() -> T:
@@ -76,15 +85,26 @@ class _Steps:
             await session.commit()
             return result
 
+        async def give_way() -> T:
+            while True:
+                await self._clock.sleep(self._seconds)
+                if locks.holds_up_writers(session.lock_owner):
+                    raise DatabaseError("the rebuild has given way to a statement", "55P03")
+
+        async def limit_calls() -> T:
+            while True:
+                call = session.routines.outermost_call
+                await self._clock.sleep(CALL_SECONDS)
+                if call is not None and call is session.routines.outermost_call:
+                    raise _EndlessCallError("a function does not return", "54000")
+
         async def watch() -> T:
-            running = asyncio.create_task(preemptible(step()))  # noqa: TID251
+            tasks = [asyncio.create_task(one) for one in (preemptible(step()), give_way(), limit_calls())]  # noqa: TID251
             try:
-                while not (await asyncio.wait([running], timeout=self._seconds))[0]:
-                    if locks.holds_up_writers(session.lock_owner):
-                        raise DatabaseError("the rebuild has given way to a statement", "55P03")
-                return running.result()
+                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+                return next(task for task in tasks if task.done()).result()
             finally:
-                await cancel_all([running])
+                await cancel_all(tasks)
 
         return await followed_by(watch(), session.close)
 
@@ -223,6 +243,7 @@ class Rebuilds:
             if failure.is_lasting or now - failure.since >= FAILING_SECONDS:
                 # The error's message may have values of rows.
                 reason = "duplicate keys" if error.sqlstate == "23505" else "an error"
+                reason = error.message if isinstance(error, _EndlessCallError) else reason
                 report = f"{work.name}: {reason} ({error.sqlstate})"
                 if report != failure.report:
                     log.warning("cannot rebuild %s", report)
