@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 NUMERIC_DIGITS_MAX: Final = 38
-BATCH_ROWS: Final = 65_536
 
 
 class Query:
@@ -89,13 +88,17 @@ def load(target: Target, table: str, frame: Any, settings: Mapping[str, str]) ->
     import pyarrow as pa
     from psycopg import sql
 
+    from shardforge.sql.columnar.batches import bounded
+
     data = frame if isinstance(frame, pa.Table) else pa.RecordBatchReader.from_stream(frame).read_all()
     data = data.select([name for name in data.schema.names if not name.startswith("__index_level_")])  # pandas' own
     place, names = sql.Identifier(*table.split(".")), sql.SQL(", ").join(map(sql.Identifier, data.schema.names))
     command = sql.SQL("COPY {} ({}) FROM STDIN (FORMAT arrow)").format(place, names)
     with connected(target, settings) as cursor:
         with cursor.copy(command) as copy, pa.ipc.new_stream(_Sent(copy), data.schema) as stream:
-            stream.write_table(data, BATCH_ROWS)
+            for batch in data.to_batches():
+                for part in bounded(batch):  # the server decodes a record batch whole
+                    stream.write_batch(part)
         return cursor.rowcount
 
 

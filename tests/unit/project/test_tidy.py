@@ -68,6 +68,7 @@ DOORS = {
         "sql/columnar/table_copy.py",
     },
     "numpy": {
+        "sql/columnar/batches.py",
         "sql/bulk/checking.py",
         "sql/bulk/columns.py",
         "sql/bulk/distinct.py",
@@ -117,6 +118,7 @@ DOORS = {
         "sql/columnar/answers.py",
         "sql/columnar/arrow.py",
         "sql/columnar/arrow_texts.py",
+        "sql/columnar/batches.py",
         "sql/columnar/copy.py",
         "sql/columnar/database.py",
         "sql/columnar/files.py",

@@ -104,6 +104,8 @@ def _writer(target: pa.DataType, type_oid: int, settings: TypeSettings) -> Write
     if type_oid in _SHIFTED:
         number, shift = _SHIFTED[type_oid]
         return lambda values: _shifted(pa.array(values, number), shift).cast(target)
+    if type_oid == oids.TIME:
+        return lambda values: _validated(pa.array(values, target))
     if type_oid == oids.UUID:
         return lambda values: pa.ExtensionArray.from_storage(target, pa.array(values, target.storage_type))
     if pa.types.is_string(target) and type_oid not in _PLAIN_TEXTS:
@@ -117,6 +119,12 @@ def _writer(target: pa.DataType, type_oid: int, settings: TypeSettings) -> Write
 def _text_writer(type_oid: int, settings: TypeSettings) -> Writer:
     output = output_function(type_oid, settings)
     return lambda values: pa.array([None if value is None else output(value) for value in values], pa.string())
+
+
+def _validated(times: pa.Array) -> pa.Array:
+    """Arrow has no time 24:00, but checks that only on request."""
+    times.validate(full=True)
+    return times
 
 
 def _shifted(numbers: pa.Array, shift: int) -> pa.Array:
@@ -137,6 +145,8 @@ def _list_writer(target: pa.DataType, element: int, settings: TypeSettings) -> W
             if value is not None:
                 if len(value.dims) > 1:
                     raise OverflowError("an array of several dimensions")
+                if value.lower not in ((), (1,)):
+                    raise OverflowError("an array whose lower bound is not 1")
                 elements += value.elements
             ends.append(len(elements))
         missing = pa.array([value is None for value in values], pa.bool_())

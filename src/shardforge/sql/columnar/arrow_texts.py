@@ -16,6 +16,7 @@ from pyarrow import types
 
 from shardforge.encoding.storedtypes import element_of
 from shardforge.errors import QueryError
+from shardforge.sql.columnar.batches import LISTS, VIEWS
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import format_type, output_function, type_by_oid
@@ -40,7 +41,6 @@ _SQL_TYPES: Final = (
     (oids.UUID, (pa.uuid().equals,)),
     (oids.JSON, (lambda found: isinstance(found, pa.JsonType),)),
 )
-_LISTS: Final = (pa.ListType, pa.LargeListType, pa.FixedSizeListType, pa.ListViewType, pa.LargeListViewType)
 _INTEGERS: Final = (oids.INT2, oids.INT4, oids.INT8, oids.OID)
 _NUMBERS: Final = (*_INTEGERS, oids.NUMERIC, oids.FLOAT4, oids.FLOAT8)
 _UNITS: Final = {"s": "seconds", "ms": "milliseconds", "us": "microseconds", "ns": "microseconds"}
@@ -60,7 +60,7 @@ def sql_type_of(found: pa.DataType) -> int:
         return sql_type_of(found.storage_type)
     if types.is_dictionary(found) or types.is_run_end_encoded(found):
         return sql_type_of(found.value_type)
-    element = sql_type_of(found.value_type) if isinstance(found, _LISTS) else 0
+    element = sql_type_of(found.value_type) if isinstance(found, LISTS) else 0
     return type_by_oid(element).array if element else 0
 
 
@@ -91,10 +91,10 @@ def _converter(found: pa.DataType, target: int) -> TextsOf | None:
         return _after(lambda array: array.storage, _converter(found.storage_type, target))
     if types.is_dictionary(found):
         values = _converter(found.value_type, target)
-        return values and (lambda array: values(array.dictionary).take(array.indices))
+        return values and partial(_looked_up, values)
     if types.is_run_end_encoded(found):
         return _after(pc.run_end_decode, _converter(found.value_type, target))
-    if isinstance(found, _LISTS):
+    if isinstance(found, LISTS):
         elements = _converter(found.value_type, element_of(target)) if element_of(target) else None
         return elements and partial(_arrays, elements, ";" if element_of(target) == oids.BOX else ",")
     if source == oids.BYTEA:
@@ -118,6 +118,13 @@ def _converter(found: pa.DataType, target: int) -> TextsOf | None:
 
 def _after(first: Callable[[pa.Array], pa.Array], then: TextsOf | None) -> TextsOf | None:
     return then and (lambda array: then(first(array)))
+
+
+def _looked_up(values: TextsOf, array: pa.DictionaryArray) -> pa.Array:
+    """A slice of a batch has the whole dictionary. Arrow cannot take values from views."""
+    if len(array.dictionary) > len(array) and array.type.value_type not in VIEWS:
+        return values(array.dictionary_decode())
+    return values(array.dictionary).take(array.indices)
 
 
 def _printed(array: pa.Array) -> pa.Array:

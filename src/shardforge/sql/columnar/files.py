@@ -7,15 +7,19 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, Protocol
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.csv as csv
 import pyarrow.parquet as pq
 
 from shardforge.errors import QueryError
 from shardforge.sql.columnar.arrow_texts import TextsOf
+from shardforge.sql.columnar.batches import BATCH_BYTES, BATCH_ROWS, bounded
 
 GROUP_BYTES: Final = 32 * 1024 * 1024
 """A row group of a Parquet file is written when it has this many bytes in memory."""
-READ_ROWS: Final = 10_000
+STEP_ROWS: Final = 500
+"""Parquet is decoded in steps of at most this many rows, which bounds the memory where rows suddenly get wider."""
+_BUFFER_BYTES: Final = 64 << 10
 _END_OF_STREAM: Final = b"\xff\xff\xff\xff\0\0\0\0"
 _MAGIC: Final = b"ARROW1\0\0"
 """Arrow's file format begins with this. It is read by its index: what polars writes before that is no stream."""
@@ -50,7 +54,7 @@ class ParquetWriter:
     def __init__(self, schema: pa.Schema) -> None:
         self._schema = schema
         self._sink = _Sink()
-        self._writer = pq.ParquetWriter(self._sink, schema)
+        self._writer = pq.ParquetWriter(self._sink, schema, write_page_checksum=True)
         self._batches: list[pa.RecordBatch] = []
         self._size = 0
 
@@ -113,31 +117,86 @@ class FileReader:
             raise self._broken(error) from error
 
     def batches(self) -> Iterator[pa.RecordBatch]:
-        """The rows."""
+        """The rows, in batches of bounded size."""
         try:
             for batch in self._batches:
                 batch.validate(full=True)  # Arrow trusts a stream's offsets, and would read beyond its buffers
-                for start in range(0, batch.num_rows, READ_ROWS):
-                    yield batch.slice(start, READ_ROWS)
+                yield from bounded(batch)
         except (pa.ArrowException, OSError) as error:
             raise self._broken(error) from error
 
     def _broken(self, error: Exception) -> QueryError:
         name = "a Parquet file" if self._form == "parquet" else "an Arrow stream or file"
-        return QueryError(f"the data is not {name}", "22P04", detail=str(error))
+        return QueryError(f"the data is not {name}, or is corrupt", "22P04", detail=str(error))
 
 
 def _opened(form: str, file: Any) -> tuple[pa.Schema, Iterable[pa.RecordBatch]]:
     if form == "parquet":
-        parquet = pq.ParquetFile(file)
-        return parquet.schema_arrow, parquet.iter_batches(READ_ROWS)
+        parquet = _parquet(file, "us")
+        return parquet.schema_arrow, _parquet_batches(parquet)
     indexed = file.read(len(_MAGIC)) == _MAGIC
     file.seek(0)
     if indexed:
         reader = pa.ipc.open_file(file)
         return reader.schema, map(reader.get_batch, range(reader.num_record_batches))
     stream = pa.ipc.open_stream(file)
-    return stream.schema, stream
+    return stream.schema, _only_stream(stream, file)
+
+
+def _only_stream(stream: Iterable[pa.RecordBatch], file: Any) -> Iterator[pa.RecordBatch]:
+    yield from stream
+    if file.read(1):
+        raise pa.ArrowInvalid("More data follows the end of the stream.")
+
+
+def _parquet(file: Any, int96_unit: str) -> pq.ParquetFile:
+    """By default pyarrow ignores checksums, buffers whole row groups, and wraps INT96 outside 1677 to 2262."""
+    return pq.ParquetFile(
+        file,
+        coerce_int96_timestamp_unit=int96_unit,
+        page_checksum_verification=True,
+        pre_buffer=False,
+        buffer_size=_BUFFER_BYTES,
+    )
+
+
+def _parquet_batches(parquet: pq.ParquetFile) -> Iterator[pa.RecordBatch]:
+    """The metadata has only encoded sizes, so the size of each step follows from the rows of the previous one."""
+    missing = sum(parquet.metadata.row_group(number).num_rows for number in range(parquet.num_row_groups))
+    held: list[pa.RecordBatch] = []
+    rows = size = 0
+    step = 1
+    for batch in parquet.iter_batches(step, use_threads=False):
+        whole = batch.nbytes
+        own = whole - batch.slice(0, 0).nbytes  # without dictionaries, which do not shrink with the step
+        step = max(1, min(2 * step, STEP_ROWS, batch.num_rows * BATCH_BYTES // max(own, 1)))
+        parquet.reader.set_batch_size(step)
+        missing -= batch.num_rows
+        if held and (rows + batch.num_rows > BATCH_ROWS or size + whole > BATCH_BYTES):
+            yield pa.concat_batches(held)
+            held, rows, size = [], 0, 0
+        held.append(batch)
+        rows, size = rows + batch.num_rows, size + whole
+    if missing:  # checksums do not cover the headers of pages, and pyarrow skips a page of an unknown type
+        raise pa.ArrowInvalid("The pages and the footer disagree about the number of rows.")
+    if held:
+        yield pa.concat_batches(held)
+
+
+def truncated_columns(file: Any) -> set[str]:
+    """The INT96 columns of a valid Parquet file that have nanoseconds, which FileReader does not return."""
+    micros, nanos = _parquet(file, "us"), _parquet(file, "ns")
+    found = set()
+    for field, other in zip(micros.schema_arrow, nanos.schema_arrow, strict=True):
+        if field.type == other.type:
+            continue
+        for pair in zip(*(one.iter_batches(BATCH_ROWS, columns=[field.name]) for one in (micros, nanos)), strict=True):
+            coarse, fine = (batch.column(0) for batch in pair)
+            if not pa.types.is_timestamp(field.type):
+                coarse, fine = (pc.list_flatten(lists, recursive=True) for lists in (coarse, fine))
+            if not pc.multiply(coarse.cast(pa.int64()), 1000).equals(fine.cast(pa.int64())):  # both sides wrap alike
+                found.add(field.name)
+    return found
 
 
 def as_csv(batch: pa.RecordBatch, columns: Sequence[tuple[int, TextsOf]]) -> bytes:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from typing import Final
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 
 import pyarrow as pa
 
@@ -12,17 +11,16 @@ from shardforge.scheduler.yielding import on_thread
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.columnar.arrow import schema_of, writer
 from shardforge.sql.columnar.arrow_texts import TextsOf, texts_of
+from shardforge.sql.columnar.batches import BATCH_BYTES, BATCH_ROWS, bounded
 from shardforge.sql.columnar.files import WRITERS, FileReader, as_csv
 from shardforge.sql.columnar.queries import ArrowAnswers, ColumnarQueries
 from shardforge.sql.columnar.scales import scales_of
 from shardforge.sql.execute import ExecContext
+from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import CopyIn as CopyInStream
 from shardforge.sql.session.results.outcome import Outcome, Row
 from shardforge.sql.session.settings.values import Settings
-
-BATCH_ROWS: Final = 8192
-"""This number of rows from the row engine become one record batch."""
 
 
 class ColumnsOut:
@@ -65,18 +63,22 @@ class ColumnsOut:
 
     async def _batches(self) -> AsyncIterator[pa.RecordBatch]:
         if self._outcome.batches is None:
-            if self._outcome.rows:
-                yield self._record_batch(self._outcome.rows)
+            for rows, _ in _pieces(self._outcome.rows or ()):
+                yield self._record_batch(rows)
             return
         held: list[Row] = []
+        held_bytes = 0
         async for found in self._outcome.batches:
             if isinstance(found, pa.RecordBatch):
-                yield found
+                for batch in bounded(found):
+                    yield batch
                 continue
-            held += found
-            if len(held) >= BATCH_ROWS:
-                yield self._record_batch(held)
-                held = []
+            for rows, size in _pieces(found):
+                if held and (len(held) + len(rows) > BATCH_ROWS or held_bytes + size > BATCH_BYTES):
+                    yield self._record_batch(held)
+                    held, held_bytes = [], 0
+                held += rows
+                held_bytes += size
         if held:
             yield self._record_batch(held)
 
@@ -89,6 +91,17 @@ class ColumnsOut:
     def tag(self) -> str:
         """Return the command tag, with the number of rows."""
         return f"COPY {self._count}"
+
+
+def _pieces(rows: Sequence[Row]) -> Iterator[tuple[Sequence[Row], int]]:
+    """Rows in pieces of at most BATCH_BYTES, each with its size. A larger row is a piece of its own."""
+    size = size_of_rows(rows)
+    if size > BATCH_BYTES and len(rows) > 1:
+        middle = len(rows) // 2
+        yield from _pieces(rows[:middle])
+        yield from _pieces(rows[middle:])
+    elif rows:
+        yield rows, size
 
 
 class ColumnsIn:

@@ -11,6 +11,8 @@ import pyarrow.parquet as pq
 import pytest
 
 from shardforge.errors import DatabaseError
+from shardforge.sql.columnar.batches import BATCH_BYTES, bounded
+from shardforge.sql.columnar.files import STEP_ROWS, FileReader
 from tests.asynchronous import async_fixture
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.three_nodes import until
@@ -188,6 +190,7 @@ async def test_bad_files_are_refused_and_leave_nothing(node, session):
         (arrow(id=[5], small=[{"a": 1}]), "42804", "cannot be read as smallint"),
         (arrow(id=[5], small=[1.5]), "22P02", "invalid input syntax"),
         (arrow(id=[5], small=pa.array([2**62], pa.timestamp("s"))), "22003", "a value of Arrow's timestamp"),
+        (arrow(id=[5], small=[5]) + arrow(id=[6], small=[6]), "22P04", "not an Arrow stream"),
         (beyond, "22P04", "not an Arrow stream"),
         (arrow(id=[5, 2], small=[1, 1]), "23505", "duplicate key"),
         (arrow(id=[5, None], small=[1, 1]), "23502", "null value"),
@@ -208,6 +211,9 @@ async def test_options_and_values_that_do_not_fit_are_refused(session):
         ("COPY (SELECT 'infinity'::timestamptz) TO STDOUT (FORMAT arrow)", "22003"),
         ("COPY (SELECT 'NaN'::numeric(4,1)) TO STDOUT (FORMAT arrow)", "22003"),
         ("COPY (SELECT '{{1},{2}}'::int[]) TO STDOUT (FORMAT arrow)", "22003"),
+        ("COPY (SELECT '[0:1]={1,2}'::int[]) TO STDOUT (FORMAT parquet)", "22003"),
+        ("COPY (SELECT time '24:00') TO STDOUT (FORMAT parquet)", "22003"),
+        ("COPY (SELECT ARRAY[time '24:00']) TO STDOUT (FORMAT arrow)", "22003"),
     ):
         with pytest.raises(DatabaseError) as raised:
             await copy_out(session, command)
@@ -253,3 +259,71 @@ async def test_large_results_come_from_the_columnar_copy_and_are_the_same(node, 
         assert sorted(found.to_pylist(), key=repr) == sorted(by_rows.to_pylist(), key=repr), query
     data, tag = await copy_out(session, f"COPY t ({columns}) TO STDOUT (FORMAT parquet)")
     assert (tag, pq.read_table(io.BytesIO(data)).num_rows) == ("COPY 3000", 3000)
+
+
+def parquet(table, **options):
+    file = io.BytesIO()
+    pq.write_table(table, file, **options)
+    return file.getvalue()
+
+
+async def test_int96_timestamps_keep_their_year(session):
+    stamps = [datetime.fromisoformat(text) for text in ("0001-01-01", "1969-12-31 23:59:59.999999", "9999-12-31")]
+    data = parquet(pa.table({"id": [3, 4, 5], "stamp": stamps}), flavor="spark", store_schema=False)
+    await copied(session, "COPY t (id, stamp) FROM STDIN (FORMAT parquet)", data)
+    assert await run(session, "SELECT stamp::text FROM t WHERE id > 2 ORDER BY id") == [(str(one),) for one in stamps]
+
+
+async def test_a_corrupt_parquet_page_is_refused(session):
+    exported, _ = await copy_out(session, "COPY (SELECT 1234605616436508552 id) TO STDOUT (FORMAT parquet)")
+    value = (1234605616436508552).to_bytes(8, "little")
+    plain = parquet(pa.table({"id": [7, 8]}), use_dictionary=False, write_page_checksum=True)
+    skipped_page = plain.replace(b"PAR1\x15\0", b"PAR1\x15\2")
+    for data in (exported.replace(value, b"\0" + value[1:], 1), skipped_page):
+        with pytest.raises(DatabaseError, match="corrupt"):
+            await copied(session, "COPY t (id) FROM STDIN (FORMAT parquet)", data)
+
+
+WIDE = "x" * 100_000
+
+
+@pytest.mark.parametrize("options", [{}, {"use_dictionary": False, "column_encoding": "DELTA_BYTE_ARRAY"}])
+def test_wide_parquet_rows_are_decoded_a_few_at_a_time(options):
+    file = io.BytesIO(parquet(pa.table({"body": [WIDE] * 400}), **options))
+    before, rows = pa.total_allocated_bytes(), 0
+    for batch in FileReader("parquet", file).batches():
+        assert pa.total_allocated_bytes() - before < 6 * BATCH_BYTES
+        rows += batch.num_rows
+    assert rows == 400
+
+
+def test_narrow_parquet_rows_come_in_large_batches(monkeypatch):
+    steps, concat = [], pa.concat_batches
+    monkeypatch.setattr(pa, "concat_batches", lambda held: steps.extend(map(len, held)) or concat(held))
+    labels = pa.array([str(n // 100) for n in range(25_000)]).dictionary_encode()
+    table = pa.table({"n": range(25_000), "label": labels})
+    batches = list(FileReader("parquet", io.BytesIO(parquet(table, row_group_size=7000))).batches())
+    assert (len(batches), max(steps)) == (3, STEP_ROWS)
+    assert pa.Table.from_batches(batches).to_pydict() == table.to_pydict()
+
+
+@pytest.mark.parametrize(
+    "encode",
+    [
+        pa.array,
+        lambda values: pa.array(values, pa.string_view()),
+        lambda values: pa.array(values).dictionary_encode(),
+        lambda values: pa.array(values, pa.run_end_encoded(pa.int32(), pa.string())),
+        lambda values: pa.array(values).cast(pa.json_()),
+        lambda values: pa.array([value and [value] for value in values]),
+    ],
+)
+def test_batches_are_bounded_by_their_decoded_bytes(encode):
+    batch = pa.record_batch({"body": encode([WIDE, None, "a", *[WIDE] * 60, "y" * 2 * BATCH_BYTES, None])})
+    assert [part.num_rows for part in bounded(batch.slice(1))] == [43, 19, 1, 1]
+
+
+async def test_wide_rows_are_exported_in_small_batches(session):
+    table = await table_of(session, "SELECT g, repeat('x', 100000 + g) FROM generate_series(1, 150) g")
+    assert table["g"].to_pylist() == list(range(1, 151))
+    assert max(batch.nbytes for batch in table.to_batches()) <= BATCH_BYTES
