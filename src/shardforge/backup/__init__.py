@@ -2,6 +2,7 @@
 
     place     a folder or an object store, and all reading and writing of it
     folder    the files of a place that is a folder
+    store_errors  the errors of folders and object stores, by each provider's codes
     threads   the threads that wait for a place
     layout    the names of our objects there, which alone may be deleted
     documents the small ones among them

@@ -43,6 +43,7 @@ done to earlier backups."""
 
 _TAIL_BYTES: Final = limits.declare(__name__, "_TAIL_BYTES", 64 << 10, small=128)
 """Read of a file at once, as its index is there."""
+_LISTINGS_MAX: Final = 100
 _READ_AT_ONCE: Final = limits.declare(__name__, "_READ_AT_ONCE", 16, small=2)
 
 log = logging.getLogger("shardforge.backup")
@@ -326,7 +327,7 @@ class Archive:
         names = await listing()
         if not is_one:
             self.listed_claim = await self.run(partial(last_claim_in, names))
-        while True:
+        for _ in range(_LISTINGS_MAX):
             listed = await self.run(partial(by_folder, names))
             read = await self._manifests(listed, before)
             found = await self.run(partial(_folders, listed, read))
@@ -335,6 +336,7 @@ class Archive:
             if (seen <= faults and None not in read.values()) or names == (later := await listing()):
                 return found
             names, before, faults = later, list(found.values()), faults | seen
+        raise StorageError(f"could not list the backups: they changed during each of {_LISTINGS_MAX} attempts")
 
     async def _manifests(self, listed: Mapping[str, Names], before: Sequence[Folder]) -> dict[str, Backup | str | None]:
         """Read the manifests that are new or have another size. Only damage changes one."""

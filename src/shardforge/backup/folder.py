@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import secrets
@@ -17,6 +18,7 @@ from shardforge.storage.private_files import create_file, create_folder
 
 _STAGED: Final = re.compile(r"(.*)#\d+")
 """The name of a file that is being written."""
+_NO_LINKS: Final = (errno.EPERM, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP)
 
 
 def write(root: Path, name: str, data: bytes, publish: Callable[[Path, Path], object]) -> None:
@@ -38,6 +40,27 @@ def write(root: Path, name: str, data: bytes, publish: Callable[[Path, Path], ob
         staged.unlink(missing_ok=True)
     for folder in folders:
         _sync(folder)
+
+
+def publish_new(staged: Path, file: Path) -> None:
+    """Give a file a name that is not taken. Raises FileExistsError, for all but one of several writers."""
+    try:
+        os.link(staged, file)
+    except OSError as error:
+        if error.errno not in _NO_LINKS:
+            raise
+        # An exclusive create is as conditional as a link. Until the rename, readers reject the empty file as corrupt.
+        file.touch(0o600, exist_ok=False)
+        staged.replace(file)
+
+
+def part(file: Path, start: int, length: int) -> bytes:
+    """Read a range of a file. As at an object store, it is an error if the range starts beyond the end."""
+    with file.open("rb") as opened:
+        opened.seek(start)
+        if not (data := opened.read(length)):
+            raise EOFError(f"the file ends before byte {start}")
+    return data
 
 
 def _hand_over(root: Path, chown: Callable[[int, int], None]) -> None:

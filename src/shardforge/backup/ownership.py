@@ -142,6 +142,11 @@ async def _last_claim(archive: Archive, backups: Sequence[Backup], *, needs_key:
         found = await archive.document(claim_name(number + 1), Claim)
         if found is None:
             break
+        if isinstance(found, str) and number >= archive.listed_claim:
+            # Some stores deny the read of a missing object, so only a listing proves that this claim exists.
+            archive.listed_claim = last_claim_in(await archive.place.names(start=CLAIMS))
+            if number >= archive.listed_claim:
+                break
         last = found
     if isinstance(last, Claim):
         return number, last

@@ -1,27 +1,27 @@
-"""Where backups lie: a folder, or an object store (S3, Google Cloud, Azure). The only importer of obstore.
+"""Where backups lie: a folder, or an object store (S3, Google Cloud, Azure).
 
 Whoever puts an object puts it whole: nobody ever reads a part of one. In a folder it is on disk before it has its name.
 """
 
 from __future__ import annotations
 
-import errno
 import os
-import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
 import obstore
-from obstore.exceptions import AlreadyExistsError, BaseError, NotFoundError, PermissionDeniedError
-from obstore.store import LocalStore, from_url
+from obstore.exceptions import AlreadyExistsError, InvalidPathError
+from obstore.store import from_url
 
 from shardforge.backup import folder
+from shardforge.backup.layout import level_of
+from shardforge.backup.store_errors import failures
 from shardforge.backup.threads import on_place_thread
 from shardforge.config.values import is_address
-from shardforge.errors import QueryError, StorageError
+from shardforge.errors import QueryError
 from shardforge.storage.private_files import create_folder
 
 SCHEMES: Final = {"s3": "AWS", "s3a": "AWS", "gs": "GOOGLE"} | dict.fromkeys(("az", "azure", "abfs", "abfss"), "AZURE")
@@ -43,15 +43,8 @@ _OTHER_REQUESTS: Final[Any] = {"timeout": "1day", "read_timeout": "30s"}
 """An answer may take as long as its bytes keep coming."""
 _SMALL_BYTES: Final = 256 << 10
 """An object up to this size is sent like any other request."""
-_NOT_UNDERSTOOD: Final = re.compile(r"400 Bad Request|501 Not Implemented")
-_WRONG_CHECKSUM: Final = re.compile(r"<Code>\w*(BadDigest|Mismatch)</Code>")
-_DENIED: Final = re.compile(rf"\(os error {errno.EACCES}\)|\(code: AccessDenied\)")
-"""S3 refuses a deletion inside an answer 200, which obstore does not count as denied."""
-_REASON: Final = re.compile(r"<Code>(.*?)</Code>(?:\s*<Message>(.*?)(?:</Message>|$))?", re.MULTILINE)
-_URL_SECRETS: Final = re.compile(r"(?<=://)[^/\s]*:[^/\s]*@|\?\w[^\s)\"']*")
-_SECRET_VARIABLE: Final = re.compile(r"(AWS|GOOGLE|AZURE)_.*(KEY|KEY_ID|SECRET|TOKEN)")
-_SECRET_LENGTH_MIN: Final = 6
-"""A shorter value would match parts of ordinary words."""
+_BEFORE_OUR_NAMES: Final = "0"
+"""Listings start here, behind keys such as `folder//x` and `folder/../x`, at which obstore fails."""
 
 T = TypeVar("T")
 
@@ -64,7 +57,7 @@ class NoPlaceError(QueryError):
 
 
 class Place(Protocol):
-    """Objects by name; a name may have folders in it. Raises StorageError; 42501 where access is denied."""
+    """Objects by name; a name may have folders in it. Raises StorageError; 42501 where one object is off limits."""
 
     async def put(self, name: str, data: bytes) -> None:
         """Write an object, in place of an older one of that name."""
@@ -104,15 +97,11 @@ class StoredPlace:
         Raises QueryError 22023, StorageError.
         """
         self._folder: Path | None = None
-        self._store: Any
-        self._with_checksums: tuple[bool, ...] = (False,)
-        """The ways in which an upload is tried, in their order."""
-        with _failures(f"{destination} cannot be used"):
-            if "://" in destination and destination.partition("://")[0] in SCHEMES:
+        self._provider = SCHEMES.get(destination.partition("://")[0], "") if "://" in destination else ""
+        with failures(f"{destination} cannot be used", self._provider):
+            if self._provider:
                 self._client = cache(partial(_client, destination))
-                if SCHEMES[destination.partition("://")[0]] == "AWS" and "AWS_CHECKSUM_ALGORITHM" not in os.environ:
-                    self._with_checksums = True, False
-                self._store = self._client(is_large=False, with_checksums=self._with_checksums[0])
+                self._store = self._client(is_large=False)
             elif not destination.startswith("file://") and ("://" in destination or is_address(destination)):
                 hint = f"A folder, or {', '.join(f'{scheme}://' for scheme in SCHEMES)}"
                 raise QueryError("this address is no place for backups", "22023", hint=hint)  # it may hold a password
@@ -121,11 +110,13 @@ class StoredPlace:
                 if not create and not self._folder.is_dir():
                     raise NoPlaceError(f"there is no folder {self._folder}")
                 create_folder(self._folder, exist_ok=True)
-                self._store = LocalStore(self._folder)
+
+    async def _on_thread(self, doing: str, call: Callable[[], T]) -> T:
+        return await on_place_thread(failures(doing, self._provider)(call))
 
     async def put(self, name: str, data: bytes) -> None:
         """Write an object, and replace an older one of that name."""
-        await _on_thread(f"could not write {name}", partial(self._put, name, data))
+        await self._on_thread(f"could not write {name}", partial(self._put, name, data))
 
     def _put(self, name: str, data: bytes) -> None:
         if self._folder is not None:
@@ -134,77 +125,96 @@ class StoredPlace:
             self._upload(name, data, chunk_size=PART_BYTES, max_concurrency=PARTS_AT_ONCE)
 
     def _upload(self, name: str, data: bytes, **options: Any) -> None:
-        """S3 demands a checksum under object lock, and some other servers refuse one. The way that works is kept."""
-        client, ways = partial(self._client, is_large=len(data) > _SMALL_BYTES), self._with_checksums
-        try:
-            obstore.put(client(with_checksums=ways[0]), name, data, **options)
-        except BaseError as error:
-            if len(ways) == 1 or not _NOT_UNDERSTOOD.search(str(error)) or _WRONG_CHECKSUM.search(str(error)):
-                raise
-            obstore.put(client(with_checksums=ways[1]), name, data, **options)
-            self._with_checksums = ways[::-1]
+        obstore.put(self._client(is_large=len(data) > _SMALL_BYTES), name, data, **options)
 
     async def put_new(self, name: str, data: bytes) -> None:
         """Write a small object, unless there is one of that name."""
-        await _on_thread(f"could not write {name}", partial(self._put_new, name, data))
+        await self._on_thread(f"could not write {name}", partial(self._put_new, name, data))
 
     def _put_new(self, name: str, data: bytes) -> None:
-        try:
-            with suppress(AlreadyExistsError, FileExistsError):
-                if self._folder is not None:
-                    folder.write(self._folder, name, data, os.link)
-                else:
-                    self._upload(name, data, mode="create")
-        except (BaseError, OSError):
-            # Some stores have no conditional writes, and some file systems no links. Any other cause comes up again.
-            if self._get(name) is None:
-                self._put(name, data)
+        with suppress(AlreadyExistsError, FileExistsError):
+            if self._folder is not None:
+                folder.write(self._folder, name, data, folder.publish_new)
+            elif self._provider != "AWS" or os.environ.get("AWS_CONDITIONAL_PUT") != "disabled":
+                self._upload(name, data, mode="create")
+            elif self._get(name) is None:  # the user has accepted that two writers can race here
+                self._upload(name, data)
 
     async def get(self, name: str) -> bytes | None:
         """Read a whole object, or return None if there is none."""
-        return await _on_thread(f"could not read {name}", partial(self._get, name))
+        return await self._on_thread(f"could not read {name}", partial(self._get, name))
 
     def _get(self, name: str) -> bytes | None:
         try:
+            if self._folder is not None:
+                return (self._folder / name).read_bytes()
             return bytes(obstore.get(self._store, name).bytes())
-        except (NotFoundError, FileNotFoundError):
+        except (FileNotFoundError, IsADirectoryError):
             return None
 
     async def part(self, name: str, start: int, length: int) -> bytes:
         """Read `length` bytes of an object from `start` on."""
-        read = partial(obstore.get_range, self._store, name, start=start, length=length)
-        return await _on_thread(f"could not read {name}", lambda: bytes(read()))
+        return await self._on_thread(f"could not read {name}", partial(self._part, name, start, length))
+
+    def _part(self, name: str, start: int, length: int) -> bytes:
+        if self._folder is not None:
+            return folder.part(self._folder / name, start, length)
+        return bytes(obstore.get_range(self._store, name, start=start, length=length))
 
     async def names(self, prefix: str = "", start: str = "") -> dict[str, int]:
         """List the objects in a folder and below it, or in all folders from the name `start` on, with their sizes."""
-        return await _on_thread("could not list the backups", partial(self._names, prefix, start))
+        return await self._on_thread("could not list the backups", partial(self._names, prefix, start))
 
     def _names(self, prefix: str, start: str) -> dict[str, int]:
-        if self._folder is not None:  # obstore would fail at any folder that it may not read
+        if self._folder is not None:
             return dict(folder.names(self._folder, prefix, start))
+        if prefix:
+            return self._listed(prefix, start)
+        try:
+            return self._listed("", start)
+        except InvalidPathError:  # a foreign key such as `logs//x` fails its whole page of the listing
+            return self._listed_by_folder(start)
+
+    def _listed(self, prefix: str, start: str) -> dict[str, int]:
         # SeaweedFS passes over a whole folder if the offset is its name.
-        listed = obstore.list(self._store, prefix or None, offset=start[:-1] or None)
+        offset = start[:-1] or (None if prefix else _BEFORE_OUR_NAMES)
+        listed = obstore.list(self._store, prefix or None, offset=offset)
         found = {one["path"]: one["size"] for batch in listed for one in batch if one["path"] >= start}
         found.pop(prefix, None)  # a provider's console makes a folder as an empty object with the folder's name
         return found
 
+    def _listed_by_folder(self, start: str) -> dict[str, int]:
+        """This takes a request for each backup, and enters no foreign folder, which counts as one empty object."""
+        top = obstore.list_with_delimiter(self._store)
+        found = {one["path"]: one["size"] for one in top["objects"] if one["path"] and one["path"] >= start}
+        for name in top["common_prefixes"]:
+            if name >= start:
+                found |= {f"{name}/": 0} if level_of(name) is None else self._listed(name, "")
+        return found
+
     async def delete(self, names: Iterable[str]) -> None:
         """Remove those of the objects that exist."""
-        await _on_thread("could not remove what is not needed any more", partial(self._delete, list(names)))
+        await self._on_thread("could not remove what is not needed any more", partial(self._delete, list(names)))
 
     def _delete(self, names: Sequence[str]) -> None:
         if self._folder is not None:
             folder.delete(self._folder, names)
             return
         for name in names:
-            with suppress(NotFoundError, FileNotFoundError):
+            with suppress(FileNotFoundError):
                 obstore.delete(self._store, name)
 
 
-def _client(url: str, *, is_large: bool, with_checksums: bool) -> Any:
+def _client(url: str, *, is_large: bool) -> Any:
     options = (_UPLOADS if is_large else _OTHER_REQUESTS) | _connection_settings(url)
-    checksums: Any = {"checksum_algorithm": "SHA256"} if with_checksums else {}
+    checksums: Any = {"checksum_algorithm": "SHA256"} if _needs_checksums(url) else {}
     return from_url(url, client_options=options, **checksums)
+
+
+def _needs_checksums(url: str) -> bool:
+    """S3 demands one under object lock. For servers that refuse one, AWS's own tools have this variable too."""
+    is_off = os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() == "when_required"
+    return SCHEMES[url.partition("://")[0]] == "AWS" and not is_off and "AWS_CHECKSUM_ALGORITHM" not in os.environ
 
 
 def _connection_settings(url: str) -> dict[str, str]:
@@ -213,47 +223,3 @@ def _connection_settings(url: str) -> dict[str, str]:
     variables = {name: f"{prefix}_{name.upper()}" for name in _CONNECTION_SETTINGS}
     given = {name: os.environ[variable] for name, variable in variables.items() if variable in os.environ}
     return given if given.get("proxy_url") else given | _NO_PROXY
-
-
-async def _on_thread(doing: str, call: Callable[[], T]) -> T:
-    """The call's result. Raises StorageError."""
-    return await on_place_thread(_failures(doing)(call))
-
-
-@contextmanager
-def _failures(doing: str) -> Iterator[None]:
-    """Raise StorageError for whatever goes wrong in the library. Its panics are not even an `Exception`."""
-    try:
-        yield
-    except (QueryError, KeyboardInterrupt, SystemExit):
-        raise
-    except BaseException as error:
-        raise _failure(doing, error) from error
-
-
-def _credentials() -> dict[str, str]:
-    return {name: value for name, value in os.environ.items() if _SECRET_VARIABLE.fullmatch(name)}
-
-
-def without_credentials(text: str) -> str:
-    """An error's text without the passwords and queries of its URLs, and without the secrets of the environment."""
-    for value in map(str.strip, _credentials().values()):
-        if len(value) >= _SECRET_LENGTH_MIN:
-            text = text.replace(value, "...")
-    return _URL_SECRETS.sub("", text)
-
-
-def _failure(doing: str, error: BaseException) -> StorageError:
-    text = str(error).partition("\n\nDebug source")[0].strip()
-    if "No space left" in text:
-        return StorageError(f"{doing}: No space left on device", "53100")
-    # The rest of a store's answer may repeat the request, with its credentials.
-    told = _REASON.search(text)
-    reason = ": ".join(filter(None, told.groups())) if told else " ".join(text.split())
-    reason = without_credentials(reason)
-    # A key in JSON may end with a line end.
-    padded = [name for name, value in _credentials().items() if value != value.strip() and "{" not in value]
-    hint = f"{padded[0]} begins or ends with a space or a line end." if padded else ""
-    if isinstance(error, PermissionDeniedError | PermissionError) or _DENIED.search(text):
-        return StorageError(f"{doing}: {reason}", "42501", hint=hint)
-    return StorageError(f"{doing}: {reason}", hint=hint)

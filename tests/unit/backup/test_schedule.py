@@ -8,9 +8,9 @@ import sys
 import pytest
 
 from shardforge.backup.cluster import beside_protection, full_protection
-from shardforge.backup.place import without_credentials
 from shardforge.backup.schedule import rules
 from shardforge.backup.schedule.record import Record, described
+from shardforge.backup.store_errors import without_credentials
 from shardforge.cluster.status import for_anybody
 from shardforge.config import Config, ConfigError
 from shardforge.config.live import altered

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import threading
 from collections.abc import Iterator
+from contextlib import nullcontext
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
+from shardforge.backup import documents, ownership
 from shardforge.backup.archive import Archive
-from shardforge.backup.layout import HEADER
+from shardforge.backup.blocks import Codec
+from shardforge.backup.layout import HEADER, claim_name
 from shardforge.backup.place import StoredPlace
 from shardforge.errors import StorageError
 
@@ -26,6 +32,9 @@ class Bucket(BaseHTTPRequestHandler):
     conditional_writes: bool
     checksums: bool | None
     """Whether an upload must have a checksum, or must have none."""
+    refusals: dict[str, tuple[int, str]]
+    """The status and the code for the read of an object. The name "" stands for all that are missing."""
+    reads: int
 
     def do_POST(self) -> None:
         self.rfile.read(int(self.headers["Content-Length"]))
@@ -46,17 +55,28 @@ class Bucket(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         name = self.path.removeprefix("/bucket/")
+        Bucket.reads += 1
         if "list-type" in self.path:
-            listed = "".join(
-                f"<Contents><Key>{key}</Key><Size>{len(data)}</Size>"
-                "<LastModified>2024-01-01T00:00:00Z</LastModified></Contents>"
-                for key, data in self.objects.items()
-            )
-            self._answer(200, f"<ListBucketResult>{listed}</ListBucketResult>".encode())
+            self._list(dict(parse_qsl(urlsplit(self.path).query)))
+        elif refusal := self.refusals.get(name if name in self.objects else ""):
+            self._answer(refusal[0], f"<Error><Code>{refusal[1]}</Code></Error>".encode())
         elif name.endswith("skewed"):
             self._answer(403, SKEWED)
         else:
             self._answer(200 if name in self.objects else 404, self.objects.get(name, b""))
+
+    def _list(self, query: dict[str, str]) -> None:
+        prefix, entries = query["prefix"], {}
+        for key, data in sorted(self.objects.items()):
+            if not key.startswith(prefix) or key <= query.get("start-after", ""):
+                continue
+            first, slash, _ = key.removeprefix(prefix).partition("/")
+            if slash and "delimiter" in query:
+                entries[first] = f"<CommonPrefixes><Prefix>{prefix}{first}/</Prefix></CommonPrefixes>"
+            else:
+                modified = "<LastModified>2024-01-01T00:00:00Z</LastModified>"
+                entries[key] = f"<Contents><Key>{key}</Key><Size>{len(data)}</Size>{modified}</Contents>"
+        self._answer(200, f"<ListBucketResult>{''.join(sorted(entries.values()))}</ListBucketResult>".encode())
 
     def _answer(self, status: int, body: bytes) -> None:
         self.send_response(status)
@@ -71,18 +91,29 @@ class Bucket(BaseHTTPRequestHandler):
 def place(monkeypatch: pytest.MonkeyPatch) -> Iterator[StoredPlace]:
     """A folder of the bucket, as a provider's console makes it."""
     Bucket.objects, Bucket.conditional_writes, Bucket.checksums = {"folder/": b""}, True, None
+    Bucket.refusals, Bucket.reads = {}, 0
     with ThreadingHTTPServer(("127.0.0.1", 0), Bucket) as server:
         settings = {"ACCESS_KEY_ID": "test", "SECRET_ACCESS_KEY": "test", "REGION": "us-east-1", "ALLOW_HTTP": "true"}
         for name, value in {**settings, "ENDPOINT_URL": f"http://127.0.0.1:{server.server_port}"}.items():
             monkeypatch.setenv(f"AWS_{name}", value)
+        azure = {"ACCOUNT_NAME": "test", "ACCOUNT_KEY": "dGVzdA==", "ENDPOINT": os.environ["AWS_ENDPOINT_URL"]}
+        for name, value in azure.items():
+            monkeypatch.setenv(f"AZURE_STORAGE_{name}", value)
+        monkeypatch.setenv("AZURE_ALLOW_HTTP", "true")
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield StoredPlace("s3://bucket/folder")
         server.shutdown()
 
 
 @pytest.mark.parametrize("conditional_writes", [True, False])
-async def test_an_empty_folder_gets_one_header(place: StoredPlace, conditional_writes: bool) -> None:
+async def test_an_empty_folder_gets_one_header(place: StoredPlace, monkeypatch, conditional_writes: bool) -> None:
     Bucket.conditional_writes = conditional_writes
+    if not conditional_writes:
+        with pytest.raises(StorageError) as raised:
+            await Archive.open(place, create=True)
+        assert ("AWS_CONDITIONAL_PUT=disabled" in raised.value.hint, list(Bucket.objects)) == (True, ["folder/"])
+        monkeypatch.setenv("AWS_CONDITIONAL_PUT", "disabled")
+        place = StoredPlace("s3://bucket/folder")
     header = (await Archive.open(place, create=True)).header
     await place.put_new(HEADER, b"another")
     assert (await Archive.open(place)).header == header
@@ -92,14 +123,80 @@ async def test_an_error_has_the_code_and_the_message_of_the_store(place: StoredP
     with pytest.raises(StorageError) as raised:
         await place.get("skewed")
     assert raised.value.message == "could not read skewed: RequestTimeTooSkewed: The clocks differ."
-    assert raised.value.sqlstate == "42501"
+    assert raised.value.sqlstate == "58030", "it concerns every object"
 
 
-async def test_a_store_may_demand_checksums_or_refuse_them(place: StoredPlace) -> None:
-    for number, Bucket.checksums in enumerate((True, False, True)):
-        await place.put_new(f"small{number}", b"rows")
-        await place.put(f"large{number}", bytes(1 << 20))
-    assert len(await place.names(start="large")) == 6
+@pytest.mark.usefixtures("place")
+@pytest.mark.parametrize(
+    ("scheme", "status", "code", "of_one_object"),
+    [
+        ("s3", 403, "InvalidObjectState", True),
+        ("s3", 400, "KMS.DisabledException", True),
+        ("s3", 403, "InvalidAccessKeyId", False),
+        ("az", 409, "BlobArchived", True),
+        ("az", 409, "BlobBeingRehydrated", True),
+        ("az", 409, "ContainerBeingDeleted", False),
+        ("az", 403, "AuthenticationFailed", False),
+    ],
+)
+async def test_the_code_decides_whether_one_object_is_unreadable(scheme, status, code, of_one_object) -> None:
+    Bucket.objects["folder/old"], Bucket.refusals["folder/old"] = b"{}", (status, code)
+    reading = documents.read(StoredPlace(f"{scheme}://bucket/folder"), Codec(), "old", dict)
+    if of_one_object:
+        assert code in await reading
+    else:
+        with pytest.raises(StorageError, match=code):
+            await reading
+
+
+async def test_a_store_that_denies_reads_of_missing_objects_has_a_last_claim(place: StoredPlace) -> None:
+    Bucket.refusals[""] = 403, "AccessDenied"
+    archive = await Archive.open(place, create=True)
+    await archive.write(claim_name(1), ownership.Claim("first"))
+    await archive.write(claim_name(2), ownership.Claim("second"))
+    assert await ownership.owner_of(archive) == "second"
+    assert Bucket.reads < 20
+
+
+@pytest.mark.parametrize("key", ["/notes", "../notes", "logs//today", "1/./x"])
+async def test_a_foreign_key_that_is_no_path_hides_no_backup(place: StoredPlace, key: str) -> None:
+    ours = {"20260101T000000.000000Z/manifest": 1, "20260102T000000.000000Z/manifest": 1, claim_name(1): 1}
+    Bucket.objects |= {f"folder/{name}": b"x" for name in (*ours, key)}
+    assert ours.items() <= (await place.names()).items()
+    assert ours.keys() - (await place.names(start="20260102T000000.000000Z")).keys() == {min(ours)}
+
+
+async def test_a_key_that_no_listing_can_avoid_is_named(place: StoredPlace) -> None:
+    Bucket.objects["folder/20260101T000000.000000Z//notes"] = b"x"
+    with pytest.raises(StorageError, match="Z//notes") as raised:
+        await place.names()
+    assert "remove" in raised.value.hint
+
+
+@pytest.mark.parametrize("code", [errno.EPERM, errno.EIO])
+async def test_a_folder_without_links_still_writes_conditionally(tmp_path, monkeypatch, code: int) -> None:
+    def link(*_):
+        raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr(os, "link", link)
+    place = StoredPlace(str(tmp_path))
+    for data in (b"first", b"second"):
+        with pytest.raises(StorageError) if code == errno.EIO else nullcontext():
+            await place.put_new(HEADER, data)
+    assert await place.get(HEADER) == (None if code == errno.EIO else b"first")
+
+
+async def test_uploads_have_checksums_unless_the_user_turns_them_off(place: StoredPlace, monkeypatch) -> None:
+    Bucket.checksums = True
+    await place.put_new("small", b"rows")
+    await place.put("large", bytes(1 << 20))
+    Bucket.checksums = False
+    with pytest.raises(StorageError) as raised:
+        await place.put("other", b"rows")
+    assert "AWS_REQUEST_CHECKSUM_CALCULATION=when_required" in raised.value.hint
+    monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required")
+    await StoredPlace("s3://bucket/folder").put("other", b"rows")
+    assert len(await place.names()) == 3
 
 
 async def test_a_refusal_to_delete_is_known_inside_a_successful_answer(place: StoredPlace) -> None:

@@ -1,0 +1,103 @@
+"""Turns the errors of a folder or an object store into StorageError, without credentials.
+
+42501 says that one object cannot be read or changed, so the others may still be used. HTTP's status does not tell
+that apart from a failure of the whole store: S3 answers 403 for an archived object and for a wrong signature alike,
+and Azure answers 409 for an archived one. So each provider's own error code decides.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from obstore.exceptions import InvalidPathError, PermissionDeniedError
+
+from shardforge.errors import QueryError, StorageError
+
+_DENIED: Final = "42501"
+_FULL: Final = "53100"
+_FAILED: Final = StorageError.default_sqlstate
+_S3_CODES: Final = {
+    _DENIED: "AccessDenied InvalidObjectState KMS.DisabledException KMS.KMSInvalidStateException KMS.NotFoundException",
+    _FULL: "QuotaExceeded XMinioStorageFull",
+    _FAILED: "AccountProblem AllAccessDisabled ExpiredToken InvalidAccessKeyId InvalidSecurity InvalidToken NotSignedUp"
+    " RequestTimeTooSkewed SignatureDoesNotMatch",
+}
+_GOOGLE_CODES: Final = {
+    _FAILED: "AccountProblem InvalidAccessKeyId InvalidSecurity RequestTimeTooSkewed SignatureDoesNotMatch"
+    " UserProjectAccountProblem",
+}
+_AZURE_CODES: Final = {
+    # Of a deletion, obstore passes on only the status.
+    _DENIED: "403 409 BlobArchived BlobBeingRehydrated BlobImmutableDueToLegalHold BlobImmutableDueToPolicy",
+    _FAILED: "AccountIsDisabled AuthenticationFailed AuthorizationFailure AuthorizationSourceIPMismatch",
+}
+_SQLSTATES: Final = {
+    (provider, code): sqlstate
+    for provider, known in (("AWS", _S3_CODES), ("GOOGLE", _GOOGLE_CODES), ("AZURE", _AZURE_CODES))
+    for sqlstate, codes in known.items()
+    for code in codes.split()
+}
+_NOT_UNDERSTOOD: Final = ("BadRequest", "InvalidArgument", "InvalidRequest", "NotImplemented")
+_LIMITED_STORE: Final = (
+    "If the server supports no checksums, set AWS_REQUEST_CHECKSUM_CALCULATION=when_required."
+    " If it supports no conditional writes, set AWS_CONDITIONAL_PUT=disabled."
+)
+_ANSWER: Final = re.compile(r"<Code>(.*?)</Code>(?:\s*<Message>(.*?)(?:</Message>|$))?", re.MULTILINE)
+"""obstore's exceptions have no field for the provider's code. Their message quotes its XML."""
+_DELETION: Final = re.compile(r"\(code: ([\w.]+)\)")
+"""The code of a deletion that failed inside a successful answer to a batch."""
+_URL_SECRETS: Final = re.compile(r"(?<=://)[^/\s]*:[^/\s]*@|\?\w[^\s)\"']*")
+_SECRET_VARIABLE: Final = re.compile(r"(AWS|GOOGLE|AZURE)_.*(KEY|KEY_ID|SECRET|TOKEN)")
+_SECRET_LENGTH_MIN: Final = 6
+"""A shorter value would match parts of ordinary words."""
+
+
+@contextmanager
+def failures(doing: str, provider: str) -> Iterator[None]:
+    """Raise StorageError for whatever goes wrong. obstore's panics are not even an `Exception`."""
+    try:
+        yield
+    except (QueryError, KeyboardInterrupt, SystemExit):
+        raise
+    except BaseException as error:
+        raise _failure(doing, provider, error) from error
+
+
+def _credentials() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if _SECRET_VARIABLE.fullmatch(name)}
+
+
+def without_credentials(text: str) -> str:
+    """An error's text without the passwords and queries of its URLs, and without the secrets of the environment."""
+    for value in map(str.strip, _credentials().values()):
+        if len(value) >= _SECRET_LENGTH_MIN:
+            text = text.replace(value, "...")
+    return _URL_SECRETS.sub("", text)
+
+
+def _failure(doing: str, provider: str, error: BaseException) -> StorageError:
+    if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
+        return StorageError(f"{doing}: {error.strerror}", _FULL)
+    text = str(error).partition("\n\nDebug source")[0].strip()
+    answer = _ANSWER.search(text)
+    code = found[1] if (found := answer or _DELETION.search(text)) else ""
+    # The rest of a store's answer may repeat the request, with its credentials.
+    reason = ": ".join(filter(None, answer.groups())) if answer else " ".join(text.split())
+    by_type = _DENIED if isinstance(error, PermissionDeniedError | PermissionError) else _FAILED
+    sqlstate = _SQLSTATES.get((provider, code), by_type)
+    return StorageError(f"{doing}: {without_credentials(reason)}", sqlstate, hint=_hint(provider, code, error))
+
+
+def _hint(provider: str, code: str, error: BaseException) -> str:
+    if isinstance(error, InvalidPathError):
+        return "Rename or remove the object with that name."
+    if provider == "AWS" and code in _NOT_UNDERSTOOD:
+        return _LIMITED_STORE
+    # A key in JSON may end with a line end.
+    padded = [name for name, value in _credentials().items() if value != value.strip() and "{" not in value]
+    return f"{padded[0]} begins or ends with a space or a line end." if padded else ""
