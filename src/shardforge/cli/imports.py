@@ -12,6 +12,7 @@ import typer
 from shardforge.cli.output import fail
 from shardforge.cli.remote import Remote, with_remote
 from shardforge.errors import DatabaseError
+from shardforge.losses import Losses
 
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
@@ -29,6 +30,12 @@ class Dates(StrEnum):
 
     DMY = "dmy"
     MDY = "mdy"
+
+
+class Accept(StrEnum):
+    """The losses that have no option of their own."""
+
+    ROUNDING = "rounding"
 
 
 def _advance(bar: Progress, task: TaskID, done: int) -> None:
@@ -51,11 +58,15 @@ def import_files(
     ] = None,
     skip: Annotated[int | None, typer.Option(min=0, help="Lines above the table.")] = None,
     skip_last: Annotated[int | None, typer.Option(min=0, help="Rows below the table, such as totals.")] = None,
+    keep_empty: Annotated[
+        bool | None, typer.Option("--keep-empty/--skip-empty", help="Whether empty rows are rows of NULLs.")
+    ] = None,
     decimal: Annotated[Decimal | None, typer.Option(help="What 1.234 or 1,234 means.")] = None,
     dates: Annotated[Dates | None, typer.Option(help="What 03/04/2024 means.")] = None,
     years_from: Annotated[int | None, typer.Option(min=1, max=9900, help="With 1950, the year 65 is 1965.")] = None,
     null: Annotated[list[str] | None, typer.Option(help="A text that means NULL; may be repeated.")] = None,
     text: Annotated[list[str] | None, typer.Option(help="A column that stays as written; may be repeated.")] = None,
+    accept: Annotated[list[Accept] | None, typer.Option(help="A loss to accept.")] = None,
 ) -> None:
     """Load files into tables, which are made to fit. A file is loaded whole or not at all."""
     import psycopg  # other commands need neither the driver nor the bar
@@ -64,7 +75,8 @@ def import_files(
     from shardforge.config import libpq
     from shardforge.importer.choices import Choices
     from shardforge.importer.columns import column_name
-    from shardforge.importer.loading import load, roundings, targets_of
+    from shardforge.importer.loading import load, targets_of
+    from shardforge.importer.roundings import roundings
     from shardforge.importer.sources import open_source
 
     choices = Choices(
@@ -74,6 +86,7 @@ def import_files(
         header=header,
         skip=skip,
         skip_last=skip_last,
+        keep_empty=keep_empty,
         styles=[choice.value for choice in (decimal, dates) if choice is not None],
         years_from=years_from,
         nulls=null or None,
@@ -85,6 +98,10 @@ def import_files(
                 name = table or column_name(file.stem)
                 targets = targets_of(connection, name) if append else {}
                 source = open_source(file, choices, targets)
+                losses = Losses(accept or ())
+                for loss in (*source.losses, *roundings(connection, source, targets)):
+                    losses.add(*loss)
+                losses.check(f"Nothing of {file.name} was loaded.")
                 with Progress(
                     TextColumn("{task.description}", markup=False),
                     BarColumn(),
@@ -95,7 +112,7 @@ def import_files(
                     count = load(connection, source, name, key=key, append=append, progress=advance)
                 columns = ", ".join(f"{column.name} {column.type}" for column in source.columns)
                 typer.echo(f"{name}: {count} rows ({columns})")
-                for note in (*source.notes, *roundings(source.columns, targets)):
+                for note in (*source.notes, *(loss.what for loss in losses.accepted)):
                     typer.echo(f"  {note}")
     except DatabaseError as error:
         fail(error)

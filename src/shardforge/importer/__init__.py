@@ -11,8 +11,10 @@
     kinds        the type of a column, and what its cells mean
     arrow_files  Parquet and Arrow files, read as COPY reads them
     sources      any file as columns and rows
+    roundings    the values that a table's types would round
     loading      makes the table and fills it, all or nothing
 
-Invariants: a row that is left out, or a value that is changed, is named in a note. What may mean two things is never
-guessed: the error names the line, the value, and the option that decides.
+Invariants: each column is decided by its own values. What may mean two things is never guessed: the error names the
+line, the value, and the option that decides. A row that may be data is left out, and a value is rounded, only as a loss
+that the user has accepted. Notes name what is unambiguous but spelled differently, such as a title or `NA`.
 """

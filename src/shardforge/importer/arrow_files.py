@@ -12,11 +12,13 @@ import pyarrow.compute as pc
 
 from shardforge.encoding.storedtypes import element_of
 from shardforge.errors import QueryError
-from shardforge.importer.choices import FileError, shown
+from shardforge.importer.choices import FileError, rounding, shown
 from shardforge.importer.columns import Column, Target, column_names
+from shardforge.losses import Loss
 from shardforge.sql.columnar.arrow import SQL_TYPE, data_type
 from shardforge.sql.columnar.arrow_texts import TextsOf, sql_type_of, texts_of
-from shardforge.sql.columnar.files import FileReader
+from shardforge.sql.columnar.batches import LISTS
+from shardforge.sql.columnar.files import FileReader, truncated_columns
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import all_types, format_type, type_named
 
@@ -26,6 +28,7 @@ _SHORT_NAMES: Final = {
     oids.TIMESTAMP: "timestamp",
     oids.TIMESTAMPTZ: "timestamptz",
 }
+_IN_MICROSECONDS: Final = (oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL)
 _FIRST_USER_OID: Final = 16384
 
 
@@ -46,7 +49,9 @@ class ArrowSource:
                     }
             except QueryError as error:
                 raise FileError(f"{file.name}: {error.message}", error.detail) from None
-        self.notes = [f"column {shown(name)}: nanoseconds are rounded to microseconds" for name in sorted(rounded)]
+            truncated = truncated_columns(source) if form == "parquet" else set()
+        self.notes: list[str] = []
+        self.losses: list[Loss] = []
         self.columns: list[Column] = []
         self._conversions: list[TextsOf] = []
         for name, field in zip(column_names(reader.schema.names, targets), reader.schema, strict=True):
@@ -61,6 +66,8 @@ class ArrowSource:
                 self._conversions.append(texts_of(field.type, oid))
             except QueryError as error:
                 raise FileError(f"{place}: {error.message}") from None
+            if field.name in truncated or (field.name in rounded and (element_of(oid) or oid) in _IN_MICROSECONDS):
+                self.losses.append(rounding(f"column {shown(name)}: it has nanoseconds, and SQL keeps microseconds"))
             self.columns.append(Column(name, type_name))
 
     def rows(self) -> Iterator[Sequence[str | None]]:
@@ -86,10 +93,16 @@ def _type_of(field: pa.Field) -> tuple[int, str]:
 
 def _is_finer(array: pa.Array) -> bool:
     """Whether times have digits below a microsecond."""
-    if pa.types.is_list(array.type) or pa.types.is_large_list(array.type):
+    if isinstance(array.type, pa.BaseExtensionType):
+        return _is_finer(array.storage)
+    if isinstance(array.type, LISTS):
         return _is_finer(array.flatten())
     if pa.types.is_dictionary(array.type):
         return _is_finer(array.dictionary)
+    if pa.types.is_run_end_encoded(array.type):
+        return _is_finer(array.values)
+    if array.type == pa.month_day_nano_interval():
+        return any(value.nanoseconds % 1000 for value in array.drop_null().to_pylist())
     if getattr(array.type, "unit", "") != "ns":
         return False
     counts = array.cast(pa.int64())

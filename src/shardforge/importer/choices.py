@@ -6,6 +6,7 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
+from shardforge.losses import Loss
 
 _SHOWN_MAX: Final = 60
 
@@ -21,6 +22,8 @@ class Choices(NamedTuple):
     """Lines above the table."""
     skip_last: int | None = None
     """Rows below the table, not counting empty ones."""
+    keep_empty: bool | None = None
+    """Whether a row without values is a row of NULLs."""
     styles: Collection[str] = ()
     """Styles of decimals and dates."""
     years_from: int | None = None
@@ -36,6 +39,11 @@ class FileError(QueryError):
 
     def __init__(self, message: str, hint: str = "") -> None:
         super().__init__(message, "22000", hint=hint)
+
+
+def rounding(what: str) -> Loss:
+    """The loss of a part of a value."""
+    return Loss("rounding", what, "--accept rounding")
 
 
 def shown(value: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import re
 from collections.abc import Callable
+from decimal import Decimal
 from functools import cache, partial
 from typing import Final, NamedTuple
 
@@ -58,8 +59,6 @@ def _boolean(value: str) -> str | None:
 _INTEGER: Final = re.compile(r"[+-]?(0|[1-9]\d{0,18})", re.ASCII).fullmatch
 _NOT_FINITE: Final = re.compile(r"nan|[+-]?inf(inity)?", re.IGNORECASE).fullmatch
 _SPACES: Final = " \u00a0\u202f'\u2019"
-_DOUBLE_DIGITS: Final = 17
-_DOUBLE_EXPONENT: Final = 307
 
 
 def _integer(bits: int, value: str) -> str | None:
@@ -75,19 +74,13 @@ def _decimal(point: str, groups: str) -> Reader:
 
 
 def _scientific(point: str, *, as_double: bool) -> Reader:
-    matches = re.compile(rf"[+-]?(0|[1-9]\d*)(?:[{point}](\d+))?(?:[eE]([+-]?\d{{1,3}}))?", re.ASCII).fullmatch
+    matches = re.compile(rf"[+-]?(0|[1-9]\d*)([{point}]\d+)?([eE][+-]?\d{{1,3}})?", re.ASCII).fullmatch
 
     def read(value: str) -> str | None:
-        found = matches(value)
-        if found is None:
+        if not matches(value):
             return value if _NOT_FINITE(value) else None
-        whole, fraction, exponent = found.groups("")
-        digits = len((whole + fraction).strip("0"))
-        if as_double and (digits > _DOUBLE_DIGITS or abs(int(exponent or 0)) + len(found[0]) > _DOUBLE_EXPONENT):
-            return None
-        if as_double and not fraction and not exponent and int(whole) != float(whole):
-            return None
-        return value.replace(point, ".")
+        text = value.replace(point, ".")
+        return None if as_double and Decimal(repr(float(text))) != Decimal(text) else text
 
     return read
 

@@ -12,6 +12,7 @@ from shardforge.importer.choices import FileError, shown
 from shardforge.importer.forms import Exact, Json
 from shardforge.importer.sheets import Row
 from shardforge.importer.texts import lines_of
+from shardforge.losses import Loss
 
 _SUFFIXES: Final = (".jsonl", ".ndjson", ".json")
 _BEGINS_AS_JSON: Final = re.compile(r'\s*\[?\s*\{\s*"(?:[^"\\]|\\.)*"\s*:').match
@@ -32,6 +33,7 @@ class JsonLines:
         self._file, self._encoding = file, encoding
         self.names = list({key: None for _, found in self._objects() for key in found})
         self.notes: list[str] = []
+        self.losses: list[Loss] = []
 
     def rows(self) -> Iterator[Row]:
         """The rows; a key that a line lacks is NULL."""

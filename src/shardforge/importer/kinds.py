@@ -7,7 +7,8 @@ user has to choose.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from shardforge.importer.choices import Choices, FileError, counted, shown
@@ -30,11 +31,16 @@ MISSING: Final = frozenset(
     ("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NaT", "NULL", "null", "None", "\\N"),
 )
 """Words of programs for a missing value. They are NULL unless the column is text: NA is also Namibia."""
-_CODE: Final = re.compile(r"\+[\d ]+|\d+[eE]\d+", re.ASCII).fullmatch
-"""Phone numbers and part numbers that can be read as numbers."""
-_NO_CODE: Final = re.compile(r"^-|[.,]|[eE][+-]").search
+_NANS: Final = frozenset(("NaN", "nan"))
+_HAS_NAN: Final = re.compile(r"numeric|real|double precision").match
+_OCTET: Final = r"(25[0-5]|2[0-4]\d|1?\d?\d)"
+_CODE: Final = re.compile(rf"\+[\d ]+|\d{{3}}( \d{{3}}){{2,}}|\d+[eE]\d+|{_OCTET}(\.{_OCTET}){{3}}", re.ASCII).fullmatch
+"""Phone numbers, part numbers and IP addresses that can be read as numbers."""
+_NO_CODE: Final = re.compile(r"^-|[.,]|[eE][+-]|^\d{1,3} \d").search
 _SMALL_INTEGER: Final = re.compile(r"[1-9]\d{0,8}", re.ASCII).fullmatch
-_SHORT_DECIMAL: Final = re.compile(r"-?(0|[1-9]\d{0,8})\.\d{1,8}", re.ASCII).fullmatch
+_SHORT_DECIMAL: Final = re.compile(r"-?(?=.{3,16}$)(0|[1-9]\d*)\.\d+", re.ASCII).fullmatch
+"""Double precision keeps any 15 digits."""
+_THOUSANDS_OR_DECIMAL: Final = re.compile(r"[^\d.,]*[1-9]\d{0,2}\.\d{3}[^\d.,]*", re.ASCII).fullmatch
 _DAY_AND_MONTH: Final = re.compile(r"\d\d?[-/.]\d\d?[-/.]\d", re.ASCII).match
 _STRINGS: Final = "S"
 _READ_CATEGORIES: Final = ("B", "D", "N", "T")
@@ -63,6 +69,7 @@ class Kind:
         self.form = TEXT
         self._choices = choices
         self._typed = typed
+        self._target = target
         self._no_text = target is not None and (target.category in _READ_CATEGORIES or target.type == "uuid")
         self._keeps_blanks = target is None or target.category == _STRINGS
         self._as_text = as_text or (target is not None and not self._no_text)
@@ -71,8 +78,10 @@ class Kind:
         self._takes_nulls = choices.nulls is not None
         self._remembered: set[str] = set()
         self._values = 0
-        self._missing = 0
-        self._first_missing: Found | None = None
+        self._missing: Counter[str] = Counter()
+        self._first_missing: dict[str, Found] = {}
+        self._nans: frozenset[str] = frozenset()
+        """The words for a missing value that are values of this column."""
         self._unclear: Found | None = None
         """The first value that forms of opposite styles read differently."""
         self._odd: Found | None = None
@@ -80,7 +89,8 @@ class Kind:
         self._code: Found | None = None
         self._has_no_codes = self._no_text
         self._short_year: Found | None = None
-        self._day_and_month: Found | None = None
+        self._open_to_guess: Found | None = None
+        """The first value whose meaning the server would guess, if it got the cells as they are written."""
         self._changed: dict[Form, Found] = {}
 
     @property
@@ -94,13 +104,13 @@ class Kind:
         value = cell if exact else cell.strip()
         if not value:
             return
-        if not exact and value in self._nulls:
-            self._missing += 1
-            self._first_missing = self._first_missing or Found(line, value)
+        if self._is_missing(value):
+            self._missing[value] += 1
+            self._first_missing.setdefault(value, Found(line, value))
             return
         self._values += 1
-        if self._no_text and self._day_and_month is None and _DAY_AND_MONTH(value):
-            self._day_and_month = Found(line, value)
+        if self._no_text and not exact and self._open_to_guess is None and self._is_open_to_guess(value):
+            self._open_to_guess = Found(line, value)
         if not self._forms and self._values == 2 and not (isinstance(value, Exact) if self._typed else is_value(value)):
             self._odd = None  # it is a column of words
         if not self._forms or (not exact and value in self._remembered):
@@ -109,6 +119,15 @@ class Kind:
             self._remembered.add(value)
         if self._values == 1 or not self._tells_nothing_new(value):
             self._narrow(Found(line, value))
+
+    def _is_missing(self, value: str) -> bool:
+        return value in self._nulls and (self._choices.nulls is not None or not isinstance(value, Exact))
+
+    def _is_open_to_guess(self, value: str) -> bool:
+        category = self._target and self._target.category
+        if category == "N":
+            return POINT not in self._choices.styles and _THOUSANDS_OR_DECIMAL(value) is not None
+        return category == "D" and (_DAY_AND_MONTH(value) is not None or has_short_year(value))
 
     def _tells_nothing_new(self, value: str) -> bool:
         """Whether every form that is left reads a value as it stands. Most values need no more than this test."""
@@ -136,28 +155,39 @@ class Kind:
         if self._forms[0].type in MOMENTS:
             if self._short_year is None and has_short_year(found.value):
                 self._short_year = found
+        elif not isinstance(found.value, Exact) and _CODE(found.value):
+            self._code = self._code or found
         elif isinstance(found.value, Exact) or _NO_CODE(found.value):
             self._has_no_codes = True
-        elif self._code is None and _CODE(found.value):
-            self._code = found
 
     @property
     def styles(self) -> set[str]:
         """The styles in which the column may be written."""
         return {form.style for form in self._forms if form.style} if self._values else set()
 
-    def settle(self, file: str, told: Collection[str]) -> None:
-        """Choose the form. `told`: the styles of the file's other columns. Raises FileError where the user has to."""
+    def settle(self, file: str) -> None:
+        """Choose the form. Raises FileError where the user has to."""
+        self._choose_form(file)
+        has_nan = self.form.type in NUMBERS if self._target is None else _HAS_NAN(self._target.type)
+        if has_nan and self._choices.nulls is None:
+            self._nans = _NANS.intersection(self._missing)
+
+    @property
+    def type(self) -> str:
+        """The type of a settled column."""
+        return "numeric" if self._nans and self.form.type in ("integer", "bigint") else self.form.type
+
+    def _choose_form(self, file: str) -> None:
         chosen = self._choices.styles
         left = [form for form in self._forms if OPPOSITE.get(form.style) not in chosen]
         if self._forms and not left:
             self._odd = self._changed.get(self._forms[0])
-        left = [form for form in left if OPPOSITE.get(form.style) not in told] or left
         if not self._values or not left or self._are_names(left[0]):
             self._takes_nulls |= self._no_text
-            if self._day_and_month is not None and not self._as_text:  # the server would take the month first
-                hint = f"Write its dates in one form, such as 2024-03-14.{f' See {self._odd}.' if self._odd else ''}"
-                raise self._error(file, self._day_and_month, "is not in the form of the column's other dates", hint)
+            if self._open_to_guess is not None and not self._as_text:
+                hint = "Write dates in one form, such as 2024-03-14. For numbers such as 1.5, add --decimal point."
+                hint += f" See {self._odd}." if self._odd else ""
+                raise self._error(file, self._open_to_guess, "is not in the form of the column's other values", hint)
             return
         self.form, self._takes_nulls = left[0], True
         keep = f"To keep it as it is written: --text {shown(self.name)}."
@@ -181,23 +211,29 @@ class Kind:
         """SQL's text of a cell."""
         if cell is None:
             return None
+        value = cell if isinstance(cell, Exact) else cell.strip()
+        if self._takes_nulls and self._is_missing(value):
+            return "NaN" if value in self._nans else None
         if isinstance(cell, Exact):
             return str(cell)
-        value = cell.strip()
-        if self._takes_nulls and value in self._nulls:
-            return None
         if self.form is TEXT:
             return cell if value or self._keeps_blanks else None
-        return self.form.read(value) if value else None
+        if not value:
+            return None
+        if (text := self.form.read(value)) is None:
+            raise FileError(f"the file has changed while it was read: {shown(value)} is no {self.type}")
+        return text
 
     def notes(self) -> Iterator[str]:
         """Notes on cells that are read otherwise than written, and on why a column stays text."""
         column = f"column {shown(self.name)}"
-        if self._first_missing is not None and self._takes_nulls:
-            yield f"{column}: NULL in {counted(self._missing, 'cell')}, such as {self._first_missing}; see --null"
-        elif self._first_missing is not None and not self._as_text:
-            option = f"--null {shown(self._first_missing.value)}"
-            yield f"{column}: {self._first_missing} stays a text; {option} makes it NULL"
+        words = self._first_missing.values()
+        nulls = [found for found in words if self._takes_nulls and found.value not in self._nans]
+        if nulls:
+            count = sum(self._missing[found.value] for found in nulls)
+            yield f"{column}: NULL in {counted(count, 'cell')}, such as {nulls[0]}; see --null"
+        if not self._as_text and (kept := next((found for found in words if found not in nulls), None)):
+            yield f"{column}: {kept} stays as written; --null {shown(kept.value)} makes it NULL"
         if (changed := self._changed.get(self.form)) is not None:
             yield f"{column}: {changed} is read as {self.form.read(changed.value)}; see --text"
         if self.form is not TEXT or self._no_text:
@@ -206,9 +242,3 @@ class Kind:
             yield f"{column} stays text because of {self._odd}"
         elif self._code is not None and self._forms:
             yield f"{column} stays text, because {self._code} may be a code; --append loads it into a column of numbers"
-
-
-def styles_told(kinds: Sequence[Kind]) -> set[str]:
-    """The styles that some columns must have and none contradicts: a file is written in one."""
-    told = {style for kind in kinds for style in kind.styles if OPPOSITE[style] not in kind.styles}
-    return {style for style in told if OPPOSITE[style] not in told}

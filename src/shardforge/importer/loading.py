@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable
 from typing import Any, Final
 
 import psycopg
 from psycopg import sql
 
 from shardforge.errors import QueryError
-from shardforge.importer.columns import Column, Target
+from shardforge.importer.columns import Target
 from shardforge.importer.sources import Source
 
 REPORT_ROWS: Final = 1000
@@ -18,38 +17,19 @@ REPORT_ROWS: Final = 1000
 Connection = psycopg.Connection[tuple[Any, ...]]
 
 _COLUMNS: Final = """
-    SELECT a.attname, a.atttypid, format_type(a.atttypid, a.atttypmod), t.typcategory
-    FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
-    WHERE a.attrelid = %s::regclass AND a.attnum > 0 AND NOT a.attisdropped"""
-_HOLDS_LESS: Final = {
-    "bigint": r"real|double precision",
-    "integer": r"real",
-    "numeric": r"numeric\(.*|real|double precision|money",
-    "double precision": r"numeric\(.*|real|money",
-    "time": r"time\(.*",
-    "timestamp": r"date|time( .*)?|time(stamp)?\(.*",
-    "timestamptz": r"date|time( .*)?|time(stamp)?\(.*|timestamp without time zone",
-}
-"""For the type of a file's column: the types that take its values without an error, but may keep less of them."""
+    WITH RECURSIVE c(name, type, typmod) AS (
+        SELECT attname, atttypid, atttypmod FROM pg_attribute
+        WHERE attrelid = %s::regclass AND attnum > 0 AND NOT attisdropped
+        UNION ALL
+        SELECT name, typbasetype, typtypmod FROM c JOIN pg_type t ON t.oid = c.type WHERE typtype = 'd')
+    SELECT name, type, format_type(type, typmod), typcategory
+    FROM c JOIN pg_type t ON t.oid = c.type WHERE typtype <> 'd'"""
 
 
 def targets_of(connection: Connection, table: str) -> dict[str, Target]:
-    """The columns of a table that is there. Raises psycopg.Error."""
+    """The columns of a table that is there, with base types in place of domains. Raises psycopg.Error."""
     found = connection.execute(_COLUMNS, (_identifier(table).as_string(connection),))
     return {name: Target(oid, type_name, category) for name, oid, type_name, category in found}
-
-
-def roundings(columns: Sequence[Column], targets: Mapping[str, Target]) -> Iterator[str]:
-    """Notes on the columns of a table that hold less than the file may have."""
-    for name, type_name in columns:
-        pattern = _HOLDS_LESS.get(re.sub(r"\(.*", "", type_name))
-        if (
-            pattern
-            and name in targets
-            and targets[name].type != type_name
-            and re.fullmatch(pattern, targets[name].type)
-        ):
-            yield f'column "{name}": the file has {type_name}, and the table keeps what fits {targets[name].type}'
 
 
 def _identifier(table: str) -> sql.Identifier:

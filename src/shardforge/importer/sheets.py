@@ -11,6 +11,7 @@ from typing import Final, Protocol, TypeAlias
 from shardforge.importer.choices import Choices, FileError, counted, shown
 from shardforge.importer.forms import is_value
 from shardforge.importer.kinds import MISSING
+from shardforge.losses import Loss
 
 SAMPLE_ROWS: Final = 1000
 _TITLES_MAX: Final = 20
@@ -28,7 +29,8 @@ class Table(Protocol):
     names: list[str]
     """A name may be empty."""
     notes: list[str]
-    """Complete once the rows have been read."""
+    losses: list[Loss]
+    """Both are complete once the rows have been read."""
 
     def rows(self) -> Iterator[Row]:
         """The rows, with a cell for each name. Raises FileError."""
@@ -40,6 +42,7 @@ class Sheet:
     def __init__(self, file: str, grid: Callable[[], Iterator[Row]], choices: Choices, *, ragged: bool = False) -> None:
         """`ragged`: rows end with their last filled cell, as in a workbook. Raises FileError."""
         self._file, self._grid, self._skip_last, self._ragged = file, grid, choices.skip_last, ragged
+        self._keep_empty = choices.keep_empty
         skip = choices.skip or 0
         sample = list(islice((row for row in grid() if row[0] > skip and extent(row[1])), SAMPLE_ROWS))
         if not sample:
@@ -48,7 +51,8 @@ class Sheet:
         self._found = [
             f"line {line} is left out as a title: {_shown(cells)}; see --skip" for line, cells in sample[:titles]
         ]
-        self.notes = self._found
+        self._doubtful_titles = list(_doubtful_titles(sample, titles))
+        self.notes, self.losses = self._found, self._doubtful_titles
         (line, first), *below = sample[titles:]
         if choices.header is False:
             self._above = sample[titles - 1][0] if titles else skip
@@ -71,33 +75,74 @@ class Sheet:
 
     def rows(self) -> Iterator[Row]:
         """The rows below the header. Raises FileError."""
-        width, empty = len(self.names), 0
+        width = len(self.names)
         held: deque[Row] = deque()
         last: Row | None = None
-        for row in self._grid():
-            if row[0] <= self._above:
-                continue
-            if not extent(row[1]):
-                empty += 1
-                continue
-            held.append(row)
-            if len(held) <= (self._skip_last or 0):
-                continue
-            last = line, cells = held.popleft()
-            if extent(cells) > width or (len(cells) < self._cells_min and not self._ragged):
+        empty: list[int] = []
+        always_filled = set(range(width))
+        for line, cells in self._body(held):
+            if _is_empty(cells):
+                empty.append(line)
+                if not self._keep_empty:
+                    continue
+            elif extent(cells) > width or (len(cells) < self._cells_min and not self._ragged):
                 raise FileError(
                     f"{self._file}, line {line}: {counted(len(cells), 'cell')}, where the header has {width}",
                     "Lines above the table are left out by --skip LINES, rows below it by --skip-last ROWS.",
                 )
-            yield line, cells[:width] + [None] * (width - len(cells))
+            whole = cells[:width] + [None] * (width - len(cells))
+            if extent(cells):
+                last = line, cells
+                if None in whole:
+                    always_filled = {column for column in always_filled if whole[column] is not None}
+            yield line, whole
         if last is not None and self._skip_last is None and _is_total(last[1]):
             raise FileError(
                 f"{self._file}, line {last[0]}: {_shown(last[1])} looks like a row of totals",
                 "Leave it out with --skip-last 1, or load it with --skip-last 0.",
             )
-        self.notes = self._found + [f"line {line} is left out: {_shown(cells)}" for line, cells in held]
-        if empty:
-            self.notes.append(f"{counted(empty, 'empty row')} left out")
+        # Spreadsheets pad a table with empty rows. They are no data if some column is never NULL above them.
+        is_padding = self._skip_last or self._ragged or (width > 1 and always_filled and not self._keep_empty)
+        trailing = [line for line, cells in held if _is_empty(cells)]
+        if not is_padding:
+            empty += trailing
+            yield from ((line, [None] * width) for line in trailing if self._keep_empty)
+        self.notes = self._found + [
+            f"line {line} is left out: {_shown(cells)}" for line, cells in held if extent(cells)
+        ]
+        if left_out := (len(trailing) if is_padding else 0) + (0 if self._keep_empty else len(empty)):
+            self.notes.append(f"{counted(left_out, 'empty row')} left out")
+        self.losses = list(self._doubtful_titles)
+        if empty and self._keep_empty is None:
+            what = f"{counted(len(empty), 'empty row')} from line {empty[0]} on; --keep-empty loads rows of NULLs"
+            self.losses.append(Loss("rows", what, "--skip-empty"))
+
+    def _body(self, held: deque[Row]) -> Iterator[Row]:
+        """The table's rows up to the last that has a value. Those below it, and the skipped ones, stay in `held`."""
+        filled = 0
+        for line, cells in self._grid():
+            if line <= self._above:
+                continue
+            if not _is_empty(cells):
+                held.append((line, cells))
+                filled += 1
+            elif self._may_be_nulls(cells):
+                held.append((line, cells if any(cells) else []))
+            while filled > (self._skip_last or 0):
+                row = held.popleft()
+                filled -= not _is_empty(row[1])
+                yield row
+
+    def _may_be_nulls(self, cells: Cells) -> bool:
+        """Whether an empty row is what COPY writes for a row of NULLs, and not just a blank line."""
+        if len(self.names) == 1:
+            return True
+        return bool(self._keep_empty) if self._ragged else len(cells) >= max(2, self._cells_min)
+
+
+def _is_empty(cells: Cells) -> bool:
+    """Whether a row has no value. An empty text in quotes is one."""
+    return not extent(cells) and "" not in cells
 
 
 def extent(cells: Sequence[str | None]) -> int:
@@ -132,6 +177,20 @@ def _titles(sample: Sequence[Row]) -> int:
         if 2 * len(_filled(cells)) > width and not (below and _names_values(below[0][1], below[1:])):
             return place
     return 0
+
+
+def _doubtful_titles(sample: Sequence[Row], count: int) -> Iterator[Loss]:
+    """The rows above the table, unless they are clearly titles and not a short header or data."""
+    if not count:
+        return
+    (line, header), *below = sample[count:]
+    end = sample[count - 1][0]
+    is_apart, is_header = line > end + 1, _names_values(header, below)
+    wide = sum(len(_filled(cells)) > 1 for _, cells in sample[:count])
+    if (not wide and (is_apart or is_header)) or (wide == 1 and is_apart and is_header):
+        return
+    for line, cells in sample[:count]:
+        yield Loss("rows", f"line {line} may be a title: {_shown(cells)}; --skip 0 reads it", f"--skip {end}")
 
 
 def _above_values(cells: Cells, below: Sequence[Row]) -> Iterator[str]:

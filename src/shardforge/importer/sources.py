@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -10,9 +10,10 @@ from shardforge.importer.choices import Choices, FileError, shown
 from shardforge.importer.columns import Column, Target, column_names
 from shardforge.importer.delimited import delimited_sheet
 from shardforge.importer.json_lines import JsonLines, is_json
-from shardforge.importer.kinds import Kind, styles_told
+from shardforge.importer.kinds import Kind
 from shardforge.importer.sheets import Table
 from shardforge.importer.texts import encoding_of
+from shardforge.losses import Loss
 
 _ARROW_STARTS: Final = {b"PAR1\x15": "parquet", b"ARROW1\0": "arrow", b"\xff\xff\xff\xff": "arrow"}
 _ARROW_SUFFIXES: Final = {".parquet": "parquet", ".arrow": "arrow", ".feather": "arrow"}
@@ -28,7 +29,9 @@ class Source(Protocol):
     size: int
     """How many rows it has."""
     notes: list[str]
-    """Notes on data that is left out, or read otherwise than it is written."""
+    """Notes on what is no data, or is spelled differently in SQL."""
+    losses: list[Loss]
+    """What may be data, and is left out or changed."""
 
     def rows(self) -> Iterator[Sequence[str | None]]:
         """The rows, as texts for COPY."""
@@ -55,13 +58,13 @@ class CellSource:
             for kind, cell in zip(kinds, cells, strict=True):
                 if cell:
                     kind.see(cell, line)
-        told = styles_told(kinds)
         for kind in kinds:
-            kind.settle(file, told)
+            kind.settle(file)
         self._table = table
         # Separators at the ends of lines, and the margins of a worksheet, make columns without a name and a value.
         self._kept = [(place, kind) for place, kind in enumerate(kinds) if table.names[place] or not kind.is_empty]
-        self.columns = [Column(kind.name, kind.form.type) for _, kind in self._kept]
+        self.columns = [Column(kind.name, kind.type) for _, kind in self._kept]
+        self.losses = table.losses
         self.notes = table.notes + [note for kind in kinds for note in kind.notes()]
 
     def rows(self) -> Iterator[Sequence[str | None]]:
@@ -83,6 +86,14 @@ def open_source(file: Path, choices: Choices, targets: Mapping[str, Target]) -> 
     return source
 
 
+def _refuse_unused(file: Path, choices: Choices, used: Collection[str]) -> None:
+    """An option that chooses rows or changes values must not be ignored."""
+    given = {"--skip": choices.skip, "--skip-last": choices.skip_last, "--null": choices.nulls, "--text": choices.texts}
+    for option, value in given.items():
+        if value and option not in used:
+            raise FileError(f"{option} does not apply to the format of {file.name}")
+
+
 def _source(file: Path, choices: Choices, targets: Mapping[str, Target]) -> Source:
     with file.open("rb") as opened:
         start = opened.read(8)
@@ -90,6 +101,7 @@ def _source(file: Path, choices: Choices, targets: Mapping[str, Target]) -> Sour
     if form := form or _ARROW_SUFFIXES.get(file.suffix.lower()):
         from shardforge.importer.arrow_files import ArrowSource  # pyarrow and openpyxl are slow to load
 
+        _refuse_unused(file, choices, ())
         return ArrowSource(file, form, targets)
     if start.startswith(_ZIP):
         from shardforge.importer.workbooks import workbook_sheet
@@ -101,5 +113,6 @@ def _source(file: Path, choices: Choices, targets: Mapping[str, Target]) -> Sour
         raise FileError(f"{file.name} is compressed", "Unpack it first.")
     encoding = encoding_of(file, choices.encoding)
     if is_json(file, encoding):
+        _refuse_unused(file, choices, ("--null", "--text"))
         return CellSource(file.name, JsonLines(file, encoding), choices, targets, typed=True)
     return CellSource(file.name, delimited_sheet(file, encoding, choices), choices, targets, typed=False)

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from openpyxl.cell.text import Text
 from openpyxl.reader.excel import ExcelReader
+from openpyxl.styles.numbers import is_date_format
 from openpyxl.xml.constants import SHARED_STRINGS, SHEET_MAIN_NS
 from openpyxl.xml.functions import iterparse
 
@@ -96,6 +97,12 @@ def _rows(file: Path, name: str) -> Iterator[Row]:
                             f"{file.name}, cell {formula.coordinate}: the file has a formula without its result",
                             "Open the file in a spreadsheet program and save it again.",
                         )
+            for cell in cells:  # openpyxl puts this error in place of a number that is no date
+                if cell.data_type == "e" and cell.value == "#VALUE!" and is_date_format(cell.number_format):
+                    hint = "Correct the cell, or give it the format of a number."
+                    raise FileError(
+                        f"{file.name}, cell {cell.coordinate}: it is formatted as a date, but is none", hint
+                    )
             yield line, [_text(cell) for cell in cells]
 
 

@@ -3,6 +3,10 @@
 import psycopg
 import pytest
 
+from shardforge.importer.choices import Choices
+from shardforge.importer.loading import targets_of
+from shardforge.importer.roundings import roundings
+from shardforge.importer.sources import open_source
 from tests.e2e.commands import command
 
 pytestmark = pytest.mark.e2e
@@ -52,13 +56,49 @@ def test_what_copy_writes_becomes_the_same_table(server, tmp_path, form):
     assert again == first
 
 
-def test_appending_says_what_the_table_rounds(server, tmp_path):
+def test_appending_rounds_only_if_that_is_accepted(server, tmp_path):
     file = tmp_path / "prices.csv"
     file.write_text("1.25;1.000,5\n")
     with psycopg.connect(server.dsn, autocommit=True) as connection:
         connection.execute("CREATE TABLE prices (column_1 numeric(5,1), column_2 text)")
-        done = imported(server, "--append", "--no-header", "--separator", ";", file)
+        options = "--append", "--no-header", "--separator", ";", file
+        refused, done = imported(server, *options), imported(server, "--accept", "rounding", *options)
         rows = connection.execute("SELECT column_1::text, column_2 FROM prices").fetchall()
         connection.execute("DROP TABLE prices")
     assert rows == [("1.3", "1.000,5")], done.stderr
-    assert "the table keeps what fits numeric(5,1)" in done.stdout
+    assert (refused.returncode, "--accept rounding" in refused.stderr) == (2, True)
+    assert 'numeric(5,1) cannot hold "1.25" exactly' in done.stdout
+
+
+EXACT_AND_ROUNDED = [
+    ("numeric(5,1)", "1.20", "1.25"),
+    ("cents", "1.5", "1.0051"),
+    ("numeric(5,1)[]", "{1.2,NULL}", "{1.25}"),
+    ("money", "1.25", "1.2551"),
+    ("money", "$1.25", "$1.2551"),
+    ("real", "0.1", "16777217"),
+    ("double precision", "0.30000000000000004", "9007199254740993"),
+    ("date", "2024-03-14 00:00", "2024-03-14 10:15"),
+    ("timestamp", "2024-03-14", "2024-03-14 10:15+05:45"),
+    ("timestamp(0)", "2024-03-14 10:15", "2024-03-14 10:15:00.5"),
+    ("timestamptz", "2024-03-14 10:15:00.123456000", "2024-03-14 10:15:00.123456789"),
+    ("time", "10:15", "2024-03-14 10:15"),
+    ("time", "10:15:00.5", "10:15:00+02"),
+    ("interval day", "2 days", "2 days 03:00"),
+    ("name", "x" * 63, "x" * 64),
+]
+
+
+def test_the_values_decide_whether_a_column_rounds(server, tmp_path):
+    file = tmp_path / "values.csv"
+    types, exact, rounded = zip(*EXACT_AND_ROUNDED, strict=True)
+    names = [f"c{number}" for number in range(len(types))]
+    with psycopg.connect(server.dsn) as connection:
+        connection.execute("CREATE DOMAIN cents AS numeric(9,2)")
+        connection.execute(f"CREATE TABLE rounding ({', '.join(map(' '.join, zip(names, types, strict=True)))})")
+        targets = targets_of(connection, "rounding")
+        for values, expected in ((exact, []), (rounded, names)):
+            file.write_text(f"{';'.join(names)}\n{';'.join(values)}\n")
+            found = roundings(connection, open_source(file, Choices(), targets), targets)
+            assert [loss.what.split('"')[1] for loss in found] == expected
+        connection.rollback()

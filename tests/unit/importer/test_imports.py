@@ -85,7 +85,7 @@ def test_one_table_in_many_forms(saved, content, encoding):
     source = opened(saved(content, encoding))
     assert source.columns == COLUMNS
     assert source.size == 2
-    assert list(source.rows()) == ROWS
+    assert (list(source.rows()), source.losses) == (ROWS, [])
 
 
 def test_what_means_two_things_is_asked_for(saved):
@@ -99,8 +99,8 @@ def test_what_means_two_things_is_asked_for(saved):
     with pytest.raises(FileError, match="can be read in two ways"):
         opened(numbers)
     assert [row[0] for row in opened(numbers, styles=["comma"]).rows()] == ["1234"]
-    told = saved("a;b\n1.234;7,5\n")
-    assert next(iter(opened(told).rows())) == ["1234", "7.5"], "the other column tells"
+    for others in ("7,5;1.234", "7.5;1,234", "25/03/2024;03/04/2024", "14.03.2024;03/04/2024"):
+        assert 'column "b" can be read in two ways' in refusal(saved(f"a;b\n{others}\n")), "each column stands alone"
 
 
 def test_what_cannot_be_read_is_named_with_its_place(saved):
@@ -158,6 +158,13 @@ def test_every_line_that_is_left_out_is_named(saved):
         (["+4915112345678", "+441134960000"], "text", None),
         (["+49 151 123", "+44"], "text", None),
         (["12E3", "7E10", "15"], "text", None),
+        (["192.168.100.200", "172.217.160.110"], "text", None),
+        (["601 234 567", "502 111 222"], "text", None),
+        (["192.168.100.200", "1.234.567"], "numeric", ["192168100200", "1234567"]),
+        (["601 234 567", "1 234"], "numeric", ["601234567", "1234"]),
+        (["1e-05", "9007199254740993.0"], "numeric", None),
+        (["1e-05", "1.5", "987654321.12345678"], "numeric", None),
+        (["NaN", "7"], "numeric", None),
         (["f", "f"], "text", None),
         (["2024-02-30"], "text", None),
         (["2024-03-14 10:15:00.123456789"], "text", None),
@@ -171,7 +178,8 @@ def test_every_line_that_is_left_out_is_named(saved):
         (["9" * 5000], "numeric", None),
         (["10:15:00"], "time", None),
         (["2024-03-14 10:15:00+05:30", "2024-03-14T10:15:00Z"], "timestamptz", None),
-        (["NaN", "7.25", "NA"], "numeric", [None, "7.25", None]),
+        (["NA", "7.25", "nan"], "numeric", [None, "7.25", "NaN"]),
+        (["NaN", "2024-03-14"], "date", [None, "2024-03-14"]),
         (["-1.234,5", "2000"], "numeric", ["-1234.5", "2000"]),
         (["14.03.2024 9:15", "15.03.2024"], "timestamp", ["2024-03-14 09:15", "2024-03-15"]),
         (["3/14/2024 12:15 AM", "3/1/2024 1:05:09 pm"], "timestamp", ["2024-03-14 00:15", "2024-03-01 13:05:09"]),
@@ -194,23 +202,79 @@ def test_a_note_names_the_value_that_keeps_a_column_text(saved):
 def test_options_decide_about_centuries_nulls_and_texts(saved):
     file = saved("Born,land,n\n14.03.65,NA,NaN\n02.11.12,-,1.5\n")
     assert 'line 2: "14.03.65" in column "born" does not say its century' in refusal(file)
-    assert rows(file, years_from=1950) == [["1965-03-14", "NA", None], ["2012-11-02", "-", "1.5"]]
+    assert rows(file, years_from=1950) == [["1965-03-14", "NA", "NaN"], ["2012-11-02", "-", "1.5"]]
     assert rows(file, texts=["Born"], nulls=["-"]) == [["14.03.65", "NA", "NaN"], ["02.11.12", None, "1.5"]]
     assert 'has no column "bron"' in refusal(file, texts=["bron"])
-    assert rows(saved("a;b;c\n1.234;7,5;03/04/2024\n"), styles=["dmy"]) == [["1234", "7.5", "2024-04-03"]]
+    assert rows(saved("a;b;c\n1.234;7,5;03/04/2024\n"), styles=["comma", "dmy"]) == [["1234", "7.5", "2024-04-03"]]
 
 
 def test_an_empty_text_is_not_null_where_the_file_tells_them_apart(saved):
-    assert rows(saved('a,b,c,d\n"x ""y""","",,1\n"z","","","2"\n')) == [
+    assert rows(saved('a,b,c,d\n"x ""y""","",,1\n"z,","","","2"\n')) == [
         ['x "y"', "", None, "1"],
-        ["z", None, None, "2"],
+        ["z,", "", "", "2"],
     ]
+    assert rows(saved('note\nx\n""\n')) == [["x"], [""]]
+    assert rows(saved('"a","b"\r\n"x ""y""",""\r\n')) == [['x "y"', None]]
+
+
+def test_blanks_belong_to_values_if_the_header_has_none(saved):
+    assert rows(saved("a,b\nx, y\nz, w\n")) == [["x", " y"], ["z", " w"]]
+
+
+@pytest.mark.parametrize(
+    ("content", "kept"),
+    [
+        ("score\n1\n\n3\n", [["1"], [None], ["3"]]),
+        ("score\n1\n\n", [["1"], [None]]),
+        ("a,b\n1,2\n,\n\n3,4\n", [["1", "2"], [None, None], ["3", "4"]]),
+        ("a,b\n1,\n,2\n,\n", [["1", None], [None, "2"], [None, None]]),
+    ],
+)
+def test_an_empty_row_that_may_be_nulls_is_a_loss(saved, content, kept):
+    file = saved(content)
+    assert [loss.option for loss in opened(file).losses] == ["--skip-empty"]
+    assert rows(file, keep_empty=True) == kept
+    assert rows(file, keep_empty=False) == [row for row in kept if any(row)]
+    assert opened(file, keep_empty=True).losses == opened(file, keep_empty=False).losses == []
+
+
+@pytest.mark.parametrize(
+    ("content", "header", "option"),
+    [
+        ("name\nSmith,John\nDoe,Jane\n", None, "--skip 1"),
+        ("1,,\n2,3,4\n5,6,7\n", False, "--skip 1"),
+        ("k,v\na,1\n\nv,w,x,y,z\n1,2,3,4,5\n6,7,8,9,0\n", None, "--skip 2"),
+    ],
+)
+def test_a_title_that_may_be_data_is_a_loss(saved, content, header, option):
+    file = saved(content)
+    assert {loss.option for loss in opened(file, header=header).losses} == {option}
+    assert opened(file, header=header, skip=int(option[-1])).losses == []
+
+
+def test_a_file_that_changes_between_the_passes_is_refused(saved):
+    source = opened(saved("a,b\n1,2\n"))
+    saved("a,b\n1,x\n")
+    with pytest.raises(FileError, match="has changed"):
+        list(source.rows())
+
+
+def test_no_option_is_ignored(saved, tmp_path):
+    file = saved('{"n": -999}\n{"n": 1}\n')
+    assert rows(file, nulls=["-999"]) == [[None], ["1"]]
+    assert "--skip-last does not apply" in refusal(file, skip_last=1)
+    parquet.write_table(pa.table({"n": [-999]}), tmp_path / "x.parquet")
+    assert "--null does not apply" in refusal(tmp_path / "x.parquet", nulls=["-999"])
 
 
 def test_a_table_that_is_there_says_what_cells_mean(saved):
     targets = {"Code": Target(25, "text", "S"), "n": Target(23, "integer", "N"), "day": Target(1082, "date", "D")}
     assert rows(saved('Code,n\n"1,000",NA\n14.03.65,NA\n'), targets=targets) == [["1,000", None], ["14.03.65", None]]
     assert "not in the form of the column's other" in refusal(saved("day\n03/04/2024\ninfinity\n"), targets=targets)
+    assert "not in the form of the column's other" in refusal(saved("day\n14 Mar 65\ninfinity\n"), targets=targets)
+    targets["x"] = Target(701, "double precision", "N")
+    assert "--decimal point" in refusal(saved("x\n1.250\n007\n"), targets=targets)
+    assert rows(saved("n,x\nNaN,NaN\n1,NA\n"), targets=targets) == [[None, "NaN"], ["1", None]]
 
 
 def test_json_lines_keep_their_digits_and_their_texts(saved):
@@ -276,6 +340,15 @@ def test_workbooks_keep_the_types_of_their_cells(tmp_path):
     ]
 
 
+@pytest.mark.filterwarnings("ignore:Cell A2 is marked as a date")
+def test_a_number_that_is_no_date_is_not_replaced(tmp_path):
+    book = openpyxl.Workbook()
+    book.active.append(["day"])
+    book.active.cell(2, 1, 20240314).number_format = "yyyy-mm-dd"
+    book.save(tmp_path / "book.xlsx")
+    assert "cell A2: it is formatted as a date" in refusal(tmp_path / "book.xlsx")
+
+
 def test_workbooks_lose_no_sheet_and_no_formula(tmp_path):
     file = workbook(tmp_path / "book.xlsx", one=[["n"], [1]], two=[["n"], [1], ["=A2+1"]])
     assert 'several sheets: "one", "two" Choose with --sheet' in refusal(file)
@@ -338,7 +411,11 @@ def test_parquet_files_say_their_types(tmp_path):
     source = opened(tmp_path / "x.parquet")
     assert [column.type for column in source.columns] == ["numeric", "text", "timestamp", "text[]", "bigint"]
     assert list(source.rows()) == [("1.50", None, "1970-01-01 00:00:00.000001500", '{"a b"}', "1")]
-    assert source.notes == ['column "at": nanoseconds are rounded to microseconds']
+    assert [loss.kind for loss in source.losses] == ["rounding"]
+    moments = {"fine": pa.array([1_500], pa.timestamp("ns")), "far": pa.array([253_402_214_400], pa.timestamp("s"))}
+    moments["many"] = pa.array([[1_500]], pa.list_(pa.timestamp("ns")))
+    parquet.write_table(pa.table(moments), tmp_path / "x.parquet", flavor="spark")
+    assert [loss.what.split('"')[1] for loss in opened(tmp_path / "x.parquet").losses] == ["fine", "many"]
     parquet.write_table(pa.table({"point": [{"x": 1}]}), tmp_path / "x.parquet")
     assert 'column "point": SQL has no type for Arrow\'s struct' in refusal(tmp_path / "x.parquet")
 
