@@ -106,7 +106,8 @@ class Sheet:
         trailing = [line for line, cells in held if _is_empty(cells)]
         if not is_padding:
             empty += trailing
-            yield from ((line, [None] * width) for line in trailing if self._keep_empty)
+            for line in trailing if self._keep_empty else ():
+                yield line, [None] * width
         self.notes = self._found + [
             f"line {line} is left out: {_shown(cells)}" for line, cells in held if extent(cells)
         ]

@@ -41,7 +41,7 @@ def _sizes(array: pa.Array) -> npt.NDArray[np.int64]:
         return _numbers(pa.array(_sizes(array.dictionary)).take(array.indices))
     if types.is_run_end_encoded(found):
         runs = np.searchsorted(_numbers(array.run_ends), np.arange(len(array)) + array.offset, "right")
-        return _sizes(array.values)[runs]
+        return np.asarray(_sizes(array.values)[runs], np.int64)
     if isinstance(found, LISTS):
         before = np.concatenate(([0], np.cumsum(_sizes(array.flatten()) + _SCALAR_BYTES)))
         return np.diff(before[np.cumsum(_numbers(pc.list_value_length(array)))], prepend=0)
