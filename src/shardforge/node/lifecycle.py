@@ -19,6 +19,7 @@ from shardforge.backup.archive import Archive
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.schedule.job import ScheduledBackups
 from shardforge.backup.standby.follower import Follower
+from shardforge.backup.standby.read_guard import guard_reads
 from shardforge.backup.standby.record import Record
 from shardforge.backup.standby.status import Activity
 from shardforge.cluster.members import Member
@@ -90,6 +91,7 @@ class Lifecycle:
             peering.controller_node,
             sessions.end_sessions,
             self.budget,
+            cluster_id,
         )
         self._begin = partial(
             Incarnation.begin,
@@ -212,7 +214,7 @@ class Lifecycle:
 
         async def begin() -> None:
             self.incarnation = await self._begin()
-            self.incarnation.instance.cluster_id = self._cluster_id
+            guard_reads(self.incarnation.instance, self._cluster_id)
 
         beginning = spawn(begin(), name="beginning of incarnation")
         beginning.add_done_callback(self._links.changed.send)

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
+from shardforge.backup.standby.read_guard import guard_reads
 from shardforge.config.live import LiveConfig
 from shardforge.config.memory import plan_copies_max, plans_max
 from shardforge.errors import DatabaseError, TransactionError
@@ -60,6 +61,7 @@ class StaleReads:
         controller: Callable[[], NodeId | None],
         end_sessions: Callable[[Instance, TransactionError], Awaitable[None]],
         budget: Budget,
+        cluster_id: str,
     ) -> None:
         """`controller` names the one that this node hears from. `end_sessions` ends the sessions of an instance."""
         self.instance: Instance | None = None
@@ -79,6 +81,7 @@ class StaleReads:
         self._controller = controller
         self._end_sessions = end_sessions
         self._budget = budget
+        self._cluster_id = cluster_id
         self._store: StaleStore | None = None
         self._catalog: StaleCatalog | None = None
         self._wanted = asyncio.Event()
@@ -216,7 +219,7 @@ class StaleReads:
     def _made(self, store: StaleStore, *, standby: bool) -> Instance:
         assert self._catalog is not None, "`_has_catalog` has made it"
         assert self._checked_clock is not None, "no timestamp is closed before"
-        return Instance(
+        instance = Instance(
             live=self._live,
             store=store,
             catalog=self._catalog,
@@ -233,3 +236,5 @@ class StaleReads:
             budget=self._budget,
             process_ids=ProcessIds(self._host.node, 0),
         )
+        guard_reads(instance, self._cluster_id)
+        return instance

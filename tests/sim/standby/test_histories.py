@@ -19,6 +19,7 @@ from shardforge.backup.local import LocalCluster
 from shardforge.backup.merging import merge, remove_superseded
 from shardforge.backup.standby import applying, comparison, history
 from shardforge.backup.standby.history import Doubt
+from shardforge.backup.standby.read_guard import guard_reads
 from shardforge.backup.standby.record import locked_record, write_record
 from shardforge.backup.state import State
 from shardforge.errors import DatabaseError, NetworkError, StorageError
@@ -32,7 +33,7 @@ from shardforge.sql.catalog import purge
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
 from tests.sim.mutation import mutated
-from tests.sim.scenes import until
+from tests.sim.scenes import SceneClient, until
 from tests.sim.standby.pair import PRIMARY, STANDBY, Pair, on_a_pair
 
 pytestmark = pytest.mark.interpreted
@@ -318,6 +319,35 @@ def test_a_standby_mends_itself(scene: Any) -> None:
 def test_a_build_that_mixes_two_histories_is_noticed(scene: Any, function: Any, old: str, new: str) -> None:
     with mutated(function, old, new), pytest.raises(AssertionError, match="a copy of"):
         on_a_pair(scene)()
+
+
+async def a_recovered_standby_is_read(pair: Pair) -> None:
+    await followed(pair, f"{SCHEMA}; SELECT lo_from_bytea(77, 'large')")
+    await lose_rows(pair)
+    reads = ("SELECT count(*) FROM t", "SELECT email FROM t WHERE id = 1", "SELECT lo_get(77)", "COPY t TO STDOUT")
+    with patch.object(pair.archive.place, "part", side_effect=StorageError("archived", "42501")):
+        await pair.restart(STANDBY, recovered=True)
+        client = pair.nodes[STANDBY].connect()
+        await client.log_in()
+        await client.execute("SELECT pg_is_in_recovery(), count(*) FROM pg_class")
+        for statement in reads:
+            assert await SceneClient(client).outcome(statement) == "57P03", "rows were read before the comparison"
+        with pytest.raises(DatabaseError, match="has not compared"):
+            await creation.create(LocalCluster(pair.standby.instance), memory_archive(), keep_seconds=60.0)
+    await pair.run(INSTEAD)
+    backup = await pair.back_up(full=True)
+    await pair.until(lambda record: record.applied == backup.until)
+    await pair.assert_same(*reads[:3])
+
+
+def test_a_recovered_standby_refuses_reads_until_it_has_compared() -> None:
+    on_a_pair(a_recovered_standby_is_read)()
+
+
+@pytest.mark.mutant
+def test_a_build_whose_recovered_standby_answers_is_noticed() -> None:
+    with mutated(guard_reads, "= _check_rows", "= None"), pytest.raises(AssertionError, match="before the comparison"):
+        on_a_pair(a_recovered_standby_is_read)()
 
 
 @pytest.mark.slow

@@ -111,6 +111,8 @@ class Instance:
     """Reads the settings of ALTER SYSTEM and the role again, after their row was damaged."""
     replayed_us: Callable[[], Awaitable[int]] | None = None
     """Set by the node: the time up to which a standby cluster has the commits of the one that it follows, or 0."""
+    check_rows: Callable[[Instance], Awaitable[None]] | None = None
+    """Set by the node while the rows of a standby may be wrong. It raises for as long as they may, and then goes."""
     process_ids: ProcessIds = field(default_factory=ProcessIds)
     columnar: ColumnarQueries | None = None
     """The engine that answers large queries."""

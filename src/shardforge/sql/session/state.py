@@ -354,6 +354,12 @@ class SessionState(Process):
         """The hint for a write that is refused."""
         return self.coordinator.write_gate.hint if self.stale is None else self.stale.hint
 
+    async def check_rows(self) -> None:
+        """Raise 57P03 for a client of a recovered standby, until the standby has compared its rows."""
+        check = self.instance.check_rows
+        if check is not None and self.passes_gate:
+            await check(self.instance)
+
     def serve_upkeep(self) -> None:
         """Let a new session of the node's own write also while the cluster is read only."""
         self.passes_gate = False

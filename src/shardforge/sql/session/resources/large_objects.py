@@ -74,6 +74,7 @@ class LargeObjects:
         session = self._session
         if session.stale is not None:
             raise unsupported("large objects on a node that only reads old data")
+        await session.check_rows()
         while (tables := tables_of(session.catalog)) is None:
             await self._make_tables()
         for table in tables:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from shardforge.sql.bind.environment import Variables
-from shardforge.sql.catalog.descriptors import Table, View
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, View
 from shardforge.sql.catalog.snapshot import Relation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.parse import Statement
@@ -39,7 +39,7 @@ def would_wait(session: SessionState, uses: Sequence[TableUse]) -> bool:
 
 def try_lock_tables(session: SessionState, uses: Sequence[TableUse]) -> bool:
     """Lock all that the statement uses, or nothing if that would take waiting."""
-    if _first_blocked(session, uses) is not None:
+    if session.instance.check_rows is not None or _first_blocked(session, uses) is not None:
         return False
     locks, owner = session.instance.catalog.locks, session.lock_owner
     for table, mode, _ in uses:  # noqa: SIM110 - a generator costs too much on this path
@@ -53,6 +53,8 @@ async def lock_tables(session: SessionState, uses: Sequence[TableUse]) -> None:
 
     It holds none of these locks while it waits for another, because DDL takes its tables in any order.
     """
+    if session.instance.check_rows is not None and any(use.table >= FIRST_USER_OID for use in uses):
+        await session.check_rows()
     locks, owner, timeout_ms = session.instance.catalog.locks, session.lock_owner, session.settings.lock_timeout_ms
     blocked, releases = _first_blocked(session, uses), 0
     while blocked is not None and releases < RELEASES_MAX:
