@@ -66,3 +66,12 @@ def has_outgrown(other: Presence, cluster_id: str, node: NodeId, known: Collecti
     Nobody else could then be the controller, or admit a member. So that disk is an old copy.
     """
     return other.cluster_id == cluster_id and other.controller not in (0, node) and not set(other.members) <= set(known)
+
+
+def is_second_cluster(caller: Presence, node: NodeId, founder: bool, machines: int) -> bool:
+    """Whether a node has founded its cluster in the place of a member of the caller's, and is still alone in it.
+
+    A recovered node is no `founder`, so lost nodes that come back do not stop it. The first cluster has several
+    machines, so members of the second one never stop it.
+    """
+    return founder and machines <= 1 and node in caller.members

@@ -30,6 +30,7 @@ from shardforge.node.membership.admission import AdmissionService
 from shardforge.node.membership.identity import LocalIdentity
 from shardforge.node.membership.own_address import OwnAddress
 from shardforge.node.membership.rotation import ROTATE_KEY, KeyRotation
+from shardforge.node.membership.second_cluster import objection_of_callers
 from shardforge.node.membership.takeover import Claimant
 from shardforge.node.memory import memory_metrics
 from shardforge.node.metrics import MetricValues, NodeMetrics
@@ -143,8 +144,9 @@ class Parts:
         if local.book is not None:
             peering.learn(local.book)
         self._claimant = Claimant(self.host, peering, local, clock)
+        objection = partial(objection_of_callers, network, peering, live.now.security, self._identity.founder)
         self._announcer = AddressAnnouncer(
-            peering, network, clock, self._controller, self._claimant, address, live.now.cluster.seeds
+            peering, network, clock, self._controller, self._claimant, address, live.now.cluster.seeds, objection
         )
         keyring = Keyring(local.key, peering.calls, local.keep_key, partial(environment.token, SECRET_BYTES))
         self.admitting = AdmissionService(

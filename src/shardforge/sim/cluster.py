@@ -396,7 +396,7 @@ class SimNode:
 
     def start(self) -> None:
         """Start a process, unless there is one or the node has ended for good. A member runs at the return."""
-        if self._life is None and not self.disk.directory.read_claims().get("superseded") and not self.has_left:
+        if self._life is None and not self.record.superseded and not self.has_left:
             self._make_node()
             self._terminated = asyncio.Event()
             self._life = asyncio.create_task(self._live(self.node, Begun(self.node.start()), self._terminated))

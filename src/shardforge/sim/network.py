@@ -160,7 +160,7 @@ class SimNetwork(Endpoint):
         mine, theirs = self.claims, other.claims
         if not (mine.holds and theirs.holds and self.node and other.node) or self._is_apart(other):
             return False
-        if not (self._accepts(other) and other._accepts(self)):
+        if self._is_foreign(other) or not (self._accepts(other) and other._accepts(self)):
             return False
         return theirs.admit(self.node, mine.own) and mine.admit(other.node, theirs.own)
 
@@ -287,7 +287,13 @@ class SimNetwork(Endpoint):
         """Whether something that we sent comes through to another process."""
         if to._closed or not self._world.arrives(self.node, to.node):
             return False
+        if not by_address and self._is_foreign(to) and not self._is_apart(to):
+            is_proven = self._key.secret in to._key.accepted
+            to.note_foreign(self._address, self.cluster_id, Standing.PROVEN if is_proven else Standing.UNKNOWN)
         return not self._is_apart(to) if by_address else self._speaks_with(to)
+
+    def _is_foreign(self, other: SimNetwork) -> bool:
+        return bool(self.cluster_id) and other.cluster_id not in ("", self.cluster_id)
 
     def _when_awake(self, work: Callable[[], None]) -> None:
         if self._world.paused(self.node):

@@ -4,14 +4,15 @@ The controller asks every member how it is, all the time. A node that starts, or
 the others. They learn by that where to reach it, should it have another address now, and tell it what the members' rows
 say of it, so that neither a partition nor an election is mistaken for the end.
 A member that has no connection with this process may take it for superseded, so it is asked about that (`takeover`).
-Invariant: nothing ends a node but the row of one that has left, or a member's word that another process has its id.
+Invariant: nothing ends a node but the row of one that has left, a member's word that another process has its id,
+or the call of a cluster in whose place it has founded a second one (`second_cluster`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -58,7 +59,10 @@ class AddressAnnouncer:
         claimant: Claimant,
         address: OwnAddress,
         seeds: Sequence[str],
+        objection: Callable[[], Awaitable[str]],
     ) -> None:
+        """`objection` says why this node must stop for the sake of another cluster, if it must."""
+        self._objection = objection
         self._claimant = claimant
         self._address = address
         self._seeds = seeds
@@ -84,6 +88,7 @@ class AddressAnnouncer:
                 if unheard:
                     await self._find_members()
             await self._claimant.check(seeds=unheard)
+            await self._claimant.supersede(await self._objection())
             await self._clock.sleep(TICK_SECONDS)
 
     async def _find_members(self) -> None:

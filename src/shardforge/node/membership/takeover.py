@@ -205,6 +205,10 @@ class Claimant:
             testimonies = await self._inquire(addresses.union(self._seeds) if seeds else addresses)
             await self._stop_if(objection(self._node, self._claims.own, testimonies.values()))
 
+    async def supersede(self, why: str) -> None:
+        """Stop for good, unless `why` is empty."""
+        await self._stop_if(why)
+
     async def note_place(self) -> None:
         """Write down where this node is, for its next start. A lone node has nobody to be confused by a copy."""
         if len(self._peering.book.nodes) > 1:

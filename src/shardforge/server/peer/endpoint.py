@@ -18,6 +18,8 @@ from shardforge.server.peer.opening import Standing
 from shardforge.server.tls import PeerContexts
 from shardforge.versions import OLDEST, ClusterVersion
 
+CALLERS_MAX = 16
+
 
 class Traffic(NamedTuple):
     """What a node has sent since its start."""
@@ -48,6 +50,8 @@ class Endpoint(Network):
         """Says whether a caller without a key is an operator all the same."""
         self.callers: set[str] = set()
         """The addresses of the first members of any cluster that have dialled this node."""
+        self.foreign_callers: dict[str, tuple[str, Standing]] = {}
+        """The cluster and the standing of members of other clusters that have dialled this node, by address."""
         self.greetings_failed = 0
         self._operations: set[str] = set()
         self._key = ClusterKey()
@@ -60,6 +64,11 @@ class Endpoint(Network):
     def use_key(self, key: ClusterKey) -> None:
         """Prove this key from now on."""
         self._key = key
+
+    def note_foreign(self, address: str, cluster_id: str, standing: Standing) -> None:
+        """Remember that a member of another cluster has dialled this node, unless it has proved nothing."""
+        if standing is not Standing.UNKNOWN and len(self.foreign_callers) < CALLERS_MAX:
+            self.foreign_callers[address] = cluster_id, standing
 
     def take_frame(self, node: NodeId, frame: bytes) -> None:
         """A frame has come."""

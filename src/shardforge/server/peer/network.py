@@ -28,7 +28,7 @@ from shardforge.scheduler.waiting import Tasks, cancel_all
 from shardforge.server.lobby import NO_TICKET, Ticket
 from shardforge.server.peer import codec
 from shardforge.server.peer.codec import Hello
-from shardforge.server.peer.endpoint import Endpoint, Traffic
+from shardforge.server.peer.endpoint import CALLERS_MAX, Endpoint, Traffic
 from shardforge.server.peer.incoming import Incoming
 from shardforge.server.peer.opening import (
     Dialled,
@@ -49,7 +49,6 @@ KEY_HINT = (
     "Run `(umask 077; shardforge cluster key --data-dir DIR > cluster.key)` on the machine of a member."
     " Copy the file, and start the new node with --cluster-key-file cluster.key."
 )
-CALLERS_MAX = 16
 
 log = logging.getLogger("shardforge.peer")
 
@@ -310,9 +309,11 @@ class PeerNetwork(Endpoint):
         def judge(hello: Hello, standing: Standing, secret: str) -> Hello:
             if hello.cluster_id and len(self.callers) < CALLERS_MAX and _is_address(hello.address):
                 self.callers.add(hello.address)
-            self._judge(hello, standing)
             if standing is Standing.UNKNOWN and self.trusts(handshake.transport):
                 standing = Standing.TRUSTED
+            if self.cluster_id and hello.cluster_id not in ("", self.cluster_id) and _is_address(hello.address):
+                self.note_foreign(hello.address, hello.cluster_id, standing)
+            self._judge(hello, standing)
             making.append(lambda: self._link(hello, standing, secret, handshake.ticket))
             return Hello(self.cluster_id, self.node, claim=self.claims.own, run=self.claims.run)
 
