@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import time
 from datetime import UTC, datetime
@@ -12,12 +13,15 @@ import typer
 
 from shardforge.cli.output import fail
 from shardforge.config import load
-from shardforge.errors import DatabaseError, StorageError
+from shardforge.errors import DatabaseError
 from shardforge.ids import META_SHARD
+from shardforge.losses import Losses
 
 if TYPE_CHECKING:
     from shardforge.node.recovery import Survey, Survivor
 
+REPLICAS = "replicas"
+PARTIAL = "partial-transactions"
 FORMAT = "{:<8} {:<6} {:<10} {:>12}  {:<24} {}"
 
 
@@ -32,17 +36,22 @@ def recover(
     accept_data_loss: Annotated[
         bool, typer.Option("--accept-data-loss", help="Go on without the rows of missing or damaged replicas.")
     ] = False,
+    keep_partial: Annotated[
+        bool, typer.Option("--keep-partial", help="Cut no shard, although transactions may be there in part.")
+    ] = False,
 ) -> None:
     """Make a working cluster of what is left after the majority of the nodes was lost for good."""
     try:
         settings = load(config, os.environ, {})
         from shardforge.node import recovery  # other commands need none of the engine
 
-        with recovery.survey(directory, others or [], settings) as found:
+        with recovery.survey(directory, others or [], settings) as surveyed:
+            found = dataclasses.replace(surveyed, point=None) if keep_partial else surveyed
             _show(found)
-            if found.losses and not accept_data_loss:
-                hint = f"Nothing was changed. {recovery.HINT} To give that data up, add --accept-data-loss."
-                raise StorageError(f"data would be lost: {'; '.join(found.losses)}", "55000", hint=hint)
+            losses = _losses(found, accept_data_loss=accept_data_loss, keep_partial=keep_partial)
+            losses.check(f"Nothing was changed. {recovery.HINT}")
+            for loss in losses.accepted:
+                typer.echo(f"Accepted: {loss.what}")
             if not (yes or typer.confirm("Make a new cluster of this?")):
                 typer.echo("Nothing was changed.")
                 raise typer.Exit(1)
@@ -56,6 +65,16 @@ def recover(
     typer.echo("Let new nodes with empty data directories join it, then forget each that is gone:")
     for one in gone:
         typer.echo(f"  shardforge cluster decommission --node {one}")
+
+
+def _losses(found: Survey, *, accept_data_loss: bool, keep_partial: bool) -> Losses:
+    losses = Losses(kind for kind, accepted in ((REPLICAS, accept_data_loss), (PARTIAL, keep_partial)) if accepted)
+    for what in found.losses:
+        losses.add(REPLICAS, f"{what}, so transactions may be there in part", "--accept-data-loss")
+    if found.may_be_partial:
+        what = "the shards are not cut at one timestamp, so transactions may be there in part, and sequences may repeat"
+        losses.add(PARTIAL, what, "--keep-partial")
+    return losses
 
 
 def _show(found: Survey) -> None:
@@ -73,13 +92,13 @@ def _show(found: Survey) -> None:
     for damaged in found.damaged:
         typer.echo(f"Damaged: shard {damaged.shard} in {damaged.directory.path}: {damaged.problem}")
     typer.echo("")
-    unsure = [one for one in found.survivors if not one.complete]
-    if unsure:
+    if not all(one.complete for one in found.survivors):
         typer.echo(
             'Where COMPLETE says "unknown", the lost nodes may have stored commits that this data does not have.'
         )
-        if len(unsure) > 1:
-            typer.echo("A transaction over several shards may then be there in part.")
+    if found.point is not None:
+        cut_at = _utc(found.timeline.time_of(found.point.timestamp))
+        typer.echo(f"All shards are cut at {cut_at} UTC, up to which they have every commit. Later ones are removed.")
     typer.echo(
         "The lost nodes can never come back to this cluster. Nothing of their data is used, if it is found later."
     )
@@ -91,6 +110,10 @@ def _row(one: Survivor, commit_us: int) -> tuple[str, ...]:
         str(one.directory.node.node_id),
         ", ".join(map(str, one.extent.voters)),
         f"{one.extent.last:,}",
-        f"{datetime.fromtimestamp(commit_us / 1e6, UTC):%Y-%m-%d %H:%M:%S.%f}"[:23] if commit_us else "none of late",
+        _utc(commit_us) if commit_us else "none of late",
         "yes" if one.complete else "unknown",
     )
+
+
+def _utc(time_us: int) -> str:
+    return f"{datetime.fromtimestamp(time_us / 1e6, UTC):%Y-%m-%d %H:%M:%S.%f}"[:23]

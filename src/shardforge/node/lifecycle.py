@@ -42,6 +42,7 @@ from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Tasks, spawn
 from shardforge.server.sessions import Sessions
 from shardforge.shard.services import ShardServices
+from shardforge.storage.layout import DataDirectory
 from shardforge.txn.store import Store
 
 BACKOFF: Final = (1.0, 1.0)
@@ -70,6 +71,7 @@ class Lifecycle:
         keyring: Keyring,
         cluster_id: str,
         machine: NodeId | None,
+        directory: DataDirectory | None,
     ) -> None:
         """It starts and stops the `services`."""
         live, telemetry, blocking = sessions.live, sessions.telemetry, services.blocking
@@ -92,6 +94,7 @@ class Lifecycle:
             sessions.end_sessions,
             self.budget,
             cluster_id,
+            directory,
         )
         self._begin = partial(
             Incarnation.begin,

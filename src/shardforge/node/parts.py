@@ -155,7 +155,15 @@ class Parts:
         KeyRotation(local.id, keyring, peering, self._controller, self._store)
         founders = Founders(founding.addresses or {local.id: address()}, founding.observers, founding.machines)
         self.lifecycle = Lifecycle(
-            self.services, peering, self._sessions, environment, founders, keyring, network.cluster_id, local.machine
+            self.services,
+            peering,
+            self._sessions,
+            environment,
+            founders,
+            keyring,
+            network.cluster_id,
+            local.machine,
+            local.directory,
         )
 
     def _answer_operators(self) -> None:

@@ -3,7 +3,7 @@
 The nodes of these directories are stopped. A directory counts with the folders of its further processes.
 Of each shard the replica that has come furthest counts. All of these end up in one directory, whose node goes on alone,
 and others may join it. It gets another cluster id, so lost nodes that come back can neither outvote it nor be taken for
-its members.
+its members. Unless all replicas are complete, they are cut at one timestamp (`recovery_point`, `recovery_cut`).
 
 Invariant: a directory has its new id only when all of its shards can go on alone. After a crash before that, the same
 command does the rest.
@@ -11,6 +11,7 @@ command does the rest.
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import os
 import shutil
@@ -22,9 +23,12 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from shardforge.backup.standby.record import RECORD_KEY
 from shardforge.config import Config
 from shardforge.errors import StorageError
-from shardforge.ids import META_SHARD, NodeId, ShardId, Timestamp
+from shardforge.ids import INFINITY, META_SHARD, NodeId, ShardId, Timestamp
+from shardforge.node.recovery_cut import apply_logs, cut
+from shardforge.node.recovery_point import RecoveryPoint, read_point, write_point
 from shardforge.shard.disk.bootstrap import joined_shards
 from shardforge.shard.disk.files import DiskFiles, metadata_of
 from shardforge.shard.log.consensus import found
@@ -32,25 +36,29 @@ from shardforge.shard.log.log import ShardLog
 from shardforge.shard.oracle.timestamps import WINDOW_US
 from shardforge.shard.repair.survivor import (
     Extent,
+    collected_below,
     extent_of,
     go_on_alone,
     log_continues,
     unapplied_commands,
     unapplied_voters,
 )
-from shardforge.shard.state.command import WINDOW_ANCHOR, Commit, CommitRecord, Split, Window, applied_of
+from shardforge.shard.state.command import WINDOW_ANCHOR, WITH_WRITES, Commit, CommitRecord, Split, Window, applied_of
 from shardforge.shard.state.description import described
 from shardforge.shard.state.descriptor import KEY_SPACE_START, ShardDescriptor
 from shardforge.shard.timeline.records import timeline_in
 from shardforge.shard.timeline.timeline import Timeline
-from shardforge.storage import process_folders
+from shardforge.storage import mvcc, process_folders
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Engine
+from shardforge.storage.files import failure
 from shardforge.storage.layout import DataDirectory
 from shardforge.txn.hosts import rocksdb_engines
 from shardforge.txn.shards.shardmap import SHARDS_START, ShardRow, decode_row, existing, load_rows, shard_key
 
 HINT: Final = "Restore a backup, or name more data directories with --from."
+CUT_US_MAX: Final = 60_000_000
+"""A cut removes no more than a minute of commits. A node that has ceased to hold all shards keeps an old point."""
 LOG_LOST: Final = "a part of its log is lost, so only its data files count"
 
 
@@ -67,11 +75,22 @@ class Survivor:
     """The shards that splits in its log will make."""
     has_log: bool
     """False: it is among the damaged ones too, and has only what was flushed."""
+    collected: Timestamp
+    """It cannot show a state before this timestamp."""
+    log_base: int
 
     @property
     def complete(self) -> bool:
         """Whether it has all that was ever committed: a majority was looked at, and this one came furthest."""
         return 2 * self.replicas > len(self.extent.voters)
+
+    def has(self, point: RecoveryPoint) -> bool:
+        """Whether it can show the state of a recovery point, and is known to have no much later commit."""
+        entry = point.entries.get(self.shard.id)
+        has_commits = self.complete or (entry is not None and self.extent.order >= entry)
+        is_dated = self.extent.newest > 0 or (entry is not None and self.log_base <= entry[1])
+        is_recent = is_dated and self.extent.newest <= point.timestamp + CUT_US_MAX
+        return has_commits and is_recent and self.collected <= point.timestamp
 
 
 class Damaged(NamedTuple):
@@ -96,6 +115,14 @@ class Survey:
     """All directories that were looked at."""
     timeline: Timeline
     """The times of the commits."""
+    is_standby: bool
+    point: RecoveryPoint | None = None
+    """Where all shards are cut. None keeps every commit."""
+
+    @property
+    def may_be_partial(self) -> bool:
+        """Whether transactions may be there in part, beyond its `losses`. A standby compares its rows afterwards."""
+        return not (self.point or self.losses or self.is_standby or all(one.complete for one in self.survivors))
 
     @property
     def lost(self) -> list[int]:
@@ -159,12 +186,33 @@ def _look(directories: Sequence[DataDirectory], config: Config) -> Survey:
     gone = {shard for one in best.values() for shard in one.shard.absorbed}
     survivors = [one for shard, one in best.items() if shard not in gone]
     with opened(best[META_SHARD].directory, best[META_SHARD].shard, config) as (engine, log):
-        rows, timeline = _shard_map(engine, log), timeline_in(engine)
+        rows, timeline, is_standby = _shard_map(engine, log), timeline_in(engine), _is_standby(engine, log)
     shards = [one.shard for one in survivors]
     missing = [shard for shard in existing(rows, shards) if shard.id not in best and shard.id not in gone]
     if _has_gap([*shards, *missing]):
         raise StorageError("some shards are missing, and the meta shard's files do not say which", "XX001", hint=HINT)
-    return Survey(directories[0], survivors, missing, damaged, directories, timeline)
+    seen = Survey(directories[0], survivors, missing, damaged, directories, timeline, is_standby)
+    return dataclasses.replace(seen, point=_point_of(seen))
+
+
+def _point_of(survey: Survey) -> RecoveryPoint | None:
+    """The newest recovery point that all shards have, if they need one."""
+    begun = read_point(survey.directory)
+    if begun is not None and begun.is_binding:
+        return begun
+    if survey.losses or all(one.complete for one in survey.survivors):
+        return None
+    points = filter(None, map(read_point, survey.given))
+    usable = [point for point in points if all(one.has(point) for one in survey.survivors)]
+    return max(usable, key=lambda point: point.timestamp, default=None)
+
+
+def _is_standby(engine: Engine, log: ShardLog) -> bool:
+    record = mvcc.read(engine, RECORD_KEY, INFINITY)
+    for command in unapplied_commands(engine, log):
+        if isinstance(command, WITH_WRITES):
+            record = dict(command.writes).get(RECORD_KEY, record)
+    return record is not None
 
 
 def _replicas(
@@ -194,7 +242,8 @@ def _replica(directory: DataDirectory, shard: ShardDescriptor, config: Config) -
         extent = extent_of(engine, log)
         extent = extent._replace(voters=sorted({*extent.voters, *unapplied_voters(engine, log)}))
         children = frozenset(one.child for one in unapplied_commands(engine, log) if isinstance(one, Split))
-        return Survivor(described(engine, shard), extent, directory, 0, children, log_continues(engine, log))
+        has_log, collected = log_continues(engine, log), collected_below(engine, log)
+        return Survivor(described(engine, shard), extent, directory, 0, children, has_log, collected, log.base_index)
 
 
 def _furthest(replicas: Sequence[Survivor], damaged: Sequence[Damaged]) -> Survivor:
@@ -248,6 +297,8 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
     # The meta shard may lack the last window of timestamps, out of which other shards have commits.
     newest = max(survey.timeline.timestamp_at(wall_us), *(one.extent.newest for one in survey.survivors))
     above = Window(WINDOW_ANCHOR, Timestamp(newest + WINDOW_US))
+    if survey.point is not None:
+        _bind(home, survey.point)
     staying = {one.shard.id for one in survey.survivors if one.directory is home}
     for damaged in (one for one in survey.damaged if one.directory is home):
         if damaged.shard in staying:
@@ -270,12 +321,31 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
                 log.sync()
                 engine.flush()
             home.write_metadata(metadata_of(replace(shard, voters=(node,))))
+    if survey.point is not None:
+        _cut_all(home, survey, survey.point.timestamp, config)
     # A pin counts as a raise: the meta shard may lack its last entries, and other shards may hold new forms already.
     home.found_new_cluster(max(directory.version.pinned for directory in survey.given))
     for directory in survey.given:
         if directory.path in process_folders.further_folders(home.path).values():
             # The first process has its shards now. Damaged files may be all that is left of a shard, so these stay.
             (process_folders.retire if survey.damaged or survey.missing else process_folders.remove)(directory.path)
+
+
+def _bind(home: DataDirectory, point: RecoveryPoint) -> None:
+    try:
+        write_point(home, replace(point, is_binding=True))
+        home.files.sync_folder(home.path / "cluster")
+    except OSError as error:
+        raise failure(error, "write the recovery point") from error
+
+
+def _cut_all(home: DataDirectory, survey: Survey, timestamp: Timestamp, config: Config) -> None:
+    absorbed = {shard for one in survey.survivors for shard in one.shard.absorbed}
+    asyncio.run(apply_logs(home, config))
+    for shard in joined_shards(home)[0]:  # with the children of splits that were only in a log
+        if shard.id not in absorbed:
+            with opened(home, shard, config) as (engine, log):
+                cut(engine, log, timestamp)
 
 
 def _bring(source: DataDirectory, home: DataDirectory, shard: ShardId) -> None:

@@ -19,6 +19,7 @@ from shardforge.config.live import LiveConfig
 from shardforge.config.memory import plan_copies_max, plans_max
 from shardforge.errors import DatabaseError, TransactionError
 from shardforge.ids import NodeId
+from shardforge.node.recovery_point import PointKeeper
 from shardforge.ports import Clock
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.jobs import Job, Lifetime
@@ -32,6 +33,7 @@ from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.plan_cache.cache import PlanCache
 from shardforge.sql.session.shared.process_ids import ProcessIds
 from shardforge.sql.virtual import virtual_tables
+from shardforge.storage.layout import DataDirectory
 from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.stale.closed import ClosedTimestamps, closed_now
 from shardforge.txn.stale.store import StaleStore, holds_all
@@ -62,6 +64,7 @@ class StaleReads:
         end_sessions: Callable[[Instance, TransactionError], Awaitable[None]],
         budget: Budget,
         cluster_id: str,
+        directory: DataDirectory | None,
     ) -> None:
         """`controller` names the one that this node hears from. `end_sessions` ends the sessions of an instance."""
         self.instance: Instance | None = None
@@ -82,6 +85,7 @@ class StaleReads:
         self._end_sessions = end_sessions
         self._budget = budget
         self._cluster_id = cluster_id
+        self._point = PointKeeper(services.host, directory, cluster_id, clock, services.blocking)
         self._store: StaleStore | None = None
         self._catalog: StaleCatalog | None = None
         self._wanted = asyncio.Event()
@@ -127,6 +131,7 @@ class StaleReads:
         return self._host.find_meta() is not None and holds_all(self._host)
 
     async def _ask(self) -> None:
+        await self._point.keep()
         self._checked_clock = await self._services.timekeeper.checked_clock()
         asked_us = self._clock.monotonic_ns() // 1000
         closed = await closed_now(self._services)
@@ -134,6 +139,10 @@ class StaleReads:
             self._lull.end()
         self.closed.timeline = self._services.oracle.timeline
         self.closed.offer(closed, asked_us)
+        if not self._host.meta.group.alone:
+            self._point.offer(closed)
+        if self._point.is_behind:
+            self._lull.end()
 
     async def _leave(self, why: str) -> None:
         store, instances = self._store, (self.instance, self.standby)

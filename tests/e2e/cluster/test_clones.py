@@ -47,7 +47,7 @@ def test_a_copy_of_the_running_controller_stops_for_good_until_it_is_made_a_clus
         assert f"at {node.advertised}" in refusal_of(copy)
     node.kill()
     assert "empty data directory" in refusal_of(copy)
-    assert command("recover", copy.data, "--yes").returncode == 0
+    assert command("recover", copy.data, "--yes", "--keep-partial").returncode == 0
     copy.arguments = ()
     copy.start()
     assert rows_at(copy) == 10

@@ -19,7 +19,7 @@ SETTINGS = {"SHARDFORGE_RAFT_ELECTION_TIMEOUT_MS": "6000"}  # a busy machine is 
 
 
 def recover(*arguments: str, answer: str = "") -> subprocess.CompletedProcess[str]:
-    return command("recover", *arguments, typed=answer)
+    return command("recover", "--keep-partial", *arguments, typed=answer)
 
 
 def test_one_node_of_three_goes_on(tmp_path: Path) -> None:

@@ -18,11 +18,14 @@ from shardforge.shard.state import terms
 from shardforge.shard.state.command import (
     Applied,
     Assemble,
+    Clear,
+    Collect,
     Command,
     Commit,
     CommitEach,
     CommitRecord,
     Link,
+    Merge,
     Resolve,
     Run,
     applied_of,
@@ -93,6 +96,17 @@ def _unapplied(engine: Engine, log: ShardLog) -> Iterator[tuple[int, int, bytes]
 def unapplied_commands(engine: Engine, log: ShardLog) -> Iterator[Command]:
     """The commands that the next start applies."""
     return (command for _, _, data in _unapplied(engine, log) for command in commands_in(data))
+
+
+def collected_below(engine: Engine, log: ShardLog) -> Timestamp:
+    """The timestamp below which versions may be gone once the log is applied."""
+    found = mvcc.gc_threshold(engine)
+    for one in unapplied_commands(engine, log):
+        if isinstance(one, Collect | Clear):
+            found = max(found, one.horizon)
+        elif isinstance(one, Merge):
+            found = max(found, one.gc_threshold)
+    return found
 
 
 def unapplied_voters(engine: Engine, log: ShardLog) -> set[int]:

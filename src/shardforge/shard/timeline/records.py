@@ -14,11 +14,11 @@ from shardforge.shard.timeline.timeline import Segment, Timeline
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Reader
 
-_PREFIX: Final = meta_key("timeline")
+TIMELINE_PREFIX: Final = meta_key("timeline")
 
 
 def _anchor(segment: Segment) -> bytes:
-    return _PREFIX + segment.timestamp.to_bytes(8)
+    return TIMELINE_PREFIX + segment.timestamp.to_bytes(8)
 
 
 def recording(segment: Segment) -> Window:
@@ -34,6 +34,6 @@ def forgetting(segment: Segment) -> Forget:
 def timeline_in(meta: Reader) -> Timeline:
     """The timeline in the meta shard's engine. Raises DamageError."""
     return Timeline(
-        Segment(Timestamp(int.from_bytes(record.anchor[len(_PREFIX) :])), decode_record(record.data).timestamp)
-        for record in mvcc.records(meta, _PREFIX, prefix_end(_PREFIX))
+        Segment(Timestamp(int.from_bytes(record.anchor[len(TIMELINE_PREFIX) :])), decode_record(record.data).timestamp)
+        for record in mvcc.records(meta, TIMELINE_PREFIX, prefix_end(TIMELINE_PREFIX))
     )

@@ -1,0 +1,112 @@
+"""The newest timestamp up to which a node's replicas have every commit of the cluster. `recover` cuts them there.
+
+A log cannot tell that timestamp: its commits are not in order, and an idle shard looks like one that lags.
+So a node that holds all shards notes a closed timestamp whenever it has applied one, at most twice a second.
+Invariant: replicas that have the noted entries have every commit up to the noted timestamp.
+"""
+
+from __future__ import annotations
+
+import logging
+import zlib
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from shardforge.ids import ShardId, Timestamp
+from shardforge.ports import Blocking, Clock
+from shardforge.shard.host.host import Host
+from shardforge.storage.layout import DataDirectory
+from shardforge.txn.stale.closed import Closed
+
+NAME: Final = "recovery.point"
+INTERVAL_NS: Final = 450_000_000
+
+log = logging.getLogger("shardforge.node")
+
+
+class RecoveryPoint(msgspec.Struct, frozen=True, array_like=True):
+    """The content of the file."""
+
+    cluster_id: str
+    timestamp: Timestamp
+    entries: dict[ShardId, tuple[int, int]]
+    """The term and the index of the entry that each shard needs."""
+    is_binding: bool = False
+    """Whether a recovery has begun to cut here. Its replicas may pass for complete ones when it is repeated."""
+
+
+def write_point(directory: DataDirectory, point: RecoveryPoint) -> None:
+    """Overwrite the file in place, which needs one sync and no free space. Blocks. Raises OSError."""
+    files, path, data = directory.files, directory.path / "cluster" / NAME, msgspec.msgpack.encode(point)
+    descriptor = files.open(path, create=not files.exists(path))
+    try:
+        files.write(descriptor, zlib.crc32(data).to_bytes(4) + len(data).to_bytes(4) + data, 0)
+        files.sync(descriptor)
+    finally:
+        files.close(descriptor)
+
+
+def read_point(directory: DataDirectory) -> RecoveryPoint | None:
+    """Return the directory's point, or None if it is missing, torn, or from before a recovery."""
+    try:
+        stored = directory.files.read(directory.path / "cluster" / NAME)
+    except OSError:
+        return None
+    data = stored[8 : 8 + int.from_bytes(stored[4:8])]
+    if not data or zlib.crc32(data) != int.from_bytes(stored[:4]):
+        return None
+    point = msgspec.msgpack.decode(data, type=RecoveryPoint)
+    return point if point.cluster_id == directory.identity.cluster_id else None
+
+
+class PointKeeper:
+    """Keeps one node's recovery point current."""
+
+    def __init__(
+        self, host: Host, directory: DataDirectory | None, cluster_id: str, clock: Clock, blocking: Blocking
+    ) -> None:
+        self._host = host
+        self._directory = directory
+        self._cluster_id = cluster_id
+        self._clock = clock
+        self._blocking = blocking
+        self._offered: Closed | None = None
+        self._kept: Closed | None = None
+        self._due_ns = 0
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether an offer has yet to be written."""
+        return self._offered is not None
+
+    def offer(self, closed: Closed) -> None:
+        """Take what the leaders have closed, unless that says nothing new.
+
+        An earlier offer stays until it is applied, or replicas that always lag would never reach one.
+        """
+        kept = self._kept
+        if self._offered is not None and self._offered.applied.keys() == closed.applied.keys():
+            return
+        is_known = kept is not None and kept.applied == closed.applied and kept.timestamp >= kept.last
+        if self._directory is not None and closed.timestamp and not is_known:
+            self._offered = closed
+
+    async def keep(self) -> None:
+        """Write the last offer if the replicas have applied it. A failure only leaves an older point, or none."""
+        closed, now_ns = self._offered, self._clock.monotonic_ns()
+        if closed is None or self._directory is None or now_ns < self._due_ns:
+            return
+        states = {replica.id: replica.machine.state for replica in self._host.live}
+        if any(shard not in states or states[shard].index < index for shard, index in closed.applied.items()):
+            return
+        entries = {shard: (states[shard].term, states[shard].index) for shard in closed.applied}
+        point = RecoveryPoint(self._cluster_id, closed.timestamp, entries)
+        self._offered, self._due_ns = None, now_ns + INTERVAL_NS
+        try:
+            await self._blocking.run(partial(write_point, self._directory, point))
+        except OSError as error:
+            log.debug("the recovery point is not written: %s", error)
+        else:
+            self._kept = closed
