@@ -9,7 +9,7 @@ from typing import Annotated, Final
 import typer
 
 from shardforge.cli import rehearse as rehearsal
-from shardforge.cli.output import fail
+from shardforge.cli.output import Accept, fail
 from shardforge.cli.remote import Remote, with_remote
 from shardforge.errors import DatabaseError
 
@@ -37,6 +37,7 @@ def migrate(
     dsn: Annotated[str | None, typer.Option(help="The cluster and its database, as a connection string.")] = None,
     data_only: Annotated[bool, typer.Option("--data-only", help="The roles and empty tables are here.")] = False,
     skip_errors: Annotated[bool, typer.Option("--skip-errors", help="Leave behind what cannot be made.")] = False,
+    accept: Accept = None,
     pg_dump: Annotated[Path | None, typer.Option(exists=True, help="A pg_dump as new as the source.")] = None,
     extension_directory: Annotated[
         Path | None, typer.Option(exists=True, file_okay=False, help="For --check: the files of extensions.")
@@ -70,7 +71,7 @@ def migrate(
             name = database or ("" if dsn else old.connection.info.dbname)
             left_out = Selection.named(old, exclude_schema or [], exclude_table or [])
             again = Selection.named(old, [], copy_again or []).relations
-            steps = Steps(old, remote.dsn(dsn), name, left_out, again, reverse_dsn, skip_errors)
+            steps = Steps(old, remote.dsn(dsn), name, left_out, again, reverse_dsn, skip_errors, accept or ())
             if check:
                 steps.check(
                     pg_dump,

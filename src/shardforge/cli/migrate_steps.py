@@ -10,6 +10,8 @@ from pathlib import Path
 import typer
 from psycopg.conninfo import make_conninfo
 
+from shardforge.cli.output import explain
+from shardforge.losses import LossError, Losses
 from shardforge.migration import database, findings, way_back
 from shardforge.migration.move import Move
 from shardforge.migration.selection import Selection
@@ -31,6 +33,7 @@ class Steps:
     again: Collection[str]
     reverse_dsn: str | None
     skip_errors: bool
+    accept: Collection[str]
 
     def target(self) -> Server:
         """Connect to the database here."""
@@ -39,12 +42,14 @@ class Steps:
     @contextmanager
     def _sides(self) -> Iterator[Sides]:
         with closing(self.target()) as target:
-            yield Sides(self.source, target, typer.echo, self.left_out, skip_errors=self.skip_errors)
+            yield Sides(
+                self.source, target, typer.echo, self.left_out, skip_errors=self.skip_errors, accept=self.accept
+            )
 
     def check(
         self, pg_dump: Path | None, extensions: Path | None, *, has_cluster: bool, reverse: bool, data_only: bool
     ) -> None:
-        """The exit code is 1 if something blocks a move."""
+        """The exit code is 1 if something blocks a move, or would be lost."""
         from shardforge.embedded import EmbeddedClient  # it loads the whole server
 
         trial, cluster, dsn = Trial(self.source, self.left_out), None, self.reverse_dsn
@@ -64,6 +69,13 @@ class Steps:
             typer.echo(line)
         if trial.wanted:
             typer.echo(f"{trial.made} of {trial.wanted} roles and objects can be made here.")
+        losses = Losses(self.accept)
+        findings.report(trial.found, losses)
+        try:
+            losses.check()
+        except LossError as error:
+            explain(error)
+            raise typer.Exit(1) from None
         if any(one.blocks for one in trial.found):
             raise typer.Exit(1)
         typer.echo("The database can move.")

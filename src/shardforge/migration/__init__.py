@@ -11,6 +11,8 @@
     tables          their tables and keys; `selection` leaves some out, and `rows` reads and replaces their rows
     findings        how the user is told what would not work; `obstacles` asks the source for that
     schema          the objects that pg_dump describes, with `roles` and the `database` itself
+    drift           the later changes of those objects that only one side has
+    large_objects   their copy and comparison, in both directions
     progress        waiting for the subscription
     comparison      proves both sides equal, by `source_changes` and the `workspace` in the cluster
 

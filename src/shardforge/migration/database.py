@@ -71,10 +71,15 @@ def _locale(server: Server) -> str:
     return " ".join(f"{name} {quote_literal(value)}" for name, value in options.items() if value)
 
 
+def _in_byte_order(locale: str) -> bool:
+    return "'icu'" not in locale and bool(re.match(r"LC_COLLATE '(C|POSIX|C\.[\w-]+)'", locale))
+
+
 def notes(source: Server, target: Server) -> Iterator[Finding]:
     """How the database here will differ."""
     if (there := _locale(source)) != (here := _locale(target)):
-        yield Finding("the database here", f"it has {here}, and the source has {there}", blocks=False)
+        loss = "" if _in_byte_order(here) and _in_byte_order(there) else "locale"
+        yield Finding("the database here", f"it has {here}, and the source has {there}", blocks=False, loss=loss)
     if _VERSION in _own_defaults(target) and target.version != max(source.version, OLDEST_TOLD):
         why = (
             f"it is set to report version {target.version}, so CREATEROLE and GRANT ALL get the meaning of that version"
@@ -86,7 +91,7 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
     for name, value in _server_values(source).items():
         if value is None:
             why = "the source's user has its own value, which hides the server's: set that here by ALTER DATABASE"
-            yield Finding(f"setting {name}", why, blocks=False)
+            yield Finding(f"setting {name}", why, blocks=False, loss="settings")
 
 
 def server_settings(source: Server, target: Server) -> list[Definition]:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
+from shardforge.losses import Losses
 
 NAMES_MAX: Final = 5
 
@@ -28,6 +29,8 @@ class Finding(NamedTuple):
     """A statement that mends it."""
     blocks: bool = True
     where: str = "At the source"
+    loss: str = ""
+    """The kind of loss, if something does not arrive as it is. The move then goes on only if that is accepted."""
 
 
 def listed(names: Sequence[str]) -> str:
@@ -48,6 +51,13 @@ def lines(found: Iterable[Finding], blocking: str = "Does not work") -> Iterator
         if remedies:
             yield f"  {where}:"
             yield from (f"    {remedy};" for remedy in remedies)
+
+
+def report(found: Iterable[Finding], losses: Losses) -> None:
+    """Add the findings that are losses to the report."""
+    for one in found:
+        if one.loss:
+            losses.add(one.loss, f"{one.what}: {one.why}" + f". {one.where}: {one.remedy}" * bool(one.remedy))
 
 
 def refuse(found: Iterable[Finding], hint: str = "") -> None:

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Final
 
 from shardforge.errors import QueryError
-from shardforge.migration import database, obstacles, roles, rows, schema, workspace
+from shardforge.migration import database, drift, large_objects, obstacles, roles, rows, schema, workspace
 from shardforge.migration.comparison import Comparison
-from shardforge.migration.findings import Finding, lines, listed, refuse
+from shardforge.migration.findings import Finding, lines, listed, refuse, report
 from shardforge.migration.progress import Progress
 from shardforge.migration.sides import Sides, only
 from shardforge.migration.tables import SENDS_GENERATED_SINCE, Table, relations_of
@@ -57,10 +57,13 @@ class Move:
             target.rows("ANALYZE")
             sides.refresh_views(self._source, target)
         self._progress.catch_up()
+        large_objects.mirror(sides, self._source, target, at_rest=False)
         self._compare(set(tables))
+        sides.check_losses("The changes follow all the same.")
 
     def _tell(self, found: Iterable[Finding]) -> None:
-        for line in lines(found, "Left out"):
+        """Print the findings, except losses, which the report has."""
+        for line in lines((one for one in found if not one.loss), "Left out"):
             self._say(line)
 
     def _define(self, pg_dump: Path | None, *, data_only: bool) -> None:
@@ -69,7 +72,11 @@ class Move:
         refuse(found)
         refuse(obstacles.of_cluster(source, target))
         refuse([*obstacles.of_other_moves(source), *obstacles.of_database(target, sides.there, data_only=data_only)])
-        self._tell([*found, *roles.notes(source, target), *database.notes(source, target)])
+        found += [*roles.notes(source, target), *database.notes(source, target)]
+        self._tell(found)
+        report(found, sides.losses)
+        sides.check_losses("Nothing was copied.")
+        defined = drift.digests_of(source)  # before pg_dump reads them, so that no change is missed
         source.rows(f"DROP PUBLICATION IF EXISTS {MOVE}, {INSERTS}")  # of a move that was given up
         if data_only:
             wanted = database.server_settings(source, target)
@@ -79,11 +86,15 @@ class Move:
             target.connection.execute(f"{workspace.DROP}; {workspace.CREATE}")
             failures = schema.define(target.connection, wanted)
             refuse(() if sides.skip_errors else failures, "Nothing was changed. --skip-errors moves the rest.")
+            report(failures, sides.losses)
+            sides.check_losses("Nothing was copied.")
+            drift.note_beginning(target.connection, defined)
             target.connection.execute(
                 f"CREATE SUBSCRIPTION {MOVE} CONNECTION '' PUBLICATION {MOVE}, {INSERTS}"
                 f" WITH (connect = false, slot_name = {sides.slot})".encode()
             )
         sides.remember(RETURNED, "")
+        sides.remember(large_objects.MIRRORED, "")
         self._tell(failures)
         self._say(f"{len(wanted) - len(failures)} roles and objects are made.")
         sides.read_tables()

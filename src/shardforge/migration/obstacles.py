@@ -8,6 +8,7 @@ from typing import Final
 import psycopg
 
 from shardforge.errors import QueryError
+from shardforge.migration import large_objects
 from shardforge.migration.findings import Finding, listed
 from shardforge.migration.selection import Selection
 from shardforge.migration.servers import Server, reason_of
@@ -29,6 +30,10 @@ _RIGHTS: Final = f"""
         has_schema_privilege(n.oid, 'USAGE'), has_table_privilege(c.oid, 'SELECT'),
         relkind = 'r' AND row_security_active(c.oid), relkind = 'S'
     FROM {RELATIONS} AND relkind IN ('r', 'p', 'S') ORDER BY 1, 2"""
+_REPLICATION: Final = f"""
+    SELECT 'publication', pubname FROM pg_publication WHERE pubname !~ '^{MOVE}' UNION ALL
+    SELECT 'subscription', subname FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
+    WHERE datname = current_database() AND subname <> '{REVERSE}' ORDER BY 1, 2"""
 _FUNCTIONS: Final = """
     SELECT oid::regprocedure::text FROM pg_proc WHERE NOT has_function_privilege(oid, 'EXECUTE') AND proname IN (
         'pg_logical_emit_message', 'pg_create_logical_replication_slot', 'pg_drop_replication_slot',
@@ -124,9 +129,11 @@ def of_tables(source: Server, tables: dict[str, Table], left_out: Selection) -> 
     undumped = f"SELECT oid::regclass::text FROM pg_class WHERE oid IN ({UNDUMPED})"
     for kind, noun, loss in (("r", "table", "its rows do not move"), ("S", "sequence", "it begins anew")):
         for (name,) in source.rows(f"{undumped} AND relkind = '{kind}'"):
-            yield Finding(f"{noun} {name}", f"{loss}, because its extension has not marked it for dumps", blocks=False)
-    if count := source.value("SELECT count(*) FROM pg_largeobject_metadata"):
-        yield Finding(f"{count} large objects", "they do not move: dump and restore them at the switch", blocks=False)
+            why = f"{loss}, because its extension has not marked it for dumps"
+            yield Finding(f"{noun} {name}", why, blocks=False, loss="extension-data")
+    yield from large_objects.obstacles(source)
+    for kind, name in source.rows(_REPLICATION):
+        yield Finding(f"{kind} {name}", "it does not move", blocks=False, loss="replication")
 
 
 def of_identities(tables: Iterable[Table]) -> Iterator[Finding]:

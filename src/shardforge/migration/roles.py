@@ -47,12 +47,18 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
     """What does not move, and how the roles that both sides have differ."""
     there, here, verifiers = _attributes(source), _attributes(target), _verifiers(source)
     if verifiers is None:
-        yield Finding("passwords", "the source's user may not read them: set them again here", blocks=False)
+        yield Finding(
+            "passwords", "the source's user may not read them: set them again here", blocks=False, loss="passwords"
+        )
     for name in there:
         if name not in here and (verifiers or {}).get(name, "").startswith("md5"):
-            yield Finding(f"role {name}", "the password is an MD5 hash: set it again here", blocks=False)
+            yield Finding(
+                f"role {name}", "the password is an MD5 hash: set it again here", blocks=False, loss="passwords"
+            )
     for setting, role in source.rows(_PARAMETERS) if source.version >= _PARAMETERS_SINCE else ():
-        yield Finding(f"the right of {role} on {setting}", "rights on settings do not move", blocks=False)
+        yield Finding(
+            f"the right of {role} on {setting}", "rights on settings do not move", blocks=False, loss="settings"
+        )
     both = {name for name in there.keys() & here.keys() if "NOSUPERUSER" in there[name] + here[name]}
     why = "the cluster has the role already, with other rights"
     for name in sorted(both):
@@ -68,7 +74,7 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
 
 
 def _here(what: str, why: str, remedy: str) -> Finding:
-    return Finding(what, why, remedy, blocks=False, where="Here")
+    return Finding(what, why, remedy, blocks=False, where="Here", loss="roles")
 
 
 def _attributes(server: Server) -> dict[str, list[str]]:

@@ -52,7 +52,7 @@ def define(connection: Connection, wanted: list[Definition]) -> list[Finding]:
             why = reason_of(error) if needed else f"it stays behind: {reason_of(error)}"
             if what.startswith("extension ") and why.endswith("is not available"):
                 why += ". For one in plain SQL, set sql.extension_directory, and give --check --extension-directory"
-            failures.append(Finding(what, why, blocks=needed))
+            failures.append(Finding(what, why, blocks=needed, loss="" if needed else "settings"))
     return failures
 
 

@@ -7,6 +7,7 @@ from collections.abc import Collection
 from typing import Final
 
 from shardforge.errors import QueryError
+from shardforge.losses import Losses
 from shardforge.migration.findings import listed
 from shardforge.migration.selection import Selection
 from shardforge.migration.servers import Say, Server
@@ -20,8 +21,18 @@ _SEQUENCES_AT_ONCE: Final = 100
 class Sides:
     """The source and the cluster."""
 
-    def __init__(self, source: Server, target: Server, say: Say, left_out: Selection, *, skip_errors: bool) -> None:
-        """`skip_errors`: what cannot be made here is left behind."""
+    def __init__(
+        self,
+        source: Server,
+        target: Server,
+        say: Say,
+        left_out: Selection,
+        *,
+        skip_errors: bool,
+        accept: Collection[str] = (),
+    ) -> None:
+        """`skip_errors`: what cannot be made here is left behind. `accept`: the kinds of loss that fail no step."""
+        self.losses, self._told = Losses(accept), 0
         self.source, self.target, self.say, self.skip_errors = source, target, say, skip_errors
         self.slot = source.slot_name(MOVE)
         self._stored = Selection.decoded(self.recall("left_out"))
@@ -33,6 +44,13 @@ class Sides:
         self.there = self.left_out.others(tables_of(self.source))
         self.here = self.left_out.others(tables_of(self.target))
 
+    def check_losses(self, hint: str = "") -> None:
+        """Print the accepted losses that are new. Raises LossError for any other."""
+        self.losses.check(hint)
+        for loss in self.losses.accepted[self._told :]:
+            self.say(f"Left out: {loss.what}.")
+        self._told = len(self.losses.accepted)
+
     def recall(self, name: str) -> str:
         """What an earlier command has noted by `remember`, or nothing."""
         return str(self.target.value("SELECT current_setting(%s, true)", [f"{MOVE}.{name}"]) or "")
@@ -42,6 +60,7 @@ class Sides:
         database = quote_identifier(self.target.connection.info.dbname)
         written = quote_literal(value) if value else "DEFAULT"
         self.target.rows(f"ALTER DATABASE {database} SET {MOVE}.{name} = {written}")
+        self.target.rows("SELECT set_config(%s, %s, false)", [f"{MOVE}.{name}", value])
 
     def moving(self) -> dict[str, Table]:
         """The source's tables that move. Later commands leave the same ones out. Raises: 42P01 if one is not here."""
@@ -91,7 +110,8 @@ class Sides:
                 except QueryError as error:
                     failures[name] = error.message
             if len(failures) == len(left):
-                self.say("\n".join(f"Not refreshed: {name}: {why}." for name, why in failures.items()))
+                for name, why in failures.items():
+                    self.losses.add("views", f"materialized view {name} is not refreshed: {why}")
                 return
             left = list(failures)
 

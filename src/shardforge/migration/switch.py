@@ -9,7 +9,7 @@ from typing import Final
 import psycopg
 
 from shardforge.errors import QueryError
-from shardforge.migration import rows, workspace
+from shardforge.migration import drift, large_objects, rows, workspace
 from shardforge.migration.comparison import Comparison
 from shardforge.migration.progress import Progress
 from shardforge.migration.servers import BRIEF_SECONDS
@@ -46,13 +46,19 @@ class Switch:
         finally:
             if self._has_ended:
                 self._tidy()
+        self._sides.check_losses("The move is ended.")
 
     def _switch(self, again: Collection[str], reverse_dsn: str | None) -> None:
         self._verdict(STAY)
         tables, way_back = self._sides.moving(), WayBack(self._sides)
         way_back.close()  # of a switch that was interrupted
+        self._target.rows(workspace.CREATE)  # an earlier release has made less of it
+        drift.report_changes(self._sides)
+        self._sides.check_losses("Make the same changes here.")
         with way_back.opened(reverse_dsn) if reverse_dsn else nullcontext():
             comparison = self._compare(tables, again)
+            large_objects.mirror(self._sides, self._source, self._target, at_rest=True)
+            self._sides.check_losses("The move is not ended.")
             sequences = self._sides.set_sequences(self._source, self._target)
             if reverse_dsn:
                 way_back.keep_changes()
@@ -74,8 +80,6 @@ class Switch:
 
     def _compare(self, tables: dict[str, Table], again: Collection[str]) -> Comparison:
         sides = self._sides
-        if not workspace.exists(self._target):
-            self._target.rows(workspace.CREATE)
         comparison = Comparison(sides, Progress(sides, BRIEF_SECONDS))
         if not comparison.has_slot:
             self._say("No earlier comparison is kept, so all rows are read.")

@@ -10,7 +10,7 @@ from typing import Final
 import psycopg
 
 from shardforge.errors import QueryError
-from shardforge.migration import rows
+from shardforge.migration import drift, large_objects, rows
 from shardforge.migration.findings import listed
 from shardforge.migration.servers import BRIEF_SECONDS, POLL_SECONDS, reason_of
 from shardforge.migration.sides import Sides, only, unsubscription
@@ -102,6 +102,8 @@ class WayBack:
         if (missing := sorted(sides.here.keys() - sides.there.keys())) and not sides.skip_errors:
             hint = "Create it there and add --copy-again TABLE, or leave it behind with --skip-errors."
             raise QueryError(f"the old database has no table {listed(missing)}", "42P01", hint=hint)
+        drift.report_additions(sides)
+        sides.check_losses("Create it there.")
         follows = self._is_open() and self._catch_up()
         if not follows:
             self._say("The old database does not follow this cluster. If it should, its log says why.")
@@ -117,6 +119,8 @@ class WayBack:
             rows.copy_again(target.connection, source.connection, tables[name])
         copied = [tables[name] for name in wrong]
         rows.refuse_differences(rows.differing(source.connection, target.connection, copied, self._say), hint)
+        large_objects.mirror(sides, target, source, at_rest=True)
+        sides.check_losses()
         sequences = sides.set_sequences(target, source)
         sides.remember(RETURNED, "on")
         self._say(f"All {len(tables)} tables have equal digests, and {sequences} sequences are set.")
@@ -128,6 +132,7 @@ class WayBack:
             self._say("Note: default_transaction_read_only is still on at the source.")
         self._say("The application may switch back to PostgreSQL now.")
         self._sides.refresh_views(self._target, self._source)
+        self._sides.check_losses()
 
     def _catch_up(self) -> bool:
         """Wait until the source has all that is committed here. False: it stays away, or fails again and again."""

@@ -21,6 +21,7 @@ _TRIGGER: Final = f"() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER {' '.jo
 CREATE: Final = f"""
     CREATE SCHEMA IF NOT EXISTS {MOVE};
     CREATE TABLE IF NOT EXISTS {MOVE}.compared (snapshot text, proofs text);
+    CREATE TABLE IF NOT EXISTS {MOVE}.defined (digests text);
     CREATE TABLE IF NOT EXISTS {MOVE}.applied (relation oid, sign int, texts text[]);
     CREATE TABLE IF NOT EXISTS {MOVE}.disturbed (relation oid);
     CREATE TABLE IF NOT EXISTS {MOVE}.checks (of_domain bool, statements text)"""

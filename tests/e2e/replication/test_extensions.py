@@ -38,11 +38,12 @@ def test_an_extension_moves_with_its_version_rows_and_privileges(postgres, progr
         run("chmod", "-R", "a+rX", postgres.folder / copied.relative_to(postgres.folder).parts[0])
         source.rows(f"SET extension_destdir = '{postgres.folder}'; {USED}")
     assert "--extension-directory" in command("migrate", postgres.dsn, "--check").stdout
-    checked = command("migrate", postgres.dsn, "--check", "--extension-directory", FOLDER)
+    accepted = "--accept", "extension-data"
+    checked = command("migrate", postgres.dsn, "--check", "--extension-directory", FOLDER, *accepted)
     assert not checked.returncode, checked.stdout + checked.stderr
     assert re.search("desk.loan.*its rows do not move", checked.stdout)
     with EmbeddedClient(None, "shardforge", "", FOLDER) as node, closing(Server("the cluster", node.dsn)) as target:
-        for step in ((), ("--finish",)):
+        for step in (accepted, ("--finish",)):
             done = command("migrate", postgres.dsn, "--dsn", node.dsn, *step)
             assert not done.returncode, done.stdout + done.stderr
         assert target.value("SELECT extversion FROM pg_extension WHERE extname = 'shelf'") == "1.0"

@@ -11,6 +11,7 @@ import pytest
 from shardforge.embedded import EmbeddedClient
 from shardforge.errors import QueryError
 from shardforge.migration import comparison
+from shardforge.migration.large_objects import PIECE_BYTES
 from shardforge.migration.move import Move
 from shardforge.migration.progress import Progress
 from shardforge.migration.selection import Selection
@@ -175,8 +176,10 @@ def test_an_owner_moves_by_the_statements_that_the_check_prints(postgres, progra
         remedies = re.findall(r"^    (.*);$", typed("--check", *left_out, status=1), re.MULTILINE)
         assert remedies.pop() == "ALTER TABLE public.tips REPLICA IDENTITY USING INDEX tips_id_key"
         old.execute("; ".join(remedies))
-        assert "Note: the way back" in typed("--check", *left_out)
-        typed(*left_out)
+        accepted = "--accept", "passwords", "--accept", "settings"
+        assert " ".join(accepted) in typed(*left_out, status=2)
+        assert "Note: the way back" in typed("--check", *left_out, *accepted)
+        typed(*left_out, *accepted)
         old.execute("DELETE FROM tips; INSERT INTO tips VALUES (1), (2); DELETE FROM tips WHERE id = 1")
         with psycopg.connect(fresh.dsn, dbname="shop", autocommit=True) as new:
             new.execute("INSERT INTO hidden VALUES (3, 3)")
@@ -194,6 +197,43 @@ def test_an_owner_moves_by_the_statements_that_the_check_prints(postgres, progra
         assert "must not switch back" in typed("--back", status=2)
         typed("--back", "--copy-again", "*")
         assert old.execute("TABLE theirs").fetchall() == [(5,)]
+
+
+@pytest.mark.slow
+def test_large_objects_and_later_definitions_arrive_or_fail_the_switch(postgres, programs, fresh):
+    fresh.start()
+    typed = typist(postgres.dsn, fresh, programs)
+    objects = """SELECT oid, lomowner::regrole::text, lomacl::text, obj_description(oid, 'pg_largeobject'),
+        md5(lo_get(oid)) FROM pg_largeobject_metadata ORDER BY 1"""
+    with psycopg.connect(postgres.dsn, autocommit=True) as old, fresh.connect() as new:
+        old.execute(f"""
+            CREATE ROLE ann; CREATE TABLE t (id int PRIMARY KEY, n int CHECK (n > 0)); CREATE PUBLICATION feed;
+            SELECT lo_create(7), lo_from_bytea(8, 'gone'), lo_create(9), lo_put(9, {PIECE_BYTES}, 'far');
+            ALTER LARGE OBJECT 9 OWNER TO ann; GRANT SELECT ON LARGE OBJECT 9 TO PUBLIC;
+            COMMENT ON LARGE OBJECT 7 IS 'empty'""")
+        assert typed(status=2).endswith("--accept replication\n")
+        new.execute("SELECT lo_from_bytea(8, 'ours')")
+        assert typed("--accept", "replication", status=2).endswith("--accept large-objects\n")
+        assert new.execute("SELECT lo_get(8), lo_unlink(8)").fetchall() == [(b"ours", 1)]
+        assert "3 were copied" in typed()
+
+        old.execute(f"SELECT lo_unlink(8), lo_put(9, {PIECE_BYTES}, 'F'), lo_from_bytea(10, 'late')")
+        changes = """CREATE SEQUENCE s; CREATE UNIQUE INDEX ON t (n); ALTER TABLE t DROP CONSTRAINT t_n_check;
+            CREATE VIEW v AS TABLE t; CREATE FUNCTION f(a int) RETURNS int LANGUAGE sql AS 'SELECT 1';
+            CREATE POLICY p ON t TO ann USING (n > 1)"""
+        old.execute(changes)
+        assert typed("--finish", status=2).count("has changed at the source") == 6
+        new.execute(changes)
+        with psycopg.connect(postgres.dsn) as late:
+            late.execute("SELECT lo_put(7, 0, 'open')")
+            assert "still writes to large objects" in typed("--finish", status=2)
+        typed("--finish", "--reverse")
+        assert new.execute(objects).fetchall() == old.execute(objects).fetchall()
+
+        new.execute("SELECT lo_unlink(7), lo_put(10, 0, 'L'), lo_from_bytea(0, 'new'); CREATE SEQUENCE added")
+        assert "has no sequence public.added" in typed("--back", status=2)
+        typed("--back", "--accept", "definitions")
+        assert new.execute(objects).fetchall() == old.execute(objects).fetchall()
 
 
 @pytest.mark.slow

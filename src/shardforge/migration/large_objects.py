@@ -1,0 +1,148 @@
+"""Copies and compares large objects. No log tells of their changes, so each run hashes all of them at both sides."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from hashlib import sha256
+from itertools import count
+from typing import Final, NamedTuple
+
+import psycopg
+
+from shardforge.errors import QueryError
+from shardforge.migration.findings import Finding, listed
+from shardforge.migration.servers import Connection, Server, reason_of
+from shardforge.migration.sides import Sides
+from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
+
+KIND: Final = "large-objects"
+MIRRORED: Final = "large_objects"
+"""Is remembered once one side's objects are copies of the other's. Until then none is replaced or removed."""
+PIECE_BYTES: Final = 1 << 20
+_AT_ONCE: Final = 100
+_OBJECTS: Final = """
+    SELECT m.oid, pg_get_userbyid(lomowner), description, lomacl IS NULL FROM pg_largeobject_metadata m
+    LEFT JOIN pg_description ON objoid = m.oid AND classoid = 'pg_largeobject'::regclass"""
+_GRANTS: Final = """
+    SELECT m.oid, grantee = 0, pg_get_userbyid(grantee), privilege_type, is_grantable
+    FROM (SELECT * FROM pg_largeobject_metadata WHERE cardinality(lomacl) > 0) m, aclexplode(lomacl)"""
+_HASHES: Final = """
+    SELECT o, length(piece), sha256(piece)
+    FROM (SELECT o, lo_get(o, %s::int8, %s::int4) AS piece FROM unnest(%s::oid[]) o OFFSET 0) pieces"""
+_BEING_WRITTEN: Final = """
+    SELECT FROM pg_locks JOIN pg_database d ON d.oid = database
+    WHERE datname = current_database() AND relation = 'pg_largeobject'::regclass AND mode = 'RowExclusiveLock'
+        AND virtualtransaction IN (SELECT virtualtransaction FROM pg_locks WHERE locktype = 'transactionid')"""
+
+
+class _Metadata(NamedTuple):
+    """All of a large object but its bytes. Names are quoted."""
+
+    owner: str
+    comment: str | None
+    grants: frozenset[tuple[str, str, bool]]
+    """Each as its right, its grantee, and whether that may pass it on."""
+
+
+def obstacles(source: Server) -> Iterator[Finding]:
+    """Whether the source's user may read them all."""
+    if why := source.refusal("SELECT count(lo_get(oid, 0, 0)) FROM pg_largeobject_metadata"):
+        yield Finding("large objects", f"none is copied: {why}", blocks=False, loss=KIND)
+
+
+def mirror(sides: Sides, origin: Server, goal: Server, *, at_rest: bool) -> None:
+    """Give one side the large objects of the other, or report the loss. Raises: 55000 for a write while `at_rest`."""
+    with origin.connect() as reader, goal.connect() as writer:
+        reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+        wanted = _listing(reader)
+        try:
+            if wanted or sides.recall(MIRRORED):
+                _update(sides, reader, writer, wanted)
+        except psycopg.errors.InsufficientPrivilege as error:
+            sides.losses.add(KIND, f"large objects are not copied: {reason_of(error)}")
+    if at_rest and (origin.rows(_BEING_WRITTEN) or _listing(origin.connection) != wanted):
+        hint = "Stop all that writes there, end its open transactions, and run the command again."
+        raise QueryError(f"{origin.side} still writes to large objects", "55000", hint=hint)
+
+
+def _update(sides: Sides, reader: Connection, writer: Connection, wanted: dict[int, _Metadata]) -> None:
+    present = _listing(writer)
+    stale = sorted(present.keys() - _equal(reader, writer, [oid for oid in present if wanted.get(oid) == present[oid]]))
+    if not sides.recall(MIRRORED):
+        if stale:
+            others = listed([str(oid) for oid in stale])
+            sides.losses.add(KIND, f"large objects are not copied: their destination has others already ({others})")
+            return
+        sides.remember(MIRRORED, "on")
+    changed = sorted({*stale, *(wanted.keys() - present.keys())})
+    for some in _batches(changed):
+        with writer.transaction():
+            for oid in some:
+                if oid in present:
+                    writer.execute("SELECT lo_unlink(%s::oid)", [oid])
+                if oid in wanted:
+                    _copy(reader, writer, oid, wanted[oid])
+    copied = [oid for oid in changed if oid in wanted]
+    if changed and (_listing(writer) != wanted or len(_equal(reader, writer, copied)) < len(copied)):
+        raise QueryError("the large objects differ after their copy", "55000", hint="Let nobody else write to them.")
+    sides.say(f"All {len(wanted)} large objects are equal, and {len(copied)} were copied.")
+
+
+def _batches(oids: Sequence[int]) -> Iterator[Sequence[int]]:
+    return (oids[first : first + _AT_ONCE] for first in range(0, len(oids), _AT_ONCE))
+
+
+def _default_grants(owner: str) -> frozenset[tuple[str, str, bool]]:
+    return frozenset({("SELECT", owner, False), ("UPDATE", owner, False)})
+
+
+def _listing(connection: Connection) -> dict[int, _Metadata]:
+    grants = defaultdict(set)
+    for oid, public, grantee, right, passes in connection.execute(_GRANTS):
+        grants[oid].add((right, "PUBLIC" if public else quote_identifier(grantee), passes))
+    found = {}
+    for oid, name, comment, is_default in connection.execute(_OBJECTS):
+        owner = quote_identifier(name)
+        found[oid] = _Metadata(owner, comment, _default_grants(owner) if is_default else frozenset(grants[oid]))
+    return found
+
+
+def _equal(one: Connection, other: Connection, oids: Sequence[int]) -> set[int]:
+    """The objects that have the same bytes at both sides."""
+    found: set[int] = set()
+    for some in _batches(oids):
+        first, second = _digests(one, some), _digests(other, some)
+        found.update(oid for oid in some if first[oid] == second[oid])
+    return found
+
+
+def _digests(connection: Connection, oids: Sequence[int]) -> dict[int, bytes]:
+    """The server hashes each piece, so that no object crosses the network."""
+    found, left, offset = dict.fromkeys(oids, b""), list(oids), 0
+    while left:
+        pieces = connection.execute(_HASHES, (offset, PIECE_BYTES, left)).fetchall()
+        found.update((oid, sha256(found[oid] + hashed).digest()) for oid, _, hashed in pieces)
+        left, offset = [oid for oid, length, _ in pieces if length == PIECE_BYTES], offset + PIECE_BYTES
+    return found
+
+
+def _copy(reader: Connection, writer: Connection, oid: int, metadata: _Metadata) -> None:
+    writer.execute("SELECT lo_create(%s::oid)", [oid])
+    for offset in count(0, PIECE_BYTES):
+        [(piece,)] = reader.execute(
+            "SELECT lo_get(%s::oid, %s::int8, %s::int4)", (oid, offset, PIECE_BYTES), binary=True
+        )
+        if piece:
+            writer.execute("SELECT lo_put(%s::oid, %s::int8, %b)", (oid, offset, piece))
+        if len(piece) < PIECE_BYTES:
+            break
+    name, (owner, comment, grants) = f"LARGE OBJECT {oid}", metadata
+    statements = [f"ALTER {name} OWNER TO {owner}"]
+    if comment is not None:
+        statements.append(f"COMMENT ON {name} IS {quote_literal(comment)}")
+    if grants != _default_grants(owner):
+        statements.append(f"REVOKE ALL ON {name} FROM {owner}")
+        for right, to, passes in sorted(grants, key=lambda grant: (grant[1] != owner, grant)):
+            statements.append(f"GRANT {right} ON {name} TO {to}{' WITH GRANT OPTION' * passes}")
+    writer.execute("; ".join(statements).encode())
