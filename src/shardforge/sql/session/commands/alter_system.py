@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any, Final
 
-from shardforge.config import ConfigError, SecurityConfig, entries
+from shardforge.config import ConfigError, SecurityConfig
 from shardforge.config.live import SYSTEM_KEYS, altered
 from shardforge.config.login_rules import CERTIFICATE, PASSWORD, REJECT, Login, rule_for
 from shardforge.errors import DatabaseError, QueryError, TransactionError
@@ -71,22 +71,17 @@ async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, p
 def _check(session: SessionState, name: str, value: str | None) -> None:
     """Raises: 42704 for an unknown name, 55P02 for one that cannot change so, 22023 for a wrong value."""
     config = session.instance.config
-    keys = {f"{section}.{key}" for section, key, _, _ in entries(config)}
-    reserved = {key.partition(".")[0] for key in keys} - {"backup"}  # release 0.4.0 took custom parameters there
     if name in SYSTEM_KEYS:
         try:
             if value is not None:
                 altered(config, name, value)
         except ConfigError as error:
             raise QueryError(error.message.removeprefix("ALTER SYSTEM: "), "22023") from None
-    elif name in keys:
-        hint = "Set it in the configuration of each node."
-        raise QueryError(f'parameter "{name}" cannot be changed by ALTER SYSTEM', "55P02", hint=hint)
     elif name in _OF_ONE_SESSION or name in CONSTANTS or _is_only_shown(name):
         raise QueryError(f'parameter "{name}" cannot be changed', "55P02")
-    elif name in PARAMETERS or "." not in name or name.partition(".")[0] in reserved:
+    elif name in PARAMETERS or "." not in name:
         normalized(name, session.settings.show(name) if value is None else value)
-    else:
+    elif value is not None or name not in session.instance.live.altered:  # an earlier release may have stored it
         check_custom_name(name)
 
 

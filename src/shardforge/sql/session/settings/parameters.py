@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import lru_cache, partial
 
 from shardforge.config.live import SYSTEM_KEYS
-from shardforge.config.sections import Config, value_of
+from shardforge.config.sections import Config, entries, value_of
 from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
@@ -487,10 +487,24 @@ def _checked(found: Parameter, value: str) -> str:
 _WORD = r"[A-Za-z_\x80-\U0010ffff][\w$\x80-\U0010ffff]*"
 _CUSTOM_NAME = TokenPattern(rf"{_WORD}(?:\.{_WORD})+\Z")
 RESERVED_PREFIX = "shardforge."
+_KEYS = frozenset(f"{section}.{key}" for section, key, _, _ in entries(Config()))
+_OWN_PREFIXES = frozenset(name.partition(".")[0] for name in (*_KEYS, *audit_policy.DEFAULTS))
 
 
 def check_custom_name(name: str) -> None:
-    """Raises: 42602 unless an application may have a parameter of this dotted name."""
+    """Check that an application may have a parameter of this dotted name, which is no known parameter's.
+
+    A name under the prefix of a section of the configuration, or of the audit log, is a typing error.
+    Raises: 42602, 42704, or 55P02 for a key that only the configuration sets.
+    """
+    prefix = name.partition(".")[0]
+    if name in _KEYS:
+        raise QueryError(
+            f'parameter "{name}" cannot be changed', "55P02", hint="Set it in the configuration of each node."
+        )
+    if prefix in _OWN_PREFIXES:
+        message = f'unrecognized configuration parameter "{abridged(name)}"'
+        raise QueryError(message, "42704", detail=f'"{prefix}" is a reserved prefix.')
     if name.startswith(RESERVED_PREFIX):
         detail = f'"{RESERVED_PREFIX[:-1]}" is a reserved prefix.'
     elif _CUSTOM_NAME.match(name) is None:

@@ -266,7 +266,7 @@ class Settings:
         return Setting(known.name, values[0], now, default, reset, known.read_only, row)
 
     def set(self, name: str, value: str, *, local: bool = False) -> None:
-        """SET [LOCAL]. A dotted name is the application's own and takes any text, but for our own prefix."""
+        """SET [LOCAL]. A dotted name is the application's own and takes any text, but for our own prefixes."""
         name = _lowered(name)
         if name in IDENTITY:
             self._become(name, value, local=local)
