@@ -7,6 +7,7 @@ transactions again, and applies them *carefully*: each change alone, and each tr
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
@@ -78,6 +79,8 @@ class Applier:
         """The position and the time of the last end of a transaction."""
         self._opened_ns = self._changes = self._bytes = 0
         self._flushed = False
+        self._missed: Counter[int] = Counter()
+        """The changes of the open transaction that have found no row, by their kind."""
 
     async def run(self) -> None:
         """Apply until an error. Raises: 08006 when the source ends the stream or falls silent."""
@@ -254,16 +257,23 @@ class Applier:
         self._changes = self._bytes = 0
         for target in self._targets.values():
             await target.flush()
-            if target.missed:
-                name, missed, target.missed = self._subscription.name, target.missed, 0
+            if missed := target.missed.total():
+                name = self._subscription.name
                 log.warning('subscription "%s" has not found %d rows to change in %s', name, missed, target.table.name)
+                self._missed += target.missed
+                target.missed.clear()
             if target.unsent:
                 name, unsent, target.unsent = self._subscription.name, target.unsent, 0
                 log.warning(_UNSENT, name, unsent, target.table.name)
 
     async def _commit(self) -> None:
         await self._flush()
-        state, applied = self._state, positions.Applied(max(self._last_end[0], self._stored.position))
+        state, stored = self._state, self._stored
+        applied = positions.Applied(
+            max(self._last_end[0], stored.position),
+            updates_missing=stored.updates_missing + self._missed.pop(pgoutput.UPDATE, 0),
+            deletes_missing=stored.deletes_missing + self._missed.pop(pgoutput.DELETE, 0),
+        )
         self._session.transaction().put(self._key, positions.encode(applied))
         await self._session.commit(midway=True)
         self._session.state = "idle"

@@ -32,6 +32,11 @@ _DEFINITIONS: Final = """
     SELECT nspname, relname, t.oid, relfilenode, attnum, attname, atttypid
     FROM tree t LEFT JOIN pg_attribute ON named AND attrelid = t.oid AND attnum > 0 AND NOT attisdropped
     ORDER BY t.oid, attnum"""
+_PARENTS: Final = """
+    SELECT cn.nspname, c.relname, pn.nspname, p.relname FROM pg_inherits
+    JOIN pg_class c ON c.oid = inhrelid JOIN pg_namespace cn ON cn.oid = c.relnamespace
+    JOIN pg_class p ON p.oid = inhparent JOIN pg_namespace pn ON pn.oid = p.relnamespace
+    WHERE p.relkind = 'p'"""
 
 Name: TypeAlias = tuple[str, str]
 """The schema and the name of a table."""
@@ -95,11 +100,17 @@ class Source:
         return [name for name in self._subscription.publications if [name] not in rows]
 
     async def tables(self) -> list[Name]:
-        """Return the schemas and names of the published tables."""
+        """Return the schemas and names of the published tables, without partitions that come as part of another."""
         rows = await self.upstream.rows(
             f"SELECT DISTINCT schemaname, tablename FROM pg_publication_tables WHERE pubname IN ({self._publications})"
         )
-        return sorted((str(schema), str(name)) for schema, name in rows)
+        listed = {(str(schema), str(name)) for schema, name in rows}
+        parents = {(str(a), str(b)): (str(c), str(d)) for a, b, c, d in await self.upstream.rows(_PARENTS)}
+
+        def is_covered(name: Name) -> bool:
+            return name in parents and (parents[name] in listed or is_covered(parents[name]))
+
+        return sorted(name for name in listed if not is_covered(name))
 
     async def definitions(self, names: Collection[Name]) -> dict[Name, Definition]:
         """Return the definitions of the tables with these names, as far as they exist. This takes no locks."""

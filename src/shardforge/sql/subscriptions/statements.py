@@ -12,7 +12,9 @@ from shardforge.errors import NetworkError, QueryError, TransactionError, unsupp
 from shardforge.sql.catalog.replication import positions
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.replication.moves import MOVE, comparison_slot
+from shardforge.sql.catalog.replication.publishing import lineage
 from shardforge.sql.catalog.replication.slots import check_name
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.stored_rows import put_locked
 from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.ddl.context import Ddl, Node
@@ -133,9 +135,23 @@ async def _subscribe_tables(session: SessionState, found: Subscription, source: 
         session.notice("WARNING", "42704", f'publication "{name}" does not exist on the publisher')
     wanted = {local_table(session.catalog, *name).id for name in await source.tables()}
     known = await positions.subscribed_tables(session.coordinator, found.id)
+    if copies:
+        _check_copied_once(
+            session.catalog, {oid for oid in known.keys() - wanted if known[oid] is not None}, wanted - known.keys()
+        )
     rows: dict[int, bytes | None] = dict.fromkeys(known.keys() - wanted)
     rows |= {oid: positions.encode(positions.Subscribed(oid, None if copies else 0)) for oid in wanted - known.keys()}
     await put_locked(session.transaction(), {positions.subscribed_key(found.id, oid): row for oid, row in rows.items()})
+
+
+def _check_copied_once(catalog: CatalogSnapshot, leaving: set[int], joining: set[int]) -> None:
+    """Raises: 55000 if a partition's rows have come under one name, and would be copied again under another."""
+    for below, above in ((leaving, joining), (joining, leaving)):
+        for table in filter(None, map(catalog.table_by_id, below)):
+            if root := next((one for one in lineage(catalog, table) if one.id in above), None):
+                message = f'the rows of "{table.name}" would be copied twice, as it is a partition of "{root.name}"'
+                hint = "Use copy_data = false, or drop the subscription, empty the tables and subscribe again."
+                raise QueryError(message, "55000", hint=hint)
 
 
 async def alter(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:

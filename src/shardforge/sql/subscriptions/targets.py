@@ -9,8 +9,8 @@ have the same deferrable key: it narrows the search for a row, and all the row's
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.errors import QueryError
@@ -20,12 +20,13 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse
-from shardforge.sql.replication.pgoutput import DELETE, INSERT, UNCHANGED, Relation, RowChange, Values
+from shardforge.sql.replication.pgoutput import DELETE, INSERT, UNCHANGED, UPDATE, Relation, RowChange, Values
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.session import Session
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.subscriptions.lookups import Lookup, key_places, lookups
 from shardforge.sql.subscriptions.source import check_columns
+from shardforge.sql.types.registry import coercion, input_function, output_function
 from shardforge.sql.types.values import Array
 
 Key: TypeAlias = tuple[Any, ...]
@@ -58,14 +59,20 @@ class Target:
         self._parts = list(with_partitions(catalog, table))
         self.fires = any(t.enabled in "RA" and t.row for one in self._parts for t in one.triggers)
         """Whether triggers look at the changes, and so must see them in their order."""
-        self.missed = 0
-        """How many rows were to be updated or deleted, and were not there."""
+        self.missed: Counter[int] = Counter()
+        """How many updates and deletes have found no row, by their kind."""
         self.unsent = 0
         """How many new rows have come without a large value."""
         self._session = session
         self._deferrable = [index.constraint_oid for one in self._parts for index in one.indexes if index.deferrable]
         own, reader = {one.name: one for one in table.columns if not one.dropped}, Reader(catalog, (), session.settings)
         self._columns = [(quote_identifier(name), reader.type_name(own[name].type_oid)) for name in names]
+        self._coercions = [
+            (place, coerce)
+            for place, sent in enumerate(relation.columns)
+            if (sent.type_oid, sent.typmod) != (own[sent.name].type_oid, own[sent.name].typmod)
+            and (coerce := _as_stored(session, own[sent.name].type_oid, own[sent.name].typmod))
+        ]
         self._equals = {quote_identifier(name): _equality(reader, own[name].type_oid) for name in names}
         self._written = [place for place, name in enumerate(names) if own[name].generated is None]
         self._keys = [place for place, column in enumerate(relation.columns) if column.identifies]
@@ -98,11 +105,21 @@ class Target:
     def _key(self, row: Values) -> Key:
         return tuple([row[place] for place in self._keys])
 
+    def _stored(self, row: Values | None) -> Values | None:
+        """Return a row as its columns here round or pad it, so that a search finds what an insert has stored."""
+        if row is None or not self._coercions:
+            return row
+        row = row.copy()
+        for place, coerce in self._coercions:
+            if isinstance(value := row[place], str):
+                row[place] = coerce(value)
+        return row
+
     # ---- gathering -------------------------------------------------------------------------------
 
     def gather(self, change: RowChange) -> bool:
         """Keep a change for `flush`. Return False if it has to be applied `alone`."""
-        kind, _, old, new = change
+        kind, old, new = change.kind, self._stored(change.old), self._stored(change.new)
         inserts, updates = self._inserts, self._updates
         if not self._keys:
             if kind == INSERT and new is not None:
@@ -147,12 +164,12 @@ class Target:
 
     async def alone(self, change: RowChange) -> None:
         """Apply one change by itself. Call `flush` before."""
-        kind, _, old, new = change
+        kind, old, new = change.kind, self._stored(change.old), self._stored(change.new)
         if kind == INSERT:
             await self._insert([new or []])
             return
         if (found := await self._search(old, new)) is None:
-            self.missed += 1
+            self.missed[kind] += 1
             return
         sent = {} if new is None else {place: new[place] for place in self._written if new[place] is not UNCHANGED}
         casts, count = _parameters([*found.columns, *self._columns_at(list(sent))]), len(found.key)
@@ -160,7 +177,7 @@ class Target:
         action = f"DELETE FROM {self.name}" if kind == DELETE else f"UPDATE {self.name} SET {_assigned(casts[count:])}"
         if sent or kind == DELETE:
             _, changed = await self._execute(f"{action} WHERE {same}", [*found.key, *sent.values()])
-            self.missed += not changed
+            self.missed[kind] += not changed
 
     # ---- statements ------------------------------------------------------------------------------
 
@@ -223,13 +240,13 @@ class Target:
 
     async def _delete(self, keys: list[Key]) -> None:
         count = await self._run(f"DELETE FROM {self.name} t USING {self._joined(len(self._keys))}", keys)
-        self.missed += max(len(keys) - count, 0)
+        self.missed[DELETE] += max(len(keys) - count, 0)
 
     async def _update(self, places: Sequence[int], rows: list[Key]) -> None:
         """Update the columns at `places`. Each of the rows has its key, and then the new values."""
         casts = _casts(self._columns_at([*self._keys, *places]))
         text = f"UPDATE {self.name} t SET {_assigned(casts[len(self._keys) :])} FROM {self._joined(len(casts))}"
-        self.missed += max(len(rows) - await self._run(text, rows), 0)
+        self.missed[UPDATE] += max(len(rows) - await self._run(text, rows), 0)
 
     async def _insert(self, rows: Collection[Values]) -> None:
         # An update that brings a row into a row filter comes as an insert, without the large values that it has left
@@ -276,6 +293,14 @@ async def truncate(session: Session, targets: Sequence[Target], *, restart: bool
         if table.partitioning is not None and leaves and leaves <= emptied:
             names.append(quote_qualified(*catalog.qualified_name(table)))
     await session.execute(f"TRUNCATE {', '.join(names)}{' RESTART IDENTITY' * restart}")
+
+
+def _as_stored(session: Session, type_oid: int, typmod: int) -> Callable[[str], str] | None:
+    """Return the function that gives a text as an assignment under this modifier leaves it. A cast would cut it."""
+    if (coerce := coercion(type_oid, typmod, False)) is None:
+        return None
+    read, write = input_function(type_oid, session.settings, typmod), output_function(type_oid, session.settings)
+    return lambda text: write(coerce(read(text)))
 
 
 def _equality(reader: Reader, type_oid: int) -> str:

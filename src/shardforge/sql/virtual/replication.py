@@ -185,11 +185,13 @@ def pg_subscription_rel(ctx: VirtualContext) -> Iterator[Record]:
 
 @rows_of("pg_stat_subscription")
 def pg_stat_subscription(ctx: VirtualContext) -> Iterator[Record]:
-    """One row for each subscription, with two columns that PostgreSQL lacks: `lag` and `last_error`."""
+    """One row for each subscription, with columns that PostgreSQL lacks: `lag`, `last_error` and `missing_rows`."""
     workers = {one.subscription: one for one in ctx.receiving()}
     for found in subscriptions(ctx):
         known: Record = {"subid": found.id, "subname": found.name}
-        known["last_error"] = ctx.applied(found.id).error if ctx.access is None else None  # it may quote a row
+        applied = ctx.applied(found.id)
+        known["missing_rows"] = applied.updates_missing + applied.deletes_missing
+        known["last_error"] = applied.error if ctx.access is None else None  # it may quote a row
         if (one := workers.get(found.id)) is None:
             yield known
             continue

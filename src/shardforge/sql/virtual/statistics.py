@@ -208,4 +208,6 @@ def pg_stat_subscription_stats(ctx: VirtualContext) -> Iterator[Record]:
     zeros = _zeros(ctx, "pg_stat_subscription_stats")
     for found in subscriptions(ctx):
         errors = ctx.subscription_errors(found.id)
-        yield {**zeros, "subid": found.id, "subname": found.name, "apply_error_count": errors}
+        applied = ctx.applied(found.id)
+        missing = {"confl_update_missing": applied.updates_missing, "confl_delete_missing": applied.deletes_missing}
+        yield {**zeros, **missing, "subid": found.id, "subname": found.name, "apply_error_count": errors}

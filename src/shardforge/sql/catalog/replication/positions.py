@@ -29,6 +29,9 @@ class Applied(msgspec.Struct, frozen=True):
     position: int = 0
     error: str | None = None
     """Why the last attempt has ended, if nothing was applied since."""
+    updates_missing: int = 0
+    deletes_missing: int = 0
+    """How many changes have found no row. A worker of release 0.6.0 resets both counts."""
 
 
 class Subscribed(msgspec.Struct, frozen=True):
