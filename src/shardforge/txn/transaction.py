@@ -57,6 +57,8 @@ ROW_BYTES_MAX = 256 * 1024 * 1024
 _ROW_ERROR_CLASSES: Final = ("21", "22", "23", "44", "P0")
 """The classes of SQLSTATE that the contents of rows can cause, such as a violated constraint or a RAISE."""
 
+_NO_IDS: Final[frozenset[int]] = frozenset()
+
 
 class Definitions(Protocol):
     """The catalog of this process. It must not be older than the rows that a statement reads (rule R9)."""
@@ -93,6 +95,14 @@ class Transaction(Reader):
         """Whether the transaction has ever taken a snapshot."""
         self.has_emitted = False
         """Whether it has called `pg_logical_emit_message`. Slots must then get its later changes after the message."""
+        self.changed_published: frozenset[int] = _NO_IDS
+        """The tables whose rows it has changed while they were published."""
+        self.journaled: frozenset[int] = _NO_IDS
+        """The storages that it has rewritten or published. Slots learn of its changes there only from the journal."""
+        self.rewritten_unnoted: frozenset[int] = _NO_IDS
+        """The tables that it has rewritten without an entry in the journal."""
+        self.definitions_needed = 0
+        """How many of its changes of the catalog the entries in the journal refer to."""
         self.built_indexes: tuple[Callable[[bytes], bool], ...] = ()
         """For each unique index that the transaction has built, a function that says whether a key belongs to it.
 

@@ -144,7 +144,7 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
     ),
     "rows that share a position": (
         {"workload": "slot", "minutes": 0.02, "by": "two rows have the position"},
-        mutated(Positions.take, "position + 1", "position"),
+        mutated(Positions.take, "_next = position + 1", "_next = position"),
     ),
     "a slot that forgets its count of rows": (
         {"workload": "slot", "minutes": 0.05, "by": "a replay of the transaction"},
@@ -170,8 +170,8 @@ MUTANTS: dict[str, tuple[dict[str, Any], AbstractContextManager[Any]]] = {
         {"workload": "subscriber", "faults": ("crash",), "by": "sent_moves differs"},
         mutated(
             Applier._commit,
-            "positions.Applied(max(self._last_end[0], self._stored.position))",
-            "self._stored",
+            "max(self._last_end[0], stored.position)",
+            "stored.position",
             "max(state.applied, applied.position)",
             "self._last_end[0]",
         ),

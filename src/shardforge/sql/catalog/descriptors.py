@@ -249,7 +249,7 @@ class Table(msgspec.Struct, frozen=True):
     truncated_epoch: int = 0
     """The epoch that the last TRUNCATE has made."""
     written_epoch: int = 0
-    """The last epoch whose transaction has also changed rows while the table was published."""
+    """The last epoch that began with other rows while the table was published. Entries of the journal override it."""
     readable_from: Annotated[dict[int, int], Declared(OLDEST, copied=False)] = {}
     """The oldest snapshot that sees all of its storage and of each index, by their numbers (`sharing.readability`)."""
     text_order: str | None = None

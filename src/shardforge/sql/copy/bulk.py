@@ -53,6 +53,7 @@ from shardforge.sql.copy.lines import LineReader
 from shardforge.sql.ddl.backfill.by_rows import has_rows
 from shardforge.sql.ddl.backfill.writer import BulkWriter
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.replication.storages import note_storages
 from shardforge.sql.ddl.tables.truncate import is_as_truncated
 from shardforge.sql.execute.fastpath.features import features_of_change, features_of_table
 from shardforge.sql.execute.fastpath.shortcuts import COPY_AS_FILES, COPY_BY_WORKER, COPY_UNREAD, Shortcut
@@ -360,9 +361,11 @@ class _Load:
         if self._new.indexes[0].columns[-1].column_id == ROWID_COLUMN:
             await ddl.store.row_numbers.continue_rowids_after(self._new.storage_id, rows)
         await self._writer.finish()
+        catalog = ddl.catalog
         await ddl.mark_dropped(self._old)
         with ddl.permitted():
             await ddl.put(self._new)
+        note_storages(ddl, catalog, loaded=True)
         self._usage.of(self._new.id).inserted += rows
         ddl.transaction.begin_statement()  # later ones see the rows
         return True

@@ -91,6 +91,10 @@ class Ddl:
         self.store = ctx.store
         self.inside: tuple[str, ...] = ()
         """The schema whose elements are being made; their names are looked up there first."""
+        self.former: dict[int, Descriptor | None] = {}
+        """What the objects that the statement has changed were before it."""
+        self.restarts_identity = False
+        """Whether the statement is a TRUNCATE that restarts sequences."""
         self.has_applied = False
         self.changed_columns: dict[int, set[str]] = {}
         """The columns that have got other values, by their tables. The statement ends with `verify_changed`."""
@@ -340,6 +344,7 @@ class Ddl:
             yield_point()
             key = codec.descriptor_key(change.kind, change.database_id, change.id)
             old = self.current(change)
+            self.former.setdefault(change.id, old)
             new = change.descriptor
             writes[key] = None if new is None else codec.encode_row(change.database_id, new, version)
             before = set() if old is None else set(names_of(change.database_id, old))

@@ -37,6 +37,7 @@ from shardforge.sql.ddl.privileges.owned import alter_default_privileges, drop_o
 from shardforge.sql.ddl.privileges.policies import alter_policy, create_policy
 from shardforge.sql.ddl.privileges.roles import alter_role, create_role, drop_role
 from shardforge.sql.ddl.replication.publications import alter_publication, create_publication
+from shardforge.sql.ddl.replication.storages import note_storages
 from shardforge.sql.ddl.routines.functions import alter_routine, create_routine
 from shardforge.sql.ddl.routines.operators import alter_operator, define
 from shardforge.sql.ddl.routines.triggers import create_trigger
@@ -187,6 +188,7 @@ async def on_current_catalog(ctx: DdlContext, text: str, work: Callable[[Ddl], A
                 await keep_meanings(ddl)
                 await refresh_indexes(ddl)
                 await verify_changed(ddl)
+                note_storages(ddl, read)
                 return result
             except OutdatedError:
                 # With the same catalog, another attempt would fail in the same way.

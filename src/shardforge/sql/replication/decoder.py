@@ -2,7 +2,7 @@
 
 One feed follows the published tables, their journal and the catalog. So the decoder has the catalog as it was at each
 commit, and reads old rows by the definitions that they had then. When other storages are published, the feed switches
-to those.
+to those. Storages that a transaction makes are not in the feed, and their changes follow the others (`replacements`).
 
 A commit's position is one below its timestamp, and its end is the timestamp. Commits that share a timestamp are sent as
 one transaction.
@@ -13,7 +13,8 @@ Invariant: the changes of a transaction, and their order, depend only on what is
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import groupby
 from operator import attrgetter, itemgetter
@@ -32,12 +33,15 @@ from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.replication import journal
 from shardforge.sql.catalog.replication.row_positions import Positions
 from shardforge.sql.catalog.replication.slots import Slot
-from shardforge.sql.catalog.snapshot import KIND_OF
+from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot
+from shardforge.sql.execute import ExecContext
 from shardforge.sql.replication import pgoutput
 from shardforge.sql.replication.eras import CATALOG, Era, Spans
 from shardforge.sql.replication.options import Options
 from shardforge.sql.replication.order import Order, Replay, Versions
+from shardforge.sql.replication.replacements import Origin, Replacement, Replacements
 from shardforge.sql.replication.tables import Format, SentTable
+from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
@@ -73,13 +77,13 @@ class Decoder:
         They are decoded, because positions count their rows.
         """
         self._is_piece = partial(journal.is_piece, slot.database)
-        self._coordinator, self._clock, self._names = session.coordinator, session.instance.clock, options.publications
+        self._coordinator, self._clock = session.coordinator, session.instance.clock
         self._wants_emitted = options.messages
         self._alone: journal.Message | None = None
         """The emitted message at the current timestamp that belongs to no transaction."""
-        settings = Settings({name: session.settings.show(name) for name in _OF_TEXT})
-        settings.catalog_now = lambda: self._era.functions  # enums are written with the labels that they had then
-        self._form = Format(settings, options.binary, session.context())
+        shown = {name: session.settings.show(name) for name in _OF_TEXT}
+        self._form_of = partial(_form_of, shown, options.binary, session.context())
+        self._encoding = session.settings.client_encoding
         self._described: dict[int, bytes] = {}
         self._messages: list[bytes] = []
         self._timestamp = slot.kept
@@ -94,7 +98,7 @@ class Decoder:
         await session.coordinator.past(since, await session.coordinator.oracle.next())
         await session.instance.catalog.catch_up()
         catalog = await session.instance.catalog.past.at(session.catalog, since)
-        decoder._era = Era(catalog, options.publications, decoder._form)
+        decoder._era = Era(catalog, options.publications, decoder._form_of)
         decoder._feed = await Feed.open(session.coordinator, decoder._era.spans, session.instance.spill, since)
         return decoder
 
@@ -154,23 +158,37 @@ class Decoder:
         self._timestamp, old = timestamp, self._era
         of_catalog = self._read((timestamp, CATALOG[0]), (timestamp, CATALOG[1]), _of_catalog)
         redefined = [_redefinition(one) async for some in of_catalog for one in some]
-        new = self._era = Era(old.catalog.advanced(redefined), self._names, self._form, old) if redefined else old
+        new = self._era = old.after(redefined)
+        replacements = Replacements(timestamp, old, new)
+        if redefined:
+            async for hints in self._feed.hints((timestamp, b""), behind(timestamp)):
+                for hint in each(hints):
+                    if self._is_piece(hint[1]):
+                        replacements.read(hint)
+        replaced = deque(replacements.in_order())
+        followed = old.storages.copy()
+        for oid in replacements.unpublished & set(old.tables) if replacements.unpublished else ():
+            del followed[storage_number(old.tables[oid])]
+        last_eras = {oid: one.era for one in replaced for oid in one.entry.tables if _same_storage(old, one.era, oid)}
         tables = new.changed_tables() if redefined else []
         before = {table.id: old.catalog.table_by_id(table.id) for table in tables}
-        refilled = [new.sent(table.id) for table in tables if _is_refilled(before[table.id], table)]
-        left_out = {one.table.id for one in refilled if not _is_only_emptied(before[one.table.id], one.table)}
-        # The rows of a dropped table may have layouts that neither catalog knows, so its steps are not read.
-        journaled = old.storages.copy()
+        unnoted = [table for table in tables if not replacements.has(table.id)]
+        refilled = [new.sent(table.id) for table in unnoted if _is_refilled(before[table.id], table)]
+        left_out: set[int] = {one.table.id for one in refilled if not _is_only_emptied(before[one.table.id], one.table)}
+        # Without an entry, the rows of a former storage may have layouts that neither catalog knows.
+        left_out |= replacements.unpublished
+        journaled = followed.copy()
         for oid in new.changed if redefined else ():
-            if oid in old.tables and (oid in left_out or oid not in new.tables):
-                del journaled[storage_number(old.tables[oid])]
+            if oid in old.tables and oid not in last_eras and (oid in left_out or not new.catalog.table_by_id(oid)):
+                journaled.discard(storage_number(old.tables[oid]))
 
         def table_of(key: bytes) -> int | None:
             oid = old.spans.table_of(key)
             return None if oid in left_out else oid
 
         def sent(oid: int) -> SentTable:
-            return (new if storage_number(old.tables[oid]) in new.storages else old).sent(oid)
+            era = new if _same_storage(old, new, oid) else last_eras.get(oid, old)
+            return era.sent(oid) if oid in era.tables else old.sent(oid, era.catalog.table_by_id(oid))
 
         async def changes() -> Portions[tuple[SentTable, Change]]:
             async for some in self._read((timestamp, b""), behind(timestamp), table_of):
@@ -178,11 +196,17 @@ class Decoder:
 
         async for _ in self._rows(changes, partial(self._entries, journaled, sent)):
             yield self._take_messages()
-        if refilled:
-            async for batch in self._send_emptying(old, refilled):
-                yield batch
-            async for _ in self._send_new_rows(refilled):
+        while replaced:
+            async for _ in self._send_replaced(followed, replaced.popleft()):
                 yield self._take_messages()
+        async for batch in self._send_emptying(old, refilled):
+            yield batch
+        origins = {
+            oid: replacements.origin(oid) for oid in (*[table.id for table in tables], *replacements.unpublished)
+        }
+        origins |= {one.table.id: Origin(True, (timestamp, b"")) for one in refilled}
+        async for _ in self._send_storages(followed, new, origins, behind(timestamp)):
+            yield self._take_messages()
         self._commit()
 
     async def _rows(
@@ -234,25 +258,67 @@ class Decoder:
         async for hints in self._feed.hints(low, high):
             yield await read_changes(self._coordinator.client, [hint for hint in hints if wanted(hint[1])])
 
-    async def _entries(self, storages: Mapping[int, int], sent: Callable[[int], SentTable]) -> Portions[Noted]:
+    async def _entries(
+        self, storages: Mapping[int, int], sent: Callable[[int], SentTable], bounds: tuple[Hint, Hint] | None = None
+    ) -> Portions[Noted]:
         reader = journal.EntryReader()
-        async for hints in self._feed.hints((self._timestamp, b""), behind(self._timestamp)):
+        async for hints in self._feed.hints(*bounds or ((self._timestamp, b""), behind(self._timestamp))):
             yield self._wanted(reader.read(key for _, key in hints if self._is_piece(key)), storages, sent)
 
     def _wanted(
         self, entries: Iterable[journal.Entry], storages: Mapping[int, int], sent: Callable[[int], SentTable]
     ) -> list[Noted]:
         """Keep the emitted messages that the consumer wants, and the steps in `storages`, which maps them to tables."""
-        return [
-            (sent(storages[entry.storage]), entry) if isinstance(entry, journal.Step) else entry
-            for entry in entries
-            if (entry.storage in storages if isinstance(entry, journal.Step) else self._wants_emitted)
-        ]
+        wanted: list[Noted] = []
+        for entry in entries:
+            if isinstance(entry, journal.Step) and entry.storage in storages:
+                wanted.append((sent(storages[entry.storage]), entry))
+            elif isinstance(entry, journal.Message) and self._wants_emitted:
+                wanted.append(entry)
+        return wanted
 
     # ---- new storages ----------------------------------------------------------------------------
 
+    async def _send_replaced(self, followed: Container[int], replacement: Replacement) -> AsyncIterator[None]:
+        """Send the changes in the storages that a statement has taken from their tables, and then its TRUNCATE."""
+        entry, era, origins, end = replacement
+        async for _ in self._send_storages(followed, era, origins, end):
+            yield
+        emptied = [oid for oid, cause in entry.tables.items() if cause is journal.Cause.TRUNCATE and oid in era.tables]
+        self._send_truncate([era.sent(oid) for oid in emptied], restart=entry.restarts_identity)
+        yield
+
+    async def _send_storages(
+        self, followed: Container[int], era: Era, origins: Mapping[int, Origin], end: Hint
+    ) -> AsyncIterator[None]:
+        """Send the changes in the storages of some tables, except the `followed` ones. They lie before `end`."""
+        oids = [oid for oid in origins if oid in era.tables and storage_number(era.tables[oid]) not in followed]
+        if not oids:
+            return
+        bounds = min(origins[oid].steps_from for oid in oids), end
+        if kept := {storage_number(era.tables[oid]): oid for oid in oids if not origins[oid].is_fresh}:
+            replay = Replay(self._send)
+            async for some in self._entries(kept, era.sent, bounds):  # the journal has all their changes
+                for table, step in _steps(some):
+                    replay.send(table, replace(step, rewrites=False))
+                yield
+        if fresh := [oid for oid in oids if origins[oid].is_fresh]:
+            async for _ in self._send_new_rows(era, fresh, bounds):
+                yield
+
+    def _send_truncate(self, tables: Sequence[SentTable], *, restart: bool) -> None:
+        # As in PostgreSQL, the TRUNCATE of a partition is not sent where its rows go out as another table's.
+        emptied = [one for one in tables if "truncate" in one.actions and one.oid == one.table.id]
+        for one in emptied:
+            self._describe(one.oid, one.description)
+        if emptied:
+            self._add(pgoutput.truncate([one.oid for one in emptied], restart=restart))
+
     async def _send_emptying(self, old: Era, tables: Sequence[SentTable]) -> Batches:
-        """Send the TRUNCATE or the deletes that remove the rows which these tables had before the transaction."""
+        """Send the TRUNCATE or the deletes that remove the rows which these tables had before the transaction.
+
+        The journal has no entry for them: they were not yet published then, or the cluster's version was below 0.7.
+        """
         emptied: list[SentTable] = []
         for one in tables:
             before = old.tables.get(one.table.id)
@@ -265,12 +331,7 @@ class Decoder:
                     yield batch
             elif await self._had_rows(before):
                 emptied.append(one)
-        # As in PostgreSQL, the TRUNCATE of a partition is not sent where its rows go out as another table's.
-        emptied = [one for one in emptied if "truncate" in one.actions and one.oid == one.table.id]
-        for one in emptied:
-            self._describe(one)
-        if emptied:
-            self._add(pgoutput.truncate([one.oid for one in emptied]))
+        self._send_truncate(emptied, restart=False)
 
     async def _had_rows(self, table: Table) -> bool:
         found = rows_at(self._coordinator, Spans([table]), Timestamp(self._timestamp - 1))
@@ -287,17 +348,17 @@ class Decoder:
                         self._send(table, table.delete(row))
                 yield self._take_messages()
 
-    def _send_new_rows(self, tables: Sequence[SentTable]) -> AsyncIterator[None]:
+    def _send_new_rows(self, era: Era, oids: Sequence[int], bounds: tuple[Hint, Hint]) -> AsyncIterator[None]:
         """Send all rows of these tables' new storages as inserts, whichever transaction has written them."""
-        timestamp, storages = self._timestamp, {storage_number(one.table): one.table.id for one in tables}
+        timestamp, storages = self._timestamp, {storage_number(era.tables[oid]): oid for oid in oids}
 
         async def changes() -> Portions[tuple[SentTable, Change]]:
-            for table in (one for one in tables if "insert" in one.actions):
+            for table in (one for one in map(era.sent, oids) if "insert" in one.actions):
                 async for rows in rows_at(self._coordinator, Spans([table.table]), timestamp):
                     yield [(table, Change(timestamp, key, None, value)) for key, value in rows]
 
         async def steps() -> Portions[Noted]:
-            async for some in self._entries(storages, self._era.sent):
+            async for some in self._entries(storages, era.sent, bounds):
                 yield [(table, replace(step, rewrites=True)) for table, step in _steps(some)]
 
         return self._rows(changes, steps)
@@ -305,7 +366,7 @@ class Decoder:
     # ---- messages --------------------------------------------------------------------------------
 
     def _send(self, table: SentTable, message: bytes) -> None:
-        self._describe(table)
+        self._describe(table.oid, table.description_for(message))
         self._add(message)
 
     def _committed_us(self) -> int:
@@ -313,12 +374,12 @@ class Decoder:
 
     def _emit(self, message: journal.Message) -> None:
         self._begin()
-        size = pgoutput.DATA_HEADER + len(self._header_of(message, 0)) + len(message.content)
+        size = len(self._header_of(message, 0)) + len(message.content)
         position = self.positions.take(self._timestamp, size)
         self._put(position, sliced.joined([self._header_of(message, position), message.content]))
 
     def _header_of(self, message: journal.Message, position: int) -> bytes:
-        prefix = encode(message.prefix, self._form.settings.client_encoding)
+        prefix = encode(message.prefix, self._encoding)
         return pgoutput.emitted_header(position, prefix, len(message.content), transactional=message.transactional)
 
     def _begin(self) -> None:
@@ -328,15 +389,15 @@ class Decoder:
             number = timestamp & 0x7FFFFFFF | 0x80000000  # the lowest numbers are special in PostgreSQL
             self._add(pgoutput.begin(timestamp - 1, self._committed_us(), number))
 
-    def _describe(self, table: SentTable) -> None:
+    def _describe(self, oid: int, description: bytes) -> None:
         """Send BEGIN and the table's description, unless the consumer already has them."""
         self._begin()
-        if self._timestamp > self._start and self._described.get(table.oid) != table.description:
-            self._described[table.oid] = table.description
-            self._put(0, table.description)  # a replay describes tables at other places, so this takes no position
+        if self._timestamp > self._start and self._described.get(oid) != description:
+            self._described[oid] = description
+            self._put(0, description)  # a replay describes tables at other places, so this takes no position
 
     def _add(self, message: bytes) -> None:
-        self._put(self.positions.take(self._timestamp, pgoutput.DATA_HEADER + len(message)), message)
+        self._put(self.positions.take(self._timestamp, len(message)), message)
 
     def _put(self, position: int, message: bytes) -> None:
         if self._timestamp > self._start:
@@ -359,6 +420,20 @@ class Decoder:
     def _take_messages(self) -> list[bytes]:
         messages, self._messages = self._messages, []
         return messages
+
+
+def _form_of(shown: Mapping[str, str], binary: bool, context: ExecContext, catalog: CatalogSnapshot) -> Format:
+    """Return the format of an era's values. Enums are written with the labels that they had then."""
+    settings = Settings(shown)
+    functions = CatalogFunctions(catalog, (), settings)
+    settings.catalog_now = lambda: functions
+    return Format(settings, binary, context)
+
+
+def _same_storage(one: Era, other: Era, oid: int) -> bool:
+    """Whether a table that one era publishes has the same storage in another."""
+    later = other.catalog.table_by_id(oid)
+    return oid in one.tables and later is not None and storage_number(one.tables[oid]) == storage_number(later)
 
 
 def _small_ones(due: list[Hint]) -> list[Hint]:

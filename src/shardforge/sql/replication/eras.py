@@ -5,8 +5,10 @@ The first era takes the process's own catalog back to the slot's position. Each 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from typing import Final
+from collections.abc import Callable, Collection, Sequence
+from typing import Final, TypeAlias
+
+from msgspec.structs import replace
 
 from shardforge.encoding.keys import prefix_end
 from shardforge.ids import Bounds
@@ -18,11 +20,12 @@ from shardforge.sql.catalog.keyspace import IndexSpace, storage_number, table_fi
 from shardforge.sql.catalog.replication import journal
 from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.replication.publishing import Coverage, Published, publications, with_partitions
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
 from shardforge.sql.replication.tables import Format, SentTable
-from shardforge.sql.session.info.catalog_functions import CatalogFunctions
 
 CATALOG: Final = codec.CATALOG_PREFIX, prefix_end(codec.CATALOG_PREFIX)
+
+FormOf: TypeAlias = Callable[[CatalogSnapshot], Format]
 
 
 class Spans:
@@ -58,16 +61,18 @@ class Spans:
 class Era:
     """The tables that are published between two changes of the catalog."""
 
-    def __init__(self, catalog: CatalogSnapshot, names: Collection[str], form: Format, old: Era | None = None) -> None:
+    def __init__(
+        self, catalog: CatalogSnapshot, names: Collection[str], form_of: FormOf, old: Era | None = None
+    ) -> None:
         """`old` is the era before this one."""
         self.catalog: CatalogSnapshot = catalog
-        self.functions = CatalogFunctions(catalog, (), form.settings)
         self.tables: SharedMap[int, Table] = old.tables.copy() if old else SharedMap()
         self.storages: SharedMap[int, int] = old.storages.copy() if old else SharedMap()
         """The oids of the tables, by the numbers of their storages."""
         self._by: SharedMap[int, list[Published]] = old._by.copy() if old else SharedMap()
-        self._form = form
-        self._sent: dict[int, SentTable] = {}
+        self._names, self._form_of = names, form_of
+        self._form: Format | None = None
+        self._sent: dict[tuple[int, int], SentTable] = {}
         self._wanted: list[Publication] = [one for one in publications(catalog) if one.name in names]
         if old is not None and old._wanted == self._wanted:
             self._coverages: list[Coverage] = old._coverages
@@ -78,10 +83,18 @@ class Era:
         self.changed: list[int] = sorted(changed)
         """All other tables are defined and published as in the era before."""
         self._look_at_changed()
-        if old is not None and old.storages == self.storages:
-            self.spans: Spans = old.spans
-        else:
-            self.spans = Spans(self.tables.values(), CATALOG, *journal.spans(catalog.database.id))
+        self._spans: Spans | None = old._spans if old is not None and old.storages == self.storages else None
+
+    def after(self, changes: Sequence[Change]) -> Era:
+        """Return the era that follows some changes of the catalog, or this one if there are none."""
+        return Era(self.catalog.advanced(changes), self._names, self._form_of, self) if changes else self
+
+    @property
+    def spans(self) -> Spans:
+        """What a feed follows. It is the same object while the storages are the same."""
+        if self._spans is None:
+            self._spans = Spans(self.tables.values(), CATALOG, *journal.spans(self.catalog.database.id))
+        return self._spans
 
     def _look_at_changed(self) -> None:
         for oid in each(self.changed):
@@ -97,8 +110,16 @@ class Era:
         """Return the published tables among `changed`, the oldest first."""
         return [self.tables[oid] for oid in self.changed if oid in self.tables]
 
-    def sent(self, oid: int) -> SentTable:
-        """Return the object that makes a published table's messages."""
-        if oid not in self._sent:
-            self._sent[oid] = SentTable(self.catalog, self.tables[oid], self._by[oid], self._form)
-        return self._sent[oid]
+    def sent(self, oid: int, later: Table | None = None) -> SentTable:
+        """Return the object that makes a published table's messages.
+
+        `later` is the table after it has left the publications. Its rows may then have that one's layouts too.
+        """
+        table = self.tables[oid]
+        known = oid, len((later or table).layouts)
+        if known not in self._sent:
+            self._form = self._form or self._form_of(self.catalog)
+            if later is not None and later.layouts != table.layouts:
+                table = replace(table, layouts=(*later.layouts, table.layouts[-1]))
+            self._sent[known] = SentTable(self.catalog, table, self._by[oid], self._form)
+        return self._sent[known]

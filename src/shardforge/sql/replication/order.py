@@ -188,7 +188,7 @@ class Replay:
 def _visible(table: SentTable, before: bytes | None, after: bytes | None) -> tuple[Row | None, Row | None]:
     """Return a row before and after, as the subscriber sees it. An update may move it across the row filter."""
     action = "insert" if before is None else "delete" if after is None else "update"
-    if action not in table.actions or not (before is None or table.identified):
+    if action not in table.actions:
         return None, None
     old = None if before is None else table.decode(before)
     new = None if after is None else table.decode(after)

@@ -260,9 +260,9 @@ def _row(message: bytes, at: int) -> tuple[Values, int]:
     return values, at
 
 
-def truncate(oids: Sequence[int]) -> bytes:
+def truncate(oids: Sequence[int], *, restart: bool) -> bytes:
     """Make a TRUNCATE of several tables."""
-    return struct.pack(f"!cIB{len(oids)}I", b"T", len(oids), 0, *oids)
+    return struct.pack(f"!cIB{len(oids)}I", b"T", len(oids), _RESTART_IDENTITY * restart, *oids)
 
 
 def read_truncate(message: bytes) -> tuple[list[int], bool]:

@@ -58,7 +58,7 @@ class Sender:
         self._heard_ns, state.heard_us = self._clock.monotonic_ns(), self._clock.wall_us()
         if (status := pgoutput.read_status(message)) is not None:
             state.written, flushed, state.applied, answer = status
-            state.flushed = max(state.flushed, min(flushed, state.sent))
+            state.flushed = max(state.flushed, min(self._decoder.positions.meant_by(flushed), state.sent))
             if answer or self._has_confirmed:
                 self._asked.send()
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from shardforge.errors import unsupported
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import Index, Table
-from shardforge.sql.catalog.replication.publishing import Published, identity_names, sent_columns
+from shardforge.sql.catalog.replication.publishing import Published, identity_names, lineage, sent_columns
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import routines_named, types_named
 from shardforge.sql.execute import ExecContext
@@ -44,13 +44,13 @@ class SentTable:
 
     def __init__(self, catalog: CatalogSnapshot, table: Table, by: Sequence[Published], form: Format) -> None:
         """`by` lists the publications that have the table. Raises: 0A000 if their column lists differ."""
-        shown = next((one.shown for one in by if one.shown is not table), table)
+        self.actions = {action for one in by for action in one.publication.actions}
+        shown = min((one.shown for one in by), key=lambda one: len(list(lineage(catalog, one))))  # the topmost
         by = [one for one in by if one.shown is shown]
         columns = sent_columns(shown, by[0].listed)
         if any(sent_columns(shown, one.listed) != columns for one in by):
             raise unsupported(f'different column lists for table "{shown.name}" in different publications')
         self.table, self.oid = table, shown.id
-        self.actions = {action for one in by for action in one.publication.actions}
         change = ChangePlanner(catalog).of_table(table)
         writer = RowWriter(table, change.index_expressions, change.index_predicates)
         self.decode, self._row_key = writer.decode, writer.row_key
@@ -67,24 +67,36 @@ class SentTable:
         self.identified = bool(identity) or table.replica_identity == "f"
         self._context, self._form = form.context, b"b" if form.binary else b"t"
         self._fields = [(places[column.name], _writer(column.type_oid, form)) for column in columns]
-        self._keys = [column.name in identity for column in columns]
-        self._full = table.replica_identity == "f"
+        self._full = table.replica_identity == "f" or not identity
+        self._keys = [self._full or column.name in identity for column in columns]
         layout = {ColumnId(column.id): places[column.name] for column in shown.columns if column.name in places}
         self._filters: dict[str, list[Callable[[Row, Any], Any]]] = {}
         as_in_queries = replace(shown, text_order=catalog.database.text_order)
         version = catalog.database.postgresql_version
         for action in self.actions:
             texts = [one.listed and one.listed.condition for one in by if action in one.publication.actions]
-            if all(texts):
+            if texts and all(texts):
                 self._filters[action] = [
                     compile_expression(bind_to_evaluate(as_in_queries, text, version), layout) for text in texts if text
                 ]
-        described = tuple(
-            pgoutput.Attribute(one.name, key, one.domain or one.type_oid, -1 if one.domain else one.typmod)
-            for one, key in zip(columns, self._keys, strict=True)
-        )
-        relation = pgoutput.Relation(shown.id, *catalog.qualified_name(shown), table.replica_identity, described)
-        self.description = pgoutput.relation(relation, lambda text: encode(text, form.settings.client_encoding))
+
+        def description(kind: str, keys: Sequence[bool]) -> bytes:
+            described = tuple(
+                pgoutput.Attribute(one.name, key, one.domain or one.type_oid, -1 if one.domain else one.typmod)
+                for one, key in zip(columns, keys, strict=True)
+            )
+            relation = pgoutput.Relation(shown.id, *catalog.qualified_name(shown), kind, described)
+            return pgoutput.relation(relation, lambda text: encode(text, form.settings.client_encoding))
+
+        self.description = description(table.replica_identity, [column.name in identity for column in columns])
+        self._identifying = self.description if self.identified else description("f", self._keys)
+
+    def description_for(self, message: bytes) -> bytes:
+        """Return the description that a row's message needs.
+
+        A transaction may update or delete rows, and then remove the table's identity. All their values name those rows.
+        """
+        return self.description if message[0] == pgoutput.INSERT else self._identifying
 
     def passes(self, action: str, row: Row | None) -> bool:
         """Whether there is a row, and it passes the row filters of this action."""
@@ -106,11 +118,12 @@ class SentTable:
 
     def update(self, old: Row, new: Row) -> bytes:
         """Make the message for a changed row. It has the old identity if that is the whole row, or has changed."""
-        moved = self._full or any(
-            key and old[at] != new[at] for key, (at, _) in zip(self._keys, self._fields, strict=True)
-        )
+        values, moved = self._values(new), self._full
+        for key, (at, write), value in zip(self._keys, self._fields, values, strict=True):
+            # Equal values may be written differently, as 1.0 and 1.00 are, and a subscriber may store them as texts.
+            moved = moved or (key and value != (None if old[at] is None else write(old[at])))
         before = self._identity(old) if moved else b""
-        return pgoutput.change_header(b"U", self.oid) + before + b"N" + pgoutput.row(self._values(new), self._form)
+        return pgoutput.change_header(b"U", self.oid) + before + b"N" + pgoutput.row(values, self._form)
 
     def delete(self, row: Row) -> bytes:
         """Make the message for a deleted row."""

@@ -133,7 +133,7 @@ async def _subscribe_tables(session: SessionState, found: Subscription, source: 
     """Make the subscription's tables exactly those that the source publishes now."""
     for name in await source.missing_publications():
         session.notice("WARNING", "42704", f'publication "{name}" does not exist on the publisher')
-    wanted = {local_table(session.catalog, *name).id for name in await source.tables()}
+    wanted: set[int] = {local_table(session.catalog, *name).id for name in await source.tables()}
     known = await positions.subscribed_tables(session.coordinator, found.id)
     if copies:
         _check_copied_once(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+import asyncpg
 import pytest
 
 from shardforge.sql.execute.dml.journal import Journal
@@ -199,3 +200,63 @@ async def test_rows_are_found_by_keys_of_an_extensions_type(both):
     await both.subscribe()
     await both.source.execute("UPDATE t SET n = 2; DELETE FROM t WHERE name = 'Y'; UPDATE loose SET n = 2")
     await both.same("t", "loose")
+
+
+async def test_rows_are_found_by_their_values_as_the_subscriber_has_stored_them(both):
+    theirs = "k numeric, at timestamp, list numeric[], name text, d numeric"
+    ours = "k numeric(9,2), at timestamp(0), list numeric(4,1)[], name varchar(2), d tenths"
+    await both.copy.execute("CREATE DOMAIN tenths AS numeric(4,1)")
+    for name, key in (("keyed", ", PRIMARY KEY (k, at)"), ("whole", "")):
+        await both.source.execute(f"CREATE TABLE {name} ({theirs}{key})")
+        await both.copy.execute(f"CREATE TABLE {name} ({ours}{key})")
+    await both.source.execute("ALTER TABLE whole REPLICA IDENTITY FULL; CREATE TABLE texts (k numeric PRIMARY KEY)")
+    await both.copy.execute("CREATE TABLE texts (k text PRIMARY KEY)")
+    await both.subscribe()
+    row = "g + 0.004, '2020-01-01 00:00:00.7', '{1.26}', 'ab  ', 2 FROM generate_series(1, 2) g"
+    for text in (f"INSERT INTO @ SELECT {row}", "UPDATE @ SET d = 3.33 WHERE k < 2; DELETE FROM @ WHERE k > 2"):
+        await both.source.execute(";".join(text.replace("@", name) for name in ("keyed", "whole")))
+        await both.caught_up()
+    await both.source.execute("INSERT INTO texts VALUES (1.0); UPDATE texts SET k = 1.00")
+    await both.same("texts")
+    for name in ("keyed", "whole"):
+        assert await rows(both.copy, name) == ['(1.00,"2020-01-01 00:00:01",{1.3},ab,3.3)']
+    assert await both.copy.fetchval("SELECT missing_rows FROM pg_stat_subscription") == 0
+
+
+async def test_changes_that_find_no_row_are_counted_durably(both):
+    await both.copy.execute("ALTER DATABASE copy SET shardforge.postgresql_version = 18")
+    await both.at_both("CREATE TABLE t (a int PRIMARY KEY, b int); CREATE TABLE whole (a int)")
+    await both.source.execute("ALTER TABLE whole REPLICA IDENTITY FULL; INSERT INTO whole VALUES (1)")
+    await both.source.execute("INSERT INTO t VALUES (1), (2), (3)")
+    await both.subscribe()
+    await both.copy.execute("TRUNCATE t, whole")
+    await both.source.execute("UPDATE t SET b = 1 WHERE a < 3; DELETE FROM t WHERE a = 3")
+    await both.caught_up()
+    await both.copy.execute("ALTER SUBSCRIPTION s DISABLE")
+    await both.source.execute("UPDATE whole SET a = 2")
+    await both.copy.execute("ALTER SUBSCRIPTION s ENABLE")
+    await both.caught_up()
+    counts = "missing_rows, confl_update_missing, confl_delete_missing"
+    found = await both.copy.fetchrow(f"SELECT {counts} FROM pg_stat_subscription, pg_stat_subscription_stats")
+    assert tuple(found) == (4, 3, 1)
+
+
+async def test_a_partition_in_several_publications_arrives_once_as_its_topmost_table(both):
+    await both.at_both(
+        "CREATE TABLE t (a int) PARTITION BY LIST (a); CREATE TABLE mid PARTITION OF t DEFAULT PARTITION BY LIST (a);"
+        "CREATE TABLE leaf PARTITION OF mid DEFAULT"
+    )
+    await both.source.execute(
+        "INSERT INTO t VALUES (1); CREATE PUBLICATION leaves FOR ALL TABLES;"
+        "CREATE PUBLICATION mid FOR TABLE mid WITH (publish_via_partition_root);"
+        "CREATE PUBLICATION top FOR TABLE t WITH (publish_via_partition_root, publish = 'truncate')"
+    )
+    await both.copy.execute(f"CREATE SUBSCRIPTION s CONNECTION '{both.connection}' PUBLICATION leaves, mid, top")
+    await both.copied()
+    await both.source.execute("INSERT INTO t VALUES (2)")
+    await both.same("t")
+    with pytest.raises(asyncpg.ObjectNotInPrerequisiteStateError, match="copied twice"):
+        await both.copy.execute("ALTER SUBSCRIPTION s SET PUBLICATION leaves")
+    await both.copy.execute("ALTER SUBSCRIPTION s SET PUBLICATION leaves WITH (copy_data = false)")
+    await both.source.execute("INSERT INTO t VALUES (3)")
+    await both.same("t")

@@ -101,10 +101,10 @@ async def test_an_outbox_without_a_key_gives_its_events_as_they_were_inserted_an
         ("TRUNCATE t; INSERT INTO t VALUES (1, 'a'), (2, 'b'); DELETE FROM t WHERE id = 1", "I 1 a, D [1], I 2 b"),
         ("CREATE TABLE u (id int PRIMARY KEY); INSERT INTO u VALUES (1); UPDATE u SET id = 2", "I 1, U [1] 2"),
         ("INSERT INTO t VALUES (1, 'a'); ALTER TABLE t ALTER n TYPE text; UPDATE t SET id = 2", "I 1 a, U [1] 2 a"),
-        ("INSERT INTO t VALUES (1, 'a'); UPDATE t SET id = 2; ALTER TABLE t ALTER n TYPE text", "I 2 a"),
+        ("INSERT INTO t VALUES (1, 'a'); UPDATE t SET id = 2; ALTER TABLE t ALTER n TYPE text", "I 1 a, U [1] 2 a"),
         (
             "ALTER TABLE t ADD m int; INSERT INTO t VALUES (1); DELETE FROM t; TRUNCATE t; INSERT INTO t VALUES (2)",
-            "I 2",
+            "I 1, D [1], I 2",
         ),
     ],
 )

@@ -31,6 +31,28 @@ def test_the_rows_of_large_neighbours_ascend_and_end_before_their_commits():
     assert taken == list(range(first - ROOM, first - ROOM + 300_000))
 
 
+@pytest.mark.parametrize("first", [NOW + 50, NOW + 2 * ROOM], ids=["new slot", "old slot"])
+def test_rows_of_any_size_ascend(first):
+    count, taken = Positions(Slot("s", 1, NOW, NOW)), []
+    for commit, size in enumerate([SIZE, 2 * ROOM, SIZE, 1 << 30], first):
+        taken.append(count.take(commit, size))
+        count.end(commit)
+    assert taken == sorted(set(taken))
+
+
+async def test_to_confirm_a_large_row_by_its_end_leaves_its_transaction_unconfirmed(both, monkeypatch):
+    monkeypatch.setattr(row_positions, "ROOM", 50)
+    client = await both.connect()
+    await client.execute("CREATE TABLE t (a text); CREATE PUBLICATION p FOR TABLE t")
+    await client.execute(CREATE)
+    await client.execute("INSERT INTO t VALUES (repeat('x', 100))")
+    [one] = await sent(both.port, client)
+    [(position, message)] = one.rows
+    assert SPARE < position < one.end < position + len(message)
+    await sent(both.port, client, confirm=position + len(message))
+    assert await sent(both.port, client) == [one]
+
+
 @pytest.mark.parametrize("seed", range(10))
 def test_a_stream_begins_again_wherever_its_consumer_has_confirmed(monkeypatch, seed):
     monkeypatch.setattr(row_positions, "ROOM", 500)  # so that some rows find none
@@ -41,7 +63,8 @@ def test_a_stream_begins_again_wherever_its_consumer_has_confirmed(monkeypatch, 
         previous, commit = commit, commit + chance.choice((1, 1, 2, 150, 520, 3000))
         history[commit] = numbered(count, commit, chance.choice((1, 3, 50, 700)))
         assert previous not in history[commit]
-        assert max(history[commit]) + SIZE + 1 < commit
+        assert max(history[commit]) + 1 < commit
+        assert count.meant_by(max(history[commit]) + SIZE + 1) < commit
         if chance.random() < 0.2:
             confirmed = chance.randint(slot.confirmed, commit)
             kept, numbering = count.restart(confirmed, commit)
@@ -93,8 +116,7 @@ async def test_restart_lsn_is_not_above_a_row_that_is_still_to_be_confirmed(both
     await client.execute("INSERT INTO t VALUES ('first')")
     await client.execute("INSERT INTO t VALUES ('second')")
     if case == "no room":
-        take = Positions.take
-        monkeypatch.setattr(Positions, "take", lambda self, commit, _: take(self, commit, 2 * ROOM))
+        monkeypatch.setattr(row_positions, "ROOM", 0)
     first, second = await sent(both.port, client)
     await sent(both.port, client, confirm=first.end)
     assert (second.positions[0] < SPARE) == (case == "no room")

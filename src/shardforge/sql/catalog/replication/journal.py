@@ -4,6 +4,9 @@ A *step* is a change of a row that the transaction has written before, or an upd
 So the versions tell at most the first change of each key, and the steps tell all later ones, in their order.
 The journal also has the messages of pg_logical_emit_message. Every change behind one is a *late* step.
 
+DDL that takes a storage from a published table leaves an entry too. In a storage that the transaction has rewritten or
+published, every change is a step.
+
     h <bucket> ffffffff <database> <transaction:8> <batch:8> <number:4> <is last:1> <piece of an entry>
 
 An entry is stored in the *keys* of deletions. These commit and roll back with the rows, and reach a feed as hints. No
@@ -60,7 +63,39 @@ class Message(msgspec.Struct, frozen=True, array_like=True, tag=1):
     transactional: bool
 
 
-Entry: TypeAlias = Step | Message
+class Cause(IntEnum):
+    """Why a table has lost its storage."""
+
+    REWRITE = 0
+    TRUNCATE = 1
+    LOAD = 2
+    DROP = 3
+    UNPUBLISH = 4
+    """It keeps the storage, but was dropped from a publication before any of its rows was changed."""
+    MOVE = 5
+    """The same by DETACH PARTITION or SET SCHEMA. If it comes back, subscribers need its changes of the meantime."""
+
+
+class Replaced(msgspec.Struct, frozen=True, array_like=True, tag=2):
+    """A statement that has taken the storages of some tables. It is written from version 0.7 on."""
+
+    tables: dict[int, Cause]
+    definitions: int
+    """The `Definition`s up to this number make the catalog before it, or for UNPUBLISH and MOVE that after it."""
+    restarts_identity: bool
+
+
+class Definition(msgspec.Struct, frozen=True, array_like=True, tag=3):
+    """One of the transaction's changes of the catalog. These are written at the commit, as far as they are needed."""
+
+    number: int
+    kind: str
+    database: int
+    oid: int
+    row: bytes | None
+
+
+Entry: TypeAlias = Step | Message | Replaced | Definition
 
 _decode: Final = msgspec.msgpack.Decoder(Entry).decode
 
@@ -74,6 +109,11 @@ def spans(database: int) -> list[tuple[bytes, bytes]]:
 def is_piece(database: int, key: bytes) -> bool:
     """Whether a key is in those spans."""
     return key[:1] == b"h" and key[3:_PREFIX_BYTES] == journal_prefix(0, database)[3:]
+
+
+def writer_of(key: bytes) -> int:
+    """The transaction that has written a piece."""
+    return int(_PLACE.unpack_from(key, _PREFIX_BYTES)[0])
 
 
 def keys_of(database: int, txn: TxnId, batch: int, entries: Iterable[Entry]) -> Iterator[bytes]:

@@ -63,6 +63,18 @@ class Positions:
         self.spare_until = slot.spare_until
         self._restarts: deque[tuple[Timestamp, Numbering]] = deque()
         """For each unconfirmed transaction: the last timestamp before it, and the count there."""
+        self._overlong: deque[tuple[int, int]] = deque(maxlen=RESTARTS_MAX)
+        """The latest rows whose position plus their size reaches their commit: the position, and that sum."""
+
+    def meant_by(self, confirmed: int) -> int:
+        """The position that a confirmation stands for.
+
+        Some consumers confirm a row's position plus its size, or one more. That must not confirm its transaction.
+        """
+        rows = self._overlong
+        while rows and rows[0][1] + 1 < confirmed:
+            rows.popleft()
+        return next((position for position, end in rows if confirmed - end in (0, 1)), confirmed)
 
     @property
     def numbering(self) -> Numbering:
@@ -80,7 +92,9 @@ class Positions:
         if position == self._last.commit:  # a consumer that has stopped there looks for that position when it is back
             position += 1
         self._next = position + 1
-        if position + size + 1 < commit:
+        if position + 1 < commit:
+            if position + size + 1 >= commit:
+                self._overlong.append((position, position + size))
             return position
         self.spare_until = max(self.spare_until, commit)
         return position % SPARE

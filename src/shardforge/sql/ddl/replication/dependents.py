@@ -10,7 +10,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Column, Table
 from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.replication.descriptors import Publication, PublishedTable, Subscription
-from shardforge.sql.catalog.replication.publishing import publications, published
+from shardforge.sql.catalog.replication.publishing import publications
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
@@ -62,16 +62,3 @@ def check_no_slots(objects: Iterable[NamedObject]) -> None:
         if isinstance(found, Subscription) and found.slot is not None:
             message = f'subscription "{found.name}" has a replication slot at its source'
             raise QueryError(message, "55006", hint="Use DROP SUBSCRIPTION first.")
-
-
-async def note_refilled(ddl: Ddl) -> None:
-    """Before a commit: mark the published tables that got both a new storage and other rows (`Table.written_epoch`)."""
-    committed, found = ddl.store.current(ddl.catalog.database.name), publications(ddl.catalog)
-    for oid in dict.fromkeys(change.id for change in ddl.catalog.changes) if found else ():
-        before, table = committed.table_by_id(oid), ddl.catalog.table_by_id(oid)
-        if before is None or table is None or before.storage_id == table.storage_id:
-            continue
-        wrote = ddl.store.locks.holds(ddl.ctx.lock_owner, oid, TableLockMode.ROW_EXCLUSIVE)
-        if wrote and any(published(ddl.catalog, publication, table) for publication in found):
-            with ddl.permitted():
-                await ddl.put(replace(table, written_epoch=table.epoch))

@@ -54,6 +54,7 @@ async def truncate(ddl: Ddl, node: Node) -> str:
         if not await is_as_truncated(ddl, table):
             await empty(ddl, table)
     if node.get("restart_seqs"):
+        ddl.restarts_identity = True
         for sequence in [one for table in tables.values() for one in ddl.catalog.sequences_of(table)]:
             locked = await ddl.lock_exclusively(sequence)
             changed = await restarted(ddl, locked, None)

@@ -72,9 +72,15 @@ def _ordered_steps(updates: Sequence[_Update], freed: KeySet, free: KeySet, acco
         yield replace(Step(*waiting[offset].step), part=part)
 
 
+def note_change(transaction: Transaction, table: int) -> None:
+    """Remember that a transaction changes rows of a published table. Its later DDL depends on that."""
+    if table not in transaction.changed_published:
+        transaction.changed_published |= {table}
+
+
 def is_step(transaction: Transaction, key: bytes) -> bool:
     """Whether any change of a published row may be a step, whichever values it concerns."""
-    return transaction.has_emitted or transaction.has_changed(key)
+    return transaction.has_emitted or bool(transaction.journaled) or transaction.has_changed(key)
 
 
 def _changed(transaction: Transaction, keys: Sequence[bytes]) -> KeyTable[None]:
@@ -102,20 +108,26 @@ class Journal:
         self._writer = writer
         self._storage = storage_number(writer.table)
 
+    def _notes_all(self, run: Run) -> bool:
+        return run.transaction.has_emitted or self._storage in run.transaction.journaled
+
     def insert(self, keys: Sequence[bytes], values: Iterable[bytes], run: Run) -> None:
         """New rows as they are stored."""
-        late = run.transaction.has_emitted
-        if (changed := _changed(run.transaction, keys)) or late:
-            noted = (value for key, value in zip(keys, values, strict=True) if late or key in changed)
+        note_change(run.transaction, self._writer.table.id)
+        late, every = run.transaction.has_emitted, self._notes_all(run)
+        if (changed := _changed(run.transaction, keys)) or every:
+            noted = (value for key, value in zip(keys, values, strict=True) if every or key in changed)
             self._write([Step(self._storage, None, value, rewrites=False, late=late) for value in noted], run)
 
     def delete(self, changes: Sequence[Changed], run: Run) -> None:
         """Rows that go."""
-        late, changed = run.transaction.has_emitted, _changed(run.transaction, [change.key for change in changes])
-        self._write([self._step(one, run, changed) for one in changes if late or one.key in changed], run)
+        note_change(run.transaction, self._writer.table.id)
+        every, changed = self._notes_all(run), _changed(run.transaction, [change.key for change in changes])
+        self._write([self._step(one, run, changed) for one in changes if every or one.key in changed], run)
 
     async def update(self, changes: Sequence[Changed], indexes: Sequence[IndexWriter], run: Run) -> None:
         """All rows that a statement replaces at once. `indexes`: those whose entries may change. Raises: 53200."""
+        note_change(run.transaction, self._writer.table.id)
         unique = [index for index in indexes if index.index.unique]
         noted: Sequence[_Update] = []
         freed = KeySet(run.spools)
@@ -135,7 +147,7 @@ class Journal:
         changed = _changed(run.transaction, [change.key for change in changes])
         for change in each(changes):
             had, has = (self._unique_keys(row or (), unique, run) for row in (change.old, change.new))
-            if had != has or run.transaction.has_emitted or change.key in changed:
+            if had != has or self._notes_all(run) or change.key in changed:
                 fields = astuple(self._step(change, run, changed))
                 yield _Update(fields, [k for k in had if k not in has], [k for k in has if k not in had])
 

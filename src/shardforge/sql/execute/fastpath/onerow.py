@@ -20,7 +20,7 @@ from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.execute.access import AccessReader
 from shardforge.sql.execute.constraints.basic import RowRules
 from shardforge.sql.execute.context import ExecContext, Row
-from shardforge.sql.execute.dml.journal import is_step
+from shardforge.sql.execute.dml.journal import is_step, note_change
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWrites
 from shardforge.sql.execute.expressions import Function
 from shardforge.sql.execute.fastpath.parameters import MissingRow, Parameters
@@ -65,7 +65,10 @@ class OneRow(ABC):
 
     def _is_journal_step(self, store: RowStore, key: bytes) -> bool:
         """Whether the table's subscribers must get this write apart from the transaction's others."""
-        return self._published and store.transaction is not None and is_step(store.transaction, key)
+        if not self._published or store.transaction is None:
+            return False
+        note_change(store.transaction, self.table.id)
+        return is_step(store.transaction, key)
 
     def entries(
         self, store: RowStore, key: bytes, old: Row | None, new: Row | None, ctx: Parameters

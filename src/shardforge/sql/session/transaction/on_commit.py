@@ -11,7 +11,7 @@ from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import empty_at_commit, execute_ddl
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.replication.dependents import note_refilled
+from shardforge.sql.ddl.replication.storages import finish_journal
 from shardforge.sql.execute.fastpath.features import features_of_table
 from shardforge.sql.execute.fastpath.shortcuts import EMPTY_BY_DELETE
 from shardforge.sql.parse import parse
@@ -58,7 +58,7 @@ async def _finish(session: SessionState, transaction: Transaction) -> None:
             await _obey(session, transaction, schema)
     if session.overlay is not None and session.passes_gate:  # the node's own rewrites change no published value
         with transaction.as_of_now():
-            await note_refilled(Ddl(_LastDdl(session, transaction)))
+            await finish_journal(Ddl(_LastDdl(session, transaction)))
 
 
 async def _obey(session: SessionState, transaction: Transaction, schema_name: str) -> None:

@@ -1,0 +1,139 @@
+"""Notes in the journal what DDL does to the storages of published tables (`catalog.replication.journal`).
+
+A decoder follows the storages that were published before a transaction, and knows the catalog before and after it.
+These entries tell it about the storages and the definitions in between.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from shardforge.errors import serialization_failure
+from shardforge.scheduler.yielding import each
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.keyspace import storage_number
+from shardforge.sql.catalog.replication.journal import Cause, Definition, Replaced
+from shardforge.sql.catalog.replication.publishing import Coverage, publications, with_partitions
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.execute.dml.journal import write_entries
+from shardforge.versions import ClusterVersion, too_early
+
+_SINCE = ClusterVersion.V0_7
+
+
+class _Publications:
+    """The publications of one catalog."""
+
+    def __init__(self, catalog: CatalogSnapshot) -> None:
+        self._catalog = catalog
+        self._coverages = {one.name: Coverage(one) for one in publications(catalog)}
+
+    def of(self, oid: int) -> set[str]:
+        """Return the names of those that have a table."""
+        table = self._catalog.table_by_id(oid)
+        return {name for name, one in self._coverages.items() if table and one.of(self._catalog, table)}
+
+
+def note_storages(ddl: Ddl, began_with: CatalogSnapshot, *, loaded: bool = False) -> None:
+    """Note which storages a statement has replaced, dropped, published or unpublished. `loaded`: it was a bulk load."""
+    replaced, regrouped = dict(_replaced(ddl, loaded=loaded)), _regrouped(ddl, began_with)
+    if not (replaced or regrouped):
+        return
+    transaction, committed = ddl.transaction, ddl.store.current(ddl.catalog.database.name)
+    first, before, now = map(_Publications, (committed, began_with, ddl.catalog))
+    kept = [oid for oid in regrouped if oid not in replaced and committed.table_by_id(oid)]
+    joined = {oid for oid in each(kept) if now.of(oid) - before.of(oid)}
+    left = [oid for oid in each(kept) if before.of(oid) - now.of(oid) and oid not in transaction.changed_published]
+    rewritten = {oid for oid, cause in replaced.items() if cause is Cause.REWRITE}
+    transaction.journaled |= {storage_number(ddl.existing_table(oid)) for oid in rewritten | joined}
+    transaction.changed_published |= set(replaced if loaded else ())
+    noted = {oid: cause for oid, cause in replaced.items() if first.of(oid) or before.of(oid) or now.of(oid)}
+    if ddl.store.coordinator.cluster_version < _SINCE:
+        noted, left = {}, []
+    transaction.rewritten_unnoted |= rewritten - noted.keys()
+    _write(ddl, noted, began_with)
+    is_dropped = any(one.id in ddl.former for one in publications(began_with))
+    _write(ddl, dict.fromkeys(left, Cause.UNPUBLISH if is_dropped else Cause.MOVE), ddl.catalog)
+
+
+def _write(ddl: Ddl, tables: dict[int, Cause], catalog: CatalogSnapshot) -> None:
+    if tables:
+        transaction, count = ddl.transaction, sum(map(_is_numbered, catalog.changes))
+        transaction.definitions_needed = max(transaction.definitions_needed, count)
+        write_entries(transaction, catalog.database.id, [Replaced(tables, count, ddl.restarts_identity)])
+
+
+def _replaced(ddl: Ddl, *, loaded: bool) -> Iterator[tuple[int, Cause]]:
+    for oid, old in ddl.former.items():
+        if not isinstance(old, Table) or old.temporary_session:
+            continue
+        new = ddl.catalog.table_by_id(oid)
+        if new is None:
+            yield oid, Cause.DROP
+        elif new.truncated_epoch > old.epoch:
+            yield oid, Cause.TRUNCATE
+        elif storage_number(new) != storage_number(old):
+            yield oid, Cause.LOAD if loaded else Cause.REWRITE
+
+
+def _regrouped(ddl: Ddl, began_with: CatalogSnapshot) -> set[int]:
+    """Return the tables that the statement may have brought into a publication, or out of one."""
+    catalog, found = ddl.catalog, set[int]()
+    existing = [*publications(began_with), *publications(catalog)]
+    for oid, old in ddl.former.items() if existing else ():
+        if changed := [one for one in existing if one.id == oid]:
+            found.update(*(Coverage(one).candidates(catalog) for one in changed))
+        elif isinstance(old, Table) and (new := catalog.table_by_id(oid)) and _grouping(new) != _grouping(old):
+            found |= with_partitions(catalog, [oid])
+    return found
+
+
+def _grouping(table: Table) -> tuple[object, ...]:
+    return table.bound, table.schema_id, table.unlogged
+
+
+def _is_numbered(change: Change) -> bool:
+    """An extension keeps only its last change in the list, so to count it would shift the others."""
+    return change.kind != "extension"
+
+
+async def finish_journal(ddl: Ddl) -> None:
+    """Complete what a transaction with DDL tells decoders, before its commit.
+
+    Raises: 55000 or 40001 if it has rewritten a published table without an entry, and its changes might be lost.
+    """
+    transaction, catalog = ddl.transaction, ddl.catalog
+    if transaction.definitions_needed:
+        write_entries(transaction, catalog.database.id, list(_definitions(ddl)))
+    if not publications(catalog):
+        return
+    committed = ddl.store.current(catalog.database.name)
+    before, now = _Publications(committed), _Publications(catalog)
+    for oid in dict.fromkeys(change.id for change in catalog.changes):
+        old, table = committed.table_by_id(oid), catalog.table_by_id(oid)
+        if old is None or table is None or old.storage_id == table.storage_id:
+            continue
+        if oid in transaction.rewritten_unnoted and before.of(oid):
+            if ddl.store.coordinator.cluster_version >= _SINCE:
+                raise serialization_failure(f'Table "{table.name}" was published during its rewrite.', cause="DDL")
+            if oid in transaction.changed_published:
+                raise too_early(f'a transaction that rewrites published table "{table.name}" and changes rows', _SINCE)
+        if now.of(oid) and storage_number(table) not in transaction.journaled:
+            with ddl.permitted():
+                await ddl.put(replace(table, written_epoch=table.epoch))
+
+
+def _definitions(ddl: Ddl) -> Iterator[Definition]:
+    version, count = ddl.store.coordinator.cluster_version, 0
+    for change in each(ddl.catalog.changes):
+        count += _is_numbered(change)
+        if count > ddl.transaction.definitions_needed:
+            return
+        kind, database, oid, descriptor = change
+        if kind not in ("role", "subscription"):  # they have passwords, and no message depends on them
+            row = None if descriptor is None else codec.encode_row(database, descriptor, version)
+            yield Definition(count, kind, database, oid, row)

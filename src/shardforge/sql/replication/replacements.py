@@ -1,0 +1,88 @@
+"""The storages that a transaction's tables have passed through, as its journal tells them."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from shardforge.ids import Timestamp
+from shardforge.scheduler.yielding import yield_point
+from shardforge.shard.leader.watches import Hint
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.replication import journal
+from shardforge.sql.catalog.replication.journal import Cause, Definition, Replaced
+from shardforge.sql.catalog.snapshot import Change
+from shardforge.sql.replication.eras import Era
+
+
+class Origin(NamedTuple):
+    """How a table has got a storage. The steps in that storage lie at `steps_from` or later."""
+
+    is_fresh: bool
+    """Whether it began empty, so that all its rows are inserts."""
+    steps_from: Hint
+
+
+class Replacement(NamedTuple):
+    """A statement that has taken storages from tables, with the era in which it began."""
+
+    entry: Replaced
+    era: Era
+    origins: dict[int, Origin]
+    """Those of the replaced storages, by their tables."""
+    end: Hint
+
+
+class Replacements:
+    """Collects the entries of one timestamp that DDL has written."""
+
+    def __init__(self, timestamp: Timestamp, old: Era, new: Era) -> None:
+        self._old, self._new, self._start = old, new, (timestamp, b"")
+        self.unpublished: set[int] = set()
+        """The tables that have left the consumer's publications unchanged. Their versions are not for it."""
+        self._reader = journal.EntryReader()
+        self._entries: list[tuple[Replaced, Hint]] = []
+        self._definitions: dict[int, deque[Definition]] = defaultdict(deque)
+        self._last: dict[int, tuple[Origin, Hint]] = {}
+        """For each table, the origin of its storage, and the end of the entry that has told it."""
+
+    def read(self, piece: Hint) -> None:
+        """Take the next piece of the journal."""
+        timestamp, key = piece
+        for entry in self._reader.read([key]):
+            if isinstance(entry, Replaced):
+                self._entries.append((entry, (timestamp, key + b"\x00")))
+            elif isinstance(entry, Definition):
+                self._definitions[journal.writer_of(key)].append(entry)
+
+    def in_order(self) -> Iterator[Replacement]:
+        """Yield the statements, once all pieces are read. Meanwhile `origin` follows them."""
+        eras: dict[int, Era] = {}
+        for entry, end in self._entries:
+            yield_point()
+            writer = journal.writer_of(end[1])
+            waiting, changes = self._definitions[writer], []
+            while waiting and waiting[0].number <= entry.definitions:
+                one = waiting.popleft()
+                changes.append(
+                    Change(one.kind, one.database, one.oid, codec.decode_row(one.row)[1] if one.row else None)
+                )
+            era = eras[writer] = eras.get(writer, self._old).after(changes)
+            if (causes := set(entry.tables.values())) <= {Cause.UNPUBLISH, Cause.MOVE}:
+                stay = self._new.tables if Cause.MOVE in causes else ()
+                self.unpublished.update(oid for oid in entry.tables if oid not in era.tables and oid not in stay)
+                continue
+            yield Replacement(entry, era, {oid: self.origin(oid) for oid in entry.tables}, end)
+            for oid, cause in entry.tables.items():
+                # The statement's triggers write before its entry, so the steps may begin behind the entry before it.
+                steps_from = self._last[oid][1] if oid in self._last else self._start
+                self._last[oid] = Origin(cause is not Cause.REWRITE, steps_from), end
+
+    def has(self, oid: int) -> bool:
+        """Whether an entry names a table."""
+        return oid in self._last
+
+    def origin(self, oid: int) -> Origin:
+        """Return the origin of a table's latest storage."""
+        return self._last[oid][0] if oid in self._last else Origin(not self._old.catalog.table_by_id(oid), self._start)

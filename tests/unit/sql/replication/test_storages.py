@@ -1,0 +1,152 @@
+"""Across rewrites, truncations and drops, a consumer gets the changes that PostgreSQL would send, and no others."""
+
+from __future__ import annotations
+
+import asyncpg
+import pytest
+
+from shardforge.sql.ddl.replication import storages
+from shardforge.sql.replication import pgoutput
+from shardforge.versions import NEWEST
+from tests.unit.sql.replication.mirrors import mirror, rows
+from tests.unit.sql.replication.streams import CREATE
+from tests.unit.sql.replication.test_journal import source
+
+FILLED = (
+    "CREATE TYPE mood AS ENUM ('sad', 'glad'); CREATE TABLE t (id int PRIMARY KEY, v mood);"
+    "INSERT INTO t VALUES (1, 'sad'), (2, 'sad'); CREATE TABLE bare (id int); INSERT INTO bare VALUES (1);"
+    "CREATE TABLE root (id int PRIMARY KEY) PARTITION BY LIST (id); CREATE TABLE leaf (id int PRIMARY KEY);"
+    "INSERT INTO leaf VALUES (1)"
+)
+PUBLISHED = "FOR TABLE t, bare, root WITH (publish_via_partition_root)"
+REWRITE = "ALTER TABLE t ALTER id TYPE bigint USING id + 0"
+CHANGES = "pg_logical_slot_get_binary_changes('s', NULL, NULL, 'proto_version', '1', 'publication_names', 'p')"
+SENT = {
+    REWRITE: "",
+    f"{REWRITE}; UPDATE t SET v = 'glad' WHERE id = 1": "U t 1 glad",
+    f"DELETE FROM t WHERE id = 1; {REWRITE}": "D t [1]",
+    f"INSERT INTO t VALUES (3); {REWRITE}; UPDATE t SET id = 4 WHERE id = 3; {REWRITE}; DELETE FROM t WHERE id = 4": (
+        "I t 3, U t [3] 4, D t [4]"
+    ),
+    f"ALTER TABLE t ADD m int; UPDATE t SET m = 7 WHERE id = 1; {REWRITE}; ALTER TABLE t DROP m": "U t 1 sad 7",
+    "UPDATE t SET v = 'glad' WHERE id = 1; ALTER TABLE t ALTER v TYPE text; DROP TYPE mood;"
+    "UPDATE t SET v = 'x' WHERE id = 2": "U t 1 glad, U t 2 x",
+    "CREATE TYPE brief AS ENUM ('b'); ALTER TABLE t ALTER v TYPE brief USING NULL; INSERT INTO t VALUES (3, 'b');"
+    "ALTER TABLE t ALTER v TYPE text; DROP TYPE brief": "I t 3 b",
+    "DELETE FROM t WHERE id = 1; ALTER TABLE t DROP CONSTRAINT t_pkey; INSERT INTO t VALUES (2);"
+    "ALTER TABLE bare ADD PRIMARY KEY (id); UPDATE bare SET id = 2": "D t [1], I t 2, U bare [1] 2",
+    f"TRUNCATE t; INSERT INTO t VALUES (3); {REWRITE}; INSERT INTO t VALUES (4)": "T t, I t 3, I t 4",
+    f"{REWRITE}; INSERT INTO t VALUES (3); TRUNCATE t, bare RESTART IDENTITY": "I t 3, T t bare restart",
+    "TRUNCATE t; INSERT INTO t VALUES (3); TRUNCATE t; INSERT INTO t VALUES (4); TRUNCATE t": (
+        "T t, I t 3, T t, I t 4, T t"
+    ),
+    f"SAVEPOINT s; TRUNCATE t; {REWRITE}; ROLLBACK TO s; INSERT INTO t VALUES (3)": "I t 3",
+    "ALTER TABLE t ADD m int; INSERT INTO t VALUES (3, 'sad', 7); DELETE FROM t WHERE id = 3; DROP TABLE t, bare;"
+    "DROP TYPE mood": "I t 3 sad 7, D t [3]",
+    "ALTER TABLE root ATTACH PARTITION leaf DEFAULT; INSERT INTO root VALUES (2); DELETE FROM root WHERE id = 1": (
+        "I root 2, D root [1]"
+    ),
+    "ALTER PUBLICATION p ADD TABLE leaf; INSERT INTO leaf VALUES (2)": "I leaf 2",
+    "ALTER TABLE t ADD m int; INSERT INTO t VALUES (3); ALTER PUBLICATION p DROP TABLE t": "I t 3",
+    "ALTER PUBLICATION p DROP TABLE t; DELETE FROM t; INSERT INTO t VALUES (3)": "",
+    "ALTER PUBLICATION p DROP TABLE t; DELETE FROM t; ALTER PUBLICATION p ADD TABLE t; INSERT INTO t VALUES (3)": (
+        "I t 3"
+    ),
+    f"ALTER PUBLICATION p DROP TABLE t; {REWRITE}; DELETE FROM t; ALTER PUBLICATION p ADD TABLE t": "",
+    "ALTER TABLE bare REPLICA IDENTITY FULL; UPDATE bare SET id = 2; ALTER TABLE bare REPLICA IDENTITY DEFAULT": (
+        "U bare [1] 2"
+    ),
+}
+
+
+async def told(client):
+    """The slot's changes in short: the kind, the table, the old key if it is sent, and the new values."""
+    names, found = {}, []
+    for (data,) in await client.fetch(f"SELECT data FROM {CHANGES}"):
+        message = bytes(pgoutput.DATA_HEADER) + data
+        if data[0] == pgoutput.RELATION:
+            relation = pgoutput.read_relation(message)
+            names[relation.oid] = relation.name
+        elif data[0] == pgoutput.TRUNCATE:
+            oids, restart = pgoutput.read_truncate(message)
+            found.append(" ".join(["T", *map(names.get, oids), *["restart"] * restart]))
+        elif data[0] in pgoutput.OF_ROWS:
+            kind, oid, old, new = pgoutput.read_change(message)
+            found.append(" ".join([chr(kind), names[oid], *([f"[{old[0]}]"] if old else []), *filter(None, new or ())]))
+    return ", ".join(found)
+
+
+@pytest.mark.parametrize("text", SENT, ids=range(len(SENT)))
+async def test_only_the_real_changes_are_sent(text):
+    async with source(FILLED, PUBLISHED) as made:
+        await made.run(f"BEGIN; {text}; COMMIT")
+        assert await told(made.client) == SENT[text]
+
+
+async def test_a_subscriber_keeps_its_rows_and_its_own_columns_across_a_migration():
+    async with mirror() as both:
+        await both.source.execute("CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 1), (2, 2)")
+        await both.copy.execute("CREATE TABLE t (id int PRIMARY KEY, n bigint, remark text)")
+        await both.at_both("CREATE TABLE bare (n int)")
+        await both.source.execute("INSERT INTO bare VALUES (1)")
+        await both.subscribe("FOR ALL TABLES WITH (publish = 'update, delete')")
+        await both.copy.execute("UPDATE t SET remark = 'kept'")
+        await both.source.execute(
+            "ALTER TABLE t ALTER n TYPE bigint; UPDATE t SET n = 0 WHERE id = 1;"
+            "ALTER TABLE bare REPLICA IDENTITY FULL; UPDATE bare SET n = 2; ALTER TABLE bare REPLICA IDENTITY DEFAULT"
+        )
+        await both.same("bare")
+        assert await rows(both.copy, "t") == ["(1,0,kept)", "(2,2,kept)"]
+
+
+@pytest.mark.slow
+async def test_a_bulk_load_arrives_between_a_truncation_and_a_rewrite():
+    async with mirror() as both:
+        await both.at_both("CREATE TABLE t (id int PRIMARY KEY, v text)")
+        await both.subscribe()
+        await both.source.execute("BEGIN; INSERT INTO t VALUES (-1); TRUNCATE t")
+        await both.source.copy_records_to_table("t", records=[(n, "x" * 1000) for n in range(1500)])
+        await both.source.execute(f"DELETE FROM t WHERE id < 9; {REWRITE}; UPDATE t SET v = 'y' WHERE id < 99; COMMIT")
+        await both.same("t")
+
+
+async def test_a_rewrite_whose_table_is_published_meanwhile_must_be_retried(both):
+    one, other = await both.connect(), await both.connect()
+    await one.execute(FILLED)
+    await one.execute(f"BEGIN; {REWRITE}; DELETE FROM t WHERE id = 1")
+    await other.execute("CREATE PUBLICATION p FOR ALL TABLES")
+    await other.execute(CREATE)
+    with pytest.raises(asyncpg.SerializationError):
+        await one.execute("COMMIT")
+    await one.execute(f"{REWRITE}; DELETE FROM t WHERE id = 1")
+    assert await told(other) == "D t [1]"
+
+
+async def test_amid_an_upgrade_a_rewrite_with_changes_is_refused_and_a_truncation_is_sent(monkeypatch):
+    monkeypatch.setattr(storages, "_SINCE", NEWEST + 1)
+    monkeypatch.setattr(storages, "too_early", lambda what, _, real=storages.too_early: real(what, NEWEST))
+    async with source(FILLED, PUBLISHED) as made:
+        with pytest.raises(asyncpg.ObjectNotInPrerequisiteStateError, match="rewrites published table"):
+            await made.run(f"{REWRITE}; DELETE FROM t WHERE id = 1")
+        await made.run(REWRITE)
+        await made.run("DELETE FROM t WHERE id = 1; TRUNCATE t; INSERT INTO t VALUES (3)")
+        assert await told(made.client) == "D t [1], T t, I t 3"
+
+
+async def test_a_detached_partition_is_followed_only_if_it_comes_back():
+    attach, detach = "ALTER TABLE root ATTACH PARTITION leaf DEFAULT", "ALTER TABLE root DETACH PARTITION leaf"
+    async with source(f"{FILLED}; {attach}", PUBLISHED) as made:
+        await made.run(
+            f"{detach}; CREATE TABLE one PARTITION OF root FOR VALUES IN (1); INSERT INTO root TABLE leaf;"
+            f"UPDATE leaf SET id = 2; {attach}; UPDATE root SET id = 3 WHERE id = 2"
+        )
+        assert await told(made.client) == "D root [1], I root 2, U root [2] 3, I root 1"
+        await made.run(f"{detach}; DELETE FROM leaf")
+        assert await told(made.client) == ""
+
+
+async def test_rows_that_exchange_a_deferrable_unique_value_are_sent_as_updates():
+    filled = "CREATE TABLE t (id int PRIMARY KEY, n int UNIQUE DEFERRABLE); INSERT INTO t VALUES (1, 1), (2, 2)"
+    async with source(filled) as made:
+        await made.run("UPDATE t SET n = 3 - n")
+        assert sorted((await told(made.client)).split(", ")) == ["U t 1 2", "U t 2 1"]
