@@ -35,7 +35,11 @@ class LogWriter:
         """Hand the entries, the term and the vote to the log. Return the size of the entries."""
         hard, counters = ready.hard_state, self._with.counters
         if hard is not None:
-            self._log.set_hard_state(hard.term, hard.vote, hard.commit)
+            commit = hard.commit
+            if ready.entries and ready.entries[0].index <= self._log.last_index:
+                # A torn write may keep the commit index without the new entries. The replaced ones would pass for them.
+                commit = min(commit, ready.entries[0].index - 1)
+            self._log.set_hard_state(hard.term, hard.vote, commit)
         self._size, self._began_ns = self._reader.append(ready.entries), self._with.clock.monotonic_ns()
         counters.appends += 1
         counters.entries += len(ready.entries)
