@@ -76,7 +76,7 @@ def test_a_build_in_which_a_majority_founds_is_noticed() -> None:
 
 
 @given_by(run_scene)
-async def test_a_node_that_returns_from_an_old_copy_of_its_disk_is_rebuilt(cluster: Cluster) -> None:
+async def test_a_node_that_returns_from_an_old_copy_of_its_disk_catches_up(cluster: Cluster) -> None:
     client, node = await cluster.session(1), cluster[3]
     await client.run("CREATE TABLE t (id int PRIMARY KEY)")
     await cluster.crash(3)
@@ -87,7 +87,7 @@ async def test_a_node_that_returns_from_an_old_copy_of_its_disk_is_rebuilt(clust
     await cluster.crash(3)
     node.disk = copy
     node.start()
-    await until(lambda: any("old copy" in failure for failure in node.failures))
+    await until(lambda: node.record.floors)
     await until(lambda: sum(one.is_whole and 3 in one.group.members.voters for one in node.host.replicas) == 3)
     await cluster.crash(1)
     await until(lambda: node.serves)

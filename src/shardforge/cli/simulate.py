@@ -51,7 +51,7 @@ def simulate(
     anywhere: Annotated[bool, typer.Option(hidden=True, help="Without effect: clients are on all nodes.")] = False,
 ) -> None:
     """Simulate a cluster under faults. Exit code 1 when something is wrong; the same seed shows it again."""
-    from shardforge.sim.faults import KINDS, OPERATIONS
+    from shardforge.sim.faults import DISASTERS, KINDS, OPERATIONS
     from shardforge.sim.options import Options, chosen_options
     from shardforge.sim.search import search
 
@@ -64,7 +64,7 @@ def simulate(
     if minutes or not mixed:
         options["minutes"] = minutes or 1.0
     if faults:
-        known = [*KINDS, *(() if upgrade or faults == "all" else OPERATIONS)]
+        known = [*KINDS, *(() if upgrade or faults == "all" else OPERATIONS | DISASTERS)]
         options["faults"] = [] if faults == "none" else _chosen("--faults", faults, known)
     if nodes or observers or processes > 1:
         options |= {"nodes": nodes or 3, "observers": observers, "processes": processes}

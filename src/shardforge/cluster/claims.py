@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from shardforge.cluster.goal import nodes_of, voters_of
+from shardforge.cluster.history import History
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.raft.messages import ConfState
 from shardforge.shard.host.floors import Floor
@@ -60,6 +61,8 @@ class Record(msgspec.Struct, frozen=True):
     known: Mapping[NodeId, int] = {}
     superseded: str = ""
     """Why the directory never starts again; empty if it may."""
+    histories: Mapping[NodeId, History] = {}
+    """Those of all members' disks. They wait for cluster version 0.7."""
 
 
 class Account(NamedTuple):

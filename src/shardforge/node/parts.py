@@ -40,7 +40,7 @@ from shardforge.node.safety import CHECK_STOP, MAY_STOP, Safety
 from shardforge.node.space import DiskWatch
 from shardforge.rpc.calls import Method
 from shardforge.scheduler.jobs import Runner
-from shardforge.scheduler.waiting import cancel_all, spawn
+from shardforge.scheduler.waiting import Tasks, cancel_all, spawn
 from shardforge.server.peer.opening import Standing
 from shardforge.server.sessions import Sessions
 from shardforge.shard.host.host import Host
@@ -86,6 +86,7 @@ class Parts:
         self._environment = environment
         self._clock = clock
         self._taking_over: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
         self._is_killed = False
         self.host, mirroring = self._open_replicas(jobs)
         try:
@@ -251,6 +252,7 @@ class Parts:
 
     async def _work(self) -> None:
         """Start the replicas and the incarnations. This process holds its id."""
+        await self._claimant.watch_disks(self._tasks)
         self.host.start()
         self.lifecycle.start()
         self._sessions.stale_reads = self.lifecycle.stale_reads
@@ -284,6 +286,7 @@ class Parts:
     async def stop(self) -> None:
         """End all work, and close the replicas."""
         await cancel_all([self._taking_over])
+        await self._tasks.stop()
         await self.safety.stop()
         if self._disk_watch is not None:
             await self._disk_watch.stop()

@@ -5,25 +5,25 @@ Source: thesis sections 3.5 and 5; etcd-io/raft.
 
 from __future__ import annotations
 
-from shardforge.raft import confchange
+from shardforge.raft import confchange, conflicts
 from shardforge.raft.messages import NO_NODE, Message, MessageKind, Snapshot
 from shardforge.raft.readindex import ReadState
 from shardforge.raft.state import Raft, Role
 
 
 def on_append(raft: Raft, message: Message) -> None:
-    """Append what the leader sent, or say where the logs may agree."""
+    """Append what the leader sent, or say where the logs may agree. Raises ConflictError."""
     _follow(raft, message)
     log = raft.log
     if message.index < log.committed:
+        conflicts.check_append(log, message)
         raft.respond_to_append(message.sender, log.committed, message.sent_at)
         return
     shared = log.append_after(message.index, message.log_term, message.entries, message.commit)
     if shared is not None:
         raft.respond_to_append(message.sender, shared, message.sent_at)
         return
-    # Without this the two would ask and answer each other for ever: the leader takes `committed` for shared.
-    assert message.index != log.committed, f"the leader's log contradicts committed entry {message.index}"
+    conflicts.check_append(log, message)
     hint, hint_term = log.conflict_hint(min(message.index, log.last_index), message.log_term)
     raft.respond(
         Message(
@@ -63,9 +63,11 @@ def on_heartbeat(raft: Raft, message: Message) -> None:
 
 
 def on_snapshot(raft: Raft, message: Message) -> None:
-    """Take the leader's state when this log cannot be carried on from the leader's."""
+    """Take the leader's state when this log cannot be carried on from the leader's. Raises ConflictError."""
     _follow(raft, message)
     snapshot = message.snapshot
+    if snapshot is not None:
+        conflicts.check_entry(raft.log, message.sender, snapshot.index, snapshot.term)
     restored = snapshot is not None and _restore(raft, snapshot)
     index = raft.log.last_index if restored else raft.log.committed
     raft.respond_to_append(message.sender, index, message.sent_at)

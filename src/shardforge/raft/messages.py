@@ -50,6 +50,7 @@ class MessageKind(enum.IntEnum):
     STORAGE_APPLY_RESPONSE = 18
     BEAT = 19
     ECHO = 20
+    HISTORY = 21
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -118,8 +119,8 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
 
 LEADER_MESSAGES: Final = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT})
 """The messages that only the leader of a term sends in it."""
-HOST_MESSAGES: Final = frozenset({MessageKind.BEAT, MessageKind.ECHO})
-"""Hosts exchange these for all their sleeping groups. No group takes them."""
+HOST_MESSAGES: Final = frozenset({MessageKind.BEAT, MessageKind.ECHO, MessageKind.HISTORY})
+"""Hosts exchange these for their sleeping groups and about their disks. No group takes them."""
 PEER_RESPONSES: Final = frozenset(
     {
         MessageKind.APPEND_RESPONSE,

@@ -7,6 +7,7 @@ Source: thesis sections 3.5, 3.6 and 10.2.1; etcd-io/raft.
 
 from __future__ import annotations
 
+from shardforge.raft.conflicts import beyond_the_log
 from shardforge.raft.log import data_size
 from shardforge.raft.messages import NO_NODE, Message, MessageKind
 from shardforge.raft.progress import Progress, ProgressState
@@ -143,6 +144,8 @@ def on_append_response(raft: Raft, message: Message) -> None:
         _on_rejection(raft, message, progress)
         return
     index = message.index
+    if index > raft.log.last_index:
+        raise beyond_the_log(sender, index)
     state = progress.state
     if not progress.acknowledge(index) and not (progress.match == index and state is ProgressState.PROBE):
         return

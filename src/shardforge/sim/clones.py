@@ -28,6 +28,7 @@ class Clones:
 
     def __init__(self, world: World, nodes: Sequence[SimNode], mistakes: list[str]) -> None:
         self.under_way = False
+        """Whether a stale copy of a disk exists. A rollback has one too."""
         self.refused = 0
         """Copies that have stopped for good."""
         self.takeovers = 0
@@ -74,7 +75,7 @@ class Clones:
 
     async def _let_try(self, twin: SimNode) -> None:
         twin.start()
-        await _comes_true(lambda: twin.serves or not twin.running, self._world.random.uniform(0, AWAY_SECONDS_MAX))
+        await comes_true(lambda: twin.serves or not twin.running, self._world.random.uniform(0, AWAY_SECONDS_MAX))
 
     async def _judge(self, node: SimNode, twin: SimNode) -> None:
         def one_has_stopped() -> bool:
@@ -88,7 +89,7 @@ class Clones:
         await _demand(one_has_stopped, "both go on")
         if twin.running:
             self.takeovers += 1
-            await _demand(lambda: twin.serves and _has_caught_up(twin), "the copy has taken over, but does not serve")
+            await _demand(lambda: twin.serves and has_caught_up(twin), "the copy has taken over, but does not serve")
             await twin.crash()
             node.take_disk_of(twin, twin.address)
             node.start()
@@ -98,18 +99,20 @@ class Clones:
             raise TimeoutError("both have stopped")
 
 
-def _has_caught_up(node: SimNode) -> bool:
+def has_caught_up(node: SimNode) -> bool:
+    """Whether all replicas of a running node have reached their floors."""
     assert node.host is not None, "running"
     floors = node.host.floors
     return all(has_reached(one.group.raft, floors[one.id]) for one in node.host.replicas if one.id in floors)
 
 
 async def _demand(holds: Callable[[], bool], otherwise: str) -> None:
-    if not await _comes_true(holds, PROGRESS_SECONDS):
+    if not await comes_true(holds, PROGRESS_SECONDS):
         raise TimeoutError(otherwise)
 
 
-async def _comes_true(holds: Callable[[], bool], seconds: float) -> bool:
+async def comes_true(holds: Callable[[], bool], seconds: float) -> bool:
+    """Wait for a condition, and return whether it has held in time."""
     for _ in range(round(seconds / TICK_SECONDS)):
         if holds():
             return True

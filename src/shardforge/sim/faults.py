@@ -30,6 +30,7 @@ from shardforge.sim.cuts import cut_link
 from shardforge.sim.disk_faults import bit_rot, crash_amid_step, flaky_disk
 from shardforge.sim.files import Operation
 from shardforge.sim.loader_crash import crash_loader
+from shardforge.sim.rollbacks import roll_back
 from shardforge.sim.world import Weather, World
 from shardforge.storage.memory import MemoryEngine
 
@@ -60,7 +61,7 @@ class Faults:
     def __init__(self, world: World, nodes: list[SimNode], kinds: Sequence[str]) -> None:
         self._world = world
         self._nodes = nodes
-        self._kinds = [(KINDS | OPERATIONS)[kind] for kind in kinds]
+        self._kinds = [(KINDS | OPERATIONS | DISASTERS)[kind] for kind in kinds]
         self._is_replacing = False
         self._key_goal = 0
         """The last step of the key's rotation that is in progress, or 0."""
@@ -249,6 +250,14 @@ class Faults:
         """A copy of a node's disk is started elsewhere. A stale copy beside a damaged replica could lose commits."""
         if self._is_all_sound() and not self._is_replacing and not self._key_goal:
             await self.clones.clone(node, seconds)
+
+    async def rollback(self, node: SimNode, seconds: float) -> None:
+        """A node's disk goes back to a snapshot. It has the same conditions as a copy."""
+        is_busy = self._is_replacing or self._key_goal or self.clones.under_way
+        if self._is_all_sound() and node.key.required and not is_busy:
+            self.clones.under_way = True
+            self.mistakes += await roll_back(self._world, self._nodes, node, seconds)
+            self.clones.under_way = False
 
     def _is_all_sound(self) -> bool:
         hosts = [one.host for one in self._nodes if one.host is not None]
@@ -453,6 +462,8 @@ OPERATIONS = {
     "rotate-key": Faults.rotation,
 }
 """An operator's changes of nodes. A run has them only if it names them."""
+DISASTERS = {"rollback": Faults.rollback}
+"""Faults that break an assumption of Raft. A run has them only if it names them, and no seed of the search does."""
 
 
 async def _failure_of(command: Awaitable[Any]) -> str:

@@ -199,7 +199,7 @@ def test_a_build_that_believes_every_copy_is_noticed() -> None:
 @pytest.mark.mutant
 def test_a_build_whose_copies_vote_without_floors_is_noticed() -> None:
     with (
-        mutated(floors.admit, "    if raft.term < floor.term:", "    return True\n    if raft.term < floor.term:"),
+        mutated(floors.admit, "    raise_term(raft, floor)", "    return True"),
         pytest.raises(AssertionError, match="the commit is lost"),
     ):
         run_scene(a_commit_that_the_copy_lacks)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterable
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
 
 from shardforge.raft.confchange import Change, ChangeKind, ConfChange, Transition
 from shardforge.raft.config import Config
+from shardforge.raft.conflicts import ConflictError
 from shardforge.raft.messages import (
     ConfState,
     Entry,
@@ -465,8 +467,40 @@ def test_a_node_that_left_tells_a_candidate_what_is_committed() -> None:
 def test_a_follower_stops_when_its_leader_has_another_entry_in_place_of_a_committed_one() -> None:
     storage = MemoryLogStorage(ConfState((1, 2, 3)), index=8, term=1)
     node = RawNode(Config(1, storage, random.Random(1), applied=8))
-    with pytest.raises(AssertionError, match="contradicts committed entry 8"):
+    with pytest.raises(ConflictError, match="contradicts committed entry 8"):
         node.step(Message(MessageKind.APPEND, 1, 2, 3, index=8, log_term=2))
+
+
+@pytest.mark.parametrize(
+    ("message", "is_conflict"),
+    [
+        (Message(MessageKind.APPEND, 1, 2, 5, index=6, log_term=2, entries=[Entry(7, 5, b"")]), True),
+        (Message(MessageKind.APPEND, 1, 2, 5, index=2, log_term=4), True),
+        (Message(MessageKind.APPEND, 1, 2, 5, index=12, log_term=2), True),
+        (Message(MessageKind.SNAPSHOT, 1, 2, 5, snapshot=Snapshot(7, 2, ConfState((1, 2, 3)))), True),
+        (Message(MessageKind.APPEND, 1, 2, 5, index=2, log_term=1, entries=[Entry(3, 2, b"")]), False),
+        (
+            Message(MessageKind.APPEND, 1, 2, 5, index=7, log_term=3, entries=[Entry(8, 3, b""), Entry(9, 5, b"")]),
+            False,
+        ),
+        (Message(MessageKind.APPEND, 1, 2, 5, index=9, log_term=3), False),
+    ],
+)
+def test_only_a_log_that_cannot_have_the_committed_entries_is_a_conflict(
+    message: Message, *, is_conflict: bool
+) -> None:
+    storage = MemoryLogStorage(ConfState((1, 2, 3)), index=6, term=2)
+    storage.append([Entry(7, 3, b""), Entry(8, 3, b""), Entry(9, 4, b"uncommitted")])
+    node = RawNode(Config(1, storage, random.Random(1), applied=8))
+    with pytest.raises(ConflictError) if is_conflict else nullcontext():
+        node.step(message)
+    assert [node.raft.log.term(index) for index in (7, 8)] == [3, 3]
+
+
+def test_a_leader_stops_when_a_follower_has_committed_more_than_it_has() -> None:
+    leader = Group((1, 2, 3)).elect(1)
+    with pytest.raises(ConflictError, match="committed entry 20"):
+        leader.step(Message(MessageKind.APPEND_RESPONSE, 1, 2, leader.term, 20))
 
 
 def test_answers_of_strangers_are_dropped() -> None:

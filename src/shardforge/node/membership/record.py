@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import logging
 
+import msgspec
+
 from shardforge.cluster.claims import Record
+from shardforge.cluster.history import History
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.memory_disk import MemoryDisk
@@ -48,6 +51,7 @@ def read_record(directory: DataDirectory | MemoryDisk) -> Record:
         {ShardId(shard): Floor(*floor) for shard, *floor in floors},
         dict(zip(map(NodeId, found["nodes"]), found["claims"], strict=True)),
         found["superseded"],
+        msgspec.json.decode(found.get("histories", "{}"), type=dict[NodeId, History]),
     )
 
 
@@ -71,7 +75,14 @@ def write_record(directory: DataDirectory | MemoryDisk, record: Record) -> None:
         "log_terms": [floor.log_term for floor in floors],
         "indexes": [floor.log_index for floor in floors],
     }
+    if record.histories:
+        values["histories"] = msgspec.json.encode(record.histories).decode()
     directory.write_claims(values)
+
+
+def is_copy(files: str, recorded: str) -> bool:
+    """Whether a directory was copied file by file. A reboot or a new mount changes a name too, but not its inode."""
+    return bool(files and recorded) and files.rpartition("/")[2] != recorded.rpartition("/")[2]
 
 
 def name_of_files(directory: DataDirectory | MemoryDisk) -> str:

@@ -1,8 +1,9 @@
 """Whether this process may be its node: it goes on where it was, takes over at a new address, or stops for good.
 
-    a start at a new address  ->  nobody answers at the old one  ->  the witnesses accept a new claim
+    a start at a new address, or on copied files  ->  nobody else answers  ->  the witnesses accept a new claim
     ->  their accounts give the floors  ->  the replicas start
 
+A process whose disk was rolled back in place needs no claim. It gets its floors once a peer has noticed.
 `cluster.claims` has the rules, and docs/internals/identity.md the reasons.
 Invariant: a process that does not hold its id starts no replica, and has no connection as a member.
 """
@@ -12,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Collection
+from contextlib import suppress
 from math import inf
 from random import Random
 from typing import Final
@@ -34,12 +36,14 @@ from shardforge.errors import DatabaseError, StorageError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.agent import NodeAgent
 from shardforge.node.membership.identity import LocalIdentity
-from shardforge.node.membership.record import SupersededError, name_of_files, read_record
+from shardforge.node.membership.record import SupersededError, is_copy, name_of_files, read_record
+from shardforge.node.membership.rollbacks import Histories, RollbackWatch
 from shardforge.node.membership.witness import INQUIRE, Witness, accounts_of, is_rival, who_answers
 from shardforge.ports import Clock
 from shardforge.rpc.calls import pack, unpack
-from shardforge.scheduler.waiting import spawn
-from shardforge.shard.host.floors import renew_promise
+from shardforge.scheduler.jobs import Job, Lifetime
+from shardforge.scheduler.waiting import Tasks, spawn
+from shardforge.shard.host.floors import raise_term, renew_promise
 from shardforge.shard.host.host import Host
 
 SILENCE_SECONDS: Final = 4.0
@@ -64,6 +68,7 @@ class Claimant:
         self._writing = asyncio.Lock()
         self._files = files
         self._same_files = bool(files) and files == record.files
+        self._is_copy = is_copy(files, record.files)
         self._seeds = local.seeds
         self._home = record.address or dict(peering.book.nodes).get(host.node, "")
         self._is_at_home = False
@@ -76,6 +81,9 @@ class Claimant:
         claims.own, claims.known = record.claim, dict(record.known)
         host.floors, host.detours.admit = record.floors, claims.admit
         self._witness = Witness(host, peering, network, self._keep)
+        self._rollbacks = RollbackWatch(host, peering, clock, record.histories, self._keep_histories)
+        self._testimonies: dict[str, Testimony] = {}
+        """Those that were collected since a peer has noticed a rollback."""
 
     # ---- the start -------------------------------------------------------------------------------
 
@@ -95,6 +103,8 @@ class Claimant:
             return self._claims.holds
         if self._home == self._peering.address():
             await self._look_at_home()
+            if self._is_copy:
+                return False
         else:
             testimonies = await self._look_round()
             if not (self._is_at_home or (self._same_files and self._awaited(testimonies))):
@@ -115,16 +125,24 @@ class Claimant:
             if not self._waits_for(self._awaited(testimonies)):
                 break
             await self._clock.sleep(PAUSE_SECONDS)
+        await self._set_floors(testimonies)
+        self._use_addresses(testimonies)
+        self._hold()
+        log.info("node %d has moved from %s to %s", self._node, self._home, self._peering.address())
+
+    async def _set_floors(self, testimonies: dict[str, Testimony]) -> None:
+        """Make the floors durable, and hold the replicas to them."""
         floors = floors_of(self._node, accounts_of(self._host, self._node), testimonies.values(), self._has_entry)
         await self._insist(
             replace(self._record, address=self._peering.address(), files=self._files, settled=True, floors=floors)
         )
         self._host.floors = floors
         for replica in self._host.replicas:
+            replica.group.rouse()
             renew_promise(replica.group.raft, self._clock.monotonic_ns() // 1000)
-        self._use_addresses(testimonies)
-        self._hold()
-        log.info("node %d has moved from %s to %s", self._node, self._home, self._peering.address())
+            if replica.id in floors and not replica.group.alone:
+                raise_term(replica.group.raft, floors[replica.id])
+        self._rollbacks.note_floors()
 
     async def _await_silence(self) -> dict[str, Testimony]:
         """The last testimonies, once all witnesses have found nobody at the old address for long enough."""
@@ -169,8 +187,8 @@ class Claimant:
         if nodes and nodes != self._told:
             self._told = nodes
             log.warning(
-                "node %d was at %s, and waits with its move until these nodes answer: %s. Start them, name their new"
-                " addresses in --join, or decommission them",
+                "node %d was at %s, and its disk was moved or restored. It waits until these nodes answer: %s."
+                " Start them, name their new addresses in --join, or decommission them",
                 self._node,
                 self._home,
                 ", ".join(map(str, sorted(nodes))),
@@ -196,6 +214,23 @@ class Claimant:
         return self._clock.monotonic_ns() / 1e9
 
     # ---- while it runs ---------------------------------------------------------------------------
+
+    async def watch_disks(self, owner: Tasks) -> None:
+        """Publish this run, and keep the members' histories from now on. Call it before replicas start."""
+        self._rollbacks.note_start()
+        with suppress(StorageError):  # the job tries again
+            await self._rollbacks.save()
+        job = Job("disk history", Lifetime.PROCESS, self._check_disk, self._rollbacks.until_due, backoff=(0.25, 1.0))
+        _ = self._host.jobs.start(job, owner)
+
+    async def _check_disk(self) -> None:
+        """Save the histories. After a rollback, ask the missing witnesses, and set floors once all have answered."""
+        await self._rollbacks.save()
+        if self._rollbacks.is_behind:
+            self._testimonies |= await self._inquire(self._everywhere() - self._testimonies.keys(), moves=True)
+            if not self._waits_for(self._awaited(self._testimonies)):
+                testimonies, self._testimonies = self._testimonies, {}
+                await self._set_floors(testimonies)
 
     async def check(self, *, seeds: bool) -> None:
         """Ask the members without a connection to this process, and perhaps the seeds, whether it is superseded."""
@@ -259,6 +294,10 @@ class Claimant:
             if record != self._written:
                 await self._write(record)
                 self._written = record
+
+    async def _keep_histories(self, histories: Histories) -> None:
+        self._record = replace(self._record, histories=histories)
+        await self._keep()
 
     async def _insist(self, record: Record) -> None:
         """Return when a record is durable."""

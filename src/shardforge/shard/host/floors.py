@@ -24,15 +24,17 @@ class Floor(NamedTuple):
     log_index: int
 
 
-def admit(raft: Raft, floor: Floor, message: Message) -> bool:
-    """Raise a replica's term to its floor's, with the vote spent. Return whether it may take the message.
-
-    The replica supports no candidate whose log ends below the floor, not even itself.
-    """
+def raise_term(raft: Raft, floor: Floor) -> None:
+    """Raise a replica's term to its floor's, with the vote spent."""
     if raft.term < floor.term:
         raft.become_follower(floor.term, NO_NODE)
     if raft.term == floor.term and raft.vote == NO_NODE:
         raft.vote = raft.id
+
+
+def admit(raft: Raft, floor: Floor, message: Message) -> bool:
+    """Return whether a replica may take a message. It supports no log that ends below the floor, not even its own."""
+    raise_term(raft, floor)
     if message.kind in _REQUESTS:
         return (message.log_term, message.index) >= (floor.log_term, floor.log_index)
     return message.kind not in _ANSWERS or message.reject or has_reached(raft, floor)

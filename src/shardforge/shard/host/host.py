@@ -15,7 +15,8 @@ from contextlib import suppress
 from shardforge.errors import ConsensusError, NetworkError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.ports import Blocking, Clock, Network
-from shardforge.raft.messages import HOST_MESSAGES
+from shardforge.raft.conflicts import ConflictError
+from shardforge.raft.messages import HOST_MESSAGES, Message, MessageKind
 from shardforge.raft.surroundings import Surroundings
 from shardforge.scheduler.jobs import Runner
 from shardforge.scheduler.waiting import Signal, Tasks
@@ -92,7 +93,10 @@ class Host:
         self.frozen: dict[ShardId, ReadOnly] = {}
         """Damaged shards that no other node has: nothing is written there, so that no more is lost."""
         self.floors: Mapping[ShardId, Floor] = {}
-        """What the replicas may have promised before this node moved to its address."""
+        """What the replicas may have promised on a disk that has since been copied or rolled back."""
+        self.on_history: Callable[[Message], None] = lambda _message: None
+        self.screen: Callable[[ShardId, Message], bool] | None = None
+        """Decides whether a Raft message is taken, while a disk is unchecked or has gone back in time."""
         self.disk = NodeSpace()
         self.file_budget: FileBudget | None = None
         """The limit of open files, or None if the replicas are in memory."""
@@ -516,17 +520,19 @@ class Host:
     def _on_raft(self, sender: NodeId, messages: Sequence[Addressed]) -> None:
         for shard, message in messages:
             replica = self._replicas.get(shard)
+            if self.screen is not None and message.kind is not MessageKind.HISTORY and not self.screen(shard, message):
+                continue
             if shard == META_SHARD and message.kind in HOST_MESSAGES and message.sender == sender:
                 try:
-                    self.sleep.take(message)
+                    (self.on_history if message.kind is MessageKind.HISTORY else self.sleep.take)(message)
                 except NetworkError as error:
                     log.warning("node %d: %s", sender, error)
             elif replica is not None and message.sender == sender:
                 try:
                     if shard not in self.floors or admit(replica.group.raft, self.floors[shard], message):
                         replica.step(message)
-                except DamageError as damage:
-                    replica.fail(damage)
+                except (DamageError, ConflictError) as error:
+                    replica.fail(error)
                 except Exception as error:
                     log.exception("shard %d: a message of node %d", shard, sender)
                     replica.fail(error)  # only this replica stops, and the connection stays

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 
 from shardforge.ids import NodeId
 from shardforge.raft.confchange import ConfChange
+from shardforge.raft.conflicts import ConflictError, check_entry
 from shardforge.raft.messages import NO_NODE, ConfState, Entry, Message, MessageKind, Snapshot
 from shardforge.raft.sleep import disturbs
 from shardforge.raft.state import Raft, Role
@@ -21,8 +22,11 @@ from shardforge.shard.replica.context import ReplicaContext
 from shardforge.shard.replica.machine import StateMachine
 from shardforge.shard.replica.staging import SnapshotStager
 from shardforge.shard.state.application import Application
+from shardforge.shard.state.command import applied_of
+from shardforge.shard.state.terms import term_at
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
+from shardforge.storage.engine import Engine
 
 FOREVER_US = 1 << 62
 """The end of the lease of a group's only voter."""
@@ -40,10 +44,12 @@ class GroupMember:
         context: ReplicaContext,
         wake_pump: Callable[[], None],
         changed: Callable[[], None],
+        fail: Callable[[Exception], None],
     ) -> None:
         """Continue from what the machine's engine and log hold. If both are empty, `voters` found the group.
 
         `wake_pump` is called when the core may have new work, and `changed` when the members or the lease change.
+        `fail` stops the replica.
         """
         self.id = machine.id
         self.failure: Exception | None = None
@@ -56,6 +62,7 @@ class GroupMember:
         self._clock = context.clock
         self._wake_pump = wake_pump
         self._changed = changed
+        self._fail = fail
         self._idle_index = self._idle_since_us = 0
         self._telling: asyncio.TimerHandle | None = None
         """The timer at whose end the other members are told what is committed."""
@@ -334,10 +341,19 @@ class GroupMember:
             return
         self.staging.begin(message, message.snapshot, self._fetched)
 
-    def _fetched(self, message: Message) -> bool:
+    def _fetched(self, message: Message, staged: Engine) -> bool:
         """Pass a snapshot's message to the core, now that its state is here. Return whether the core accepts it."""
+        if self.failure is not None:
+            return False
         self.rouse()
-        self.core.at(self.now_us()).step(message)
+        try:
+            if message.term >= self.term:  # the leader may have cut its log, but its state lists its last terms
+                term = term_at(staged, applied_of(staged), self.id, self.commit_index)
+                check_entry(self.raft.log, message.sender, self.commit_index, term)
+            self.core.at(self.now_us()).step(message)
+        except ConflictError as conflict:
+            self._fail(conflict)
+            return False
         self._wake_pump()
         return self.core.raft.log.has_snapshot
 

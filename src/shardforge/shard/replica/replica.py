@@ -71,7 +71,7 @@ class Replica:
         self.files = files
         self.machine = machine = StateMachine(descriptor, files, context, opened)
         """What the replica holds."""
-        self.group = group = GroupMember(machine, descriptor.voters, context, self._wake_pump, self._changed)
+        self.group = group = GroupMember(machine, descriptor.voters, context, self._wake_pump, self._changed, self.fail)
         """The replica's part in its Raft group."""
         self.led_term = 0
         """The Raft term in which this replica serves as leader, or 0 while it must not serve."""

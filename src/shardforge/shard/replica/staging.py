@@ -23,6 +23,8 @@ from shardforge.shard.snapshot.fetch import Fetch
 from shardforge.shard.state.command import applied_of
 from shardforge.storage.engine import Engine
 
+Fetched = Callable[[Message, Engine], bool]
+
 log = logging.getLogger("shardforge.shard")
 
 
@@ -57,7 +59,7 @@ class SnapshotStager:
         self._staged: tuple[int, Engine] | None = None
         self._stopped = False
 
-    def begin(self, message: Message, snapshot: Snapshot, fetched: Callable[[Message], bool]) -> None:
+    def begin(self, message: Message, snapshot: Snapshot, fetched: Fetched) -> None:
         """Fetch the state that a message announces. Then `fetched` is called, and returns whether to keep the state."""
         if self._staged is not None or self._stopped:  # a replica that is being closed still takes messages
             return
@@ -77,7 +79,7 @@ class SnapshotStager:
         self,
         message: Message,
         snapshot: Snapshot,
-        fetched: Callable[[Message], bool],
+        fetched: Fetched,
         before: asyncio.Task[None] | None,
     ) -> None:
         await finished([before])
@@ -86,7 +88,7 @@ class SnapshotStager:
             staged = await self._state_for(message, snapshot)
             snapshot = as_fetched(snapshot, message.term, staged)
             self._staged = (snapshot.index, staged)
-            if fetched(replace(message, snapshot=snapshot)):
+            if fetched(replace(message, snapshot=snapshot), staged):
                 staged = None
             else:
                 self._staged = None

@@ -98,6 +98,12 @@ def mark_of(reader: Reader, applied: Applied) -> Mark | None:
     return Mark(term.shard, term.number, term.first, term.stamp or term.inherited, applied.index)
 
 
+def term_at(reader: Reader, applied: Applied, shard: int, index: int) -> int:
+    """The term of an entry that a state has applied, or 0 if it is not noted."""
+    noted = (one for one in _terms(reader, applied) if one.shard == shard and 0 < one.first <= index <= one.last)
+    return next((one.number for one in noted), 0)
+
+
 def has_passed(reader: Reader, applied: Applied, mark: Mark) -> bool:
     """Whether the present state has come from that of a mark."""
     return any(

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from shardforge.errors import NetworkError
-from shardforge.ids import NodeId, ShardId
+from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.ports import Clock, Network
 from shardforge.raft.messages import Message
 from shardforge.shard.transport.wire import WORKING, Addressed, Envelope, Frame, Returned, decode_frame, encode
@@ -45,6 +45,9 @@ class Peers:
     def __init__(self, network: Network, clock: Clock, on_raft: Callable[[NodeId, Sequence[Addressed]], None]) -> None:
         self.on_calls: Callable[[NodeId, Sequence[Envelope]], None] = lambda _sender, _calls: None
         self.on_answers: Callable[[Sequence[Returned]], None] = lambda _answers: None
+        self.preface: Callable[[int], Message] | None = None
+        """Makes the message that precedes all Raft messages to a node, unless the node is `informed`."""
+        self.informed: set[int] = set()
         self._last_calls: list[Callable[[], None]] = []
         self._on_raft = on_raft
         self._network = network
@@ -125,6 +128,8 @@ class Peers:
         frames, self._unsent, self._sent_ns = self._unsent, {}, now_ns
         self._shared, self._items = self._items > 1, 0
         for node, unsent in frames.items():
+            if unsent.raft and node not in self.informed and self.preface is not None:
+                unsent.raft.insert(0, (META_SHARD, self.preface(node)))
             if unsent.calls or unsent.answers:
                 self._number += 1
                 send = self._network.send if unsent.raft or unsent.calls else self._network.send_back

@@ -1,0 +1,287 @@
+"""Exchanges the histories of the members' disks, and acts on a rollback (docs/internals/rollbacks.md).
+
+    a history lacks what a peer remembers  ->  no Raft message passes to or from that node  ->  it gets floors
+    it has voted before that, for a log shorter than one here  ->  that replica stops  ->  the shard is quarantined
+
+`cluster.history` has the rules, and `takeover` finds the floors.
+Invariant: a peer reads all news that this node has before any later Raft message, because the news leads each frame
+until the peer has acknowledged it. So a healthy node never waits for the exchange.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from shardforge.cluster.history import Ballot, Conflict, History, Run, is_news, merged, unsafe_ballots
+from shardforge.ids import META_SHARD, NodeId, ShardId
+from shardforge.node.agent import NodeAgent
+from shardforge.ports import Clock
+from shardforge.raft.conflicts import ConflictError
+from shardforge.raft.messages import Message, MessageKind
+from shardforge.raft.state import Role
+from shardforge.scheduler.waiting import Signal
+from shardforge.shard.host.host import Host
+from shardforge.shard.host.quarantine import quarantine
+from shardforge.shard.replica.replica import Replica
+from shardforge.shard.transport.wire import decode, encode
+from shardforge.storage.damage import DamageError
+from shardforge.versions import ClusterVersion
+
+Histories = Mapping[NodeId, History]
+
+ROUND_SECONDS: Final = 1.0
+"""A node stores its counter in one round, and its peers store it in their next one."""
+SINCE: Final = ClusterVersion.V0_7
+_HISTORIES: Final = msgspec.msgpack.Decoder(dict[NodeId, History])
+
+log = logging.getLogger("shardforge.cluster")
+
+
+class RollbackWatch:
+    """One process's knowledge of all members' disks."""
+
+    def __init__(
+        self,
+        host: Host,
+        peering: NodeAgent,
+        clock: Clock,
+        stored: Histories,
+        store: Callable[[Histories], Awaitable[None]],
+    ) -> None:
+        self._node = host.node
+        self._host = host
+        self._peering = peering
+        self._clock = clock
+        self._store = store
+        self._others = dict(stored)
+        self._own = self._others.pop(host.node, History())
+        """Its runs are durable."""
+        self._began = self._next_run()
+        self._floored = self._own.floored
+        self._appends = 0
+        """The writes to logs that the durable counter covers."""
+        self._voted: dict[ShardId, tuple[int, int]] = {}
+        self._is_checked = False
+        """Whether all members have seen this run, and none has objected."""
+        self._behind: set[NodeId] = set()
+        self._edition = clock.wall_us()  # a process that starts again does not use its former numbers
+        self._encoded = b""
+        self._is_urgent = False
+        self._woken = Signal()
+        host.on_history = self._on_history
+        host.listen(self._on_change)
+        self._update_screen()
+        for conflict in self._own.conflicts:
+            if (replica := host.find(conflict.shard)) is not None:
+                replica.fail(ConflictError(conflict.reason))
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether this node's disk has gone back, so that it needs floors."""
+        return self._own.is_behind and self._own.lost >= self._floored
+
+    @property
+    def _is_published(self) -> bool:
+        return bool(self._own.runs) and self._own.runs[-1].began == self._began
+
+    def _members(self) -> set[NodeId]:
+        return {node for node, _ in self._peering.book.nodes if node != self._node}
+
+    def _next_run(self) -> int:
+        return max(self._clock.wall_us(), self._own.lost + 1, *(run.began + 1 for run in self._own.runs))
+
+    def note_floors(self) -> None:
+        """Begin another run, because new floors are durable. The next `save` publishes it."""
+        self._began = self._floored = max(self._next_run(), self._began + 1)
+        self._voted = {}
+        self._wake()
+
+    def note_start(self) -> None:
+        """Note the votes that need no message: the only voter of a shard elects itself."""
+        for replica in self._host.replicas:
+            if replica.group.alone and not replica.group.only_copy:
+                self._note_vote(replica.id, _end_of(replica))
+
+    # ---- the rounds ------------------------------------------------------------------------------
+
+    async def until_due(self) -> None:
+        """Return when the next `save` is due."""
+        if not self._is_urgent:
+            await self._woken.wait(self._host.pause(ROUND_SECONDS))
+        await self._clock.sleep(0)  # a simulated node may stand still here
+
+    def _wake(self) -> None:
+        self._is_urgent = True
+        self._woken.send()
+
+    async def save(self) -> None:
+        """Make the histories durable, and then publish this node's. Raises StorageError."""
+        self._is_urgent, members = False, self._members()
+        if not members or not self._host.gate.allows(SINCE):
+            return
+        self._withdraw_conflicts()
+        self._end_ballots()
+        appends, floored, was_published = self._host.counters.appends, self._floored, self._is_published
+        run = Run(self._began, self._own.runs[-1].writes + (appends != self._appends) if was_published else 0)
+        await self._store(
+            {**self._histories_of(members), self._node: replace(self._own.with_run(run), floored=floored)}
+        )
+        has_grown = run not in self._own.runs
+        self._own, self._appends = replace(self._own.with_run(run), floored=floored), appends
+        if not was_published:
+            self._spread()
+        counter = encode({self._node: self._own}) if has_grown and was_published else b""
+        for node in sorted(members if counter else members - self._host.peers.informed):
+            self._send(node, 0, counter)
+
+    def _histories_of(self, nodes: set[NodeId]) -> dict[NodeId, History]:
+        return {node: history for node, history in self._others.items() if node in nodes}
+
+    # ---- the exchange ----------------------------------------------------------------------------
+
+    def _spread(self) -> None:
+        """Have the present histories lead all frames, until each peer has acknowledged them."""
+        self._edition, self._encoded = self._edition + 1, b""
+        self._host.peers.informed.clear()
+        self._host.peers.preface = self._preface
+        self._update_screen()
+
+    def _preface(self, node: int) -> Message:
+        if not self._encoded:
+            own = {self._node: self._own} if self._is_published else {}
+            self._encoded = encode({**self._histories_of(self._members()), **own})
+        return Message(MessageKind.HISTORY, node, self._node, index=self._edition, context=self._encoded)
+
+    def _send(self, node: int, acknowledged: int, histories: bytes = b"") -> None:
+        message = Message(MessageKind.HISTORY, node, self._node, commit=acknowledged, context=histories)
+        self._host.peers.add(META_SHARD, [message])
+
+    def _on_history(self, message: Message) -> None:
+        """Take histories, or the acknowledgement of this node's. Raises NetworkError if they cannot be read."""
+        if message.context:
+            news = [self._learn(node, one) for node, one in decode(message.context, _HISTORIES).items() if one.runs]
+            if any(news):
+                self._spread()
+                self._wake()
+        if message.index:
+            self._send(message.sender, message.index)
+        if message.commit == self._edition:
+            self._host.peers.informed.add(message.sender)
+            self._end_ballots()
+
+    def _learn(self, node: NodeId, told: History) -> bool:
+        """Merge one history, and act on it. Return whether the peers have to hear of that."""
+        if node == self._node:
+            before, self._own = self._own, replace(self._own, lost=self._own.loss_shown_by(told))
+            return self._own != before
+        known = self._others.get(node)
+        self._others[node] = after = told if known is None else merged(known, told)
+        for conflict in after.conflicts:
+            if known is None or conflict not in known.conflicts:
+                self._quarantine_keys(conflict)
+        if known is None:
+            return True
+        for ballot in unsafe_ballots(known, after):
+            self._judge(node, ballot)
+        return is_news(known, after)
+
+    # ---- votes -----------------------------------------------------------------------------------
+
+    def _update_screen(self) -> None:
+        histories = {**self._others, self._node: self._own}
+        behind = {node for node, history in histories.items() if history.is_behind}
+        for node in sorted(behind - self._behind):
+            log.warning("the disk of node %d went back in time, so it does not vote until it has caught up", node)
+        self._behind = behind
+        self._host.screen = self._admits if behind or not self._is_checked else None
+
+    def _admits(self, shard: ShardId, message: Message) -> bool:
+        """Return whether the node may take a Raft message, and note the vote that it may cause."""
+        if self._node in self._behind or message.sender in self._behind:
+            return False
+        kind, replica = message.kind, self._host.find(shard)
+        if self._is_checked or replica is None:
+            return True
+        raft = replica.group.raft
+        if kind is MessageKind.HEARTBEAT and message.commit > raft.log.last_index:
+            # The replica would count as damaged and be copied anew. Floors are cheaper, if the leader's node objects.
+            return message.sender in self._host.peers.informed or not self._host.gate.allows(SINCE)
+        if kind is MessageKind.VOTE and raft.log.is_up_to_date(message.index, message.log_term):
+            self._note_vote(shard, (message.log_term, message.index))
+        elif kind is MessageKind.VOTE_RESPONSE and raft.role is Role.CANDIDATE and not message.reject:
+            self._note_vote(shard, _end_of(replica))
+        return True
+
+    def _note_vote(self, shard: ShardId, last: tuple[int, int]) -> None:
+        if shard not in self._voted or last < self._voted[shard]:
+            self._voted[shard] = last
+            self._revise(replace(self._own, ballots=(*self._own.ballots, Ballot(self._began, shard, last))))
+
+    def _end_ballots(self) -> None:
+        """Drop the ballots once every member has seen them. None can object to this run afterwards."""
+        if self._is_checked or not self._is_published or self._own.is_behind:
+            return
+        if self._members() <= self._host.peers.informed:
+            self._is_checked = True
+            self._update_screen()
+            if self._own.ballots:
+                self._revise(replace(self._own, ballots=()))
+
+    def _revise(self, own: History) -> None:
+        self._own = replace(own, revision=own.revision + 1)
+        if self._host.gate.allows(SINCE):
+            self._spread()
+            self._wake()
+
+    def _judge(self, voter: NodeId, ballot: Ballot) -> None:
+        """Stop the replica here if the voter would have refused that vote, had it still had what this log has."""
+        replica = self._host.find(ballot.shard)
+        if replica is not None and _end_of(replica) > ballot.last:
+            replica.fail(
+                ConflictError(
+                    f"the disk of node {voter} went back in time, and it then voted for a log"
+                    f" that lacks entries up to {replica.group.last_index}"
+                )
+            )
+
+    # ---- conflicts -------------------------------------------------------------------------------
+
+    def _on_change(self, replica: Replica) -> None:
+        """Quarantine the shard of a replica that has met a conflict. Give the replica up once the loss is accepted."""
+        if not isinstance(error := replica.failure, ConflictError):
+            return
+        if all(one.shard != replica.id for one in self._own.conflicts):
+            span = replica.descriptor.span
+            conflict = Conflict(replica.id, span.start, span.end, error.message, self._clock.wall_us())
+            self._revise(replace(self._own, conflicts=(*self._own.conflicts, conflict)))
+            self._quarantine(replica, f"node {self._node} has commits that the others may lack: {error.message}")
+        elif not replica.files.quarantine:
+            replica.group.failure = DamageError(f"its group goes on without its commits: {error.message}")
+
+    def _quarantine_keys(self, conflict: Conflict) -> None:
+        for replica in self._host.replicas:
+            if replica.id == conflict.shard or replica.descriptor.span.overlaps(conflict.start, conflict.end):
+                self._quarantine(replica, f"it may lack commits that another replica has: {conflict.reason}")
+
+    def _quarantine(self, replica: Replica, reason: str) -> None:
+        try:
+            quarantine(self._host, replica, reason)
+        except OSError as error:
+            log.error("shard %d: its quarantine is not durable: %s", replica.id, error)
+
+    def _withdraw_conflicts(self) -> None:
+        """Forget the conflicts of replicas that were replaced."""
+        stopped = {replica.id for replica in self._host.replicas if replica.failure} if self._own.conflicts else ()
+        conflicts = tuple(one for one in self._own.conflicts if one.shard in stopped)
+        if conflicts != self._own.conflicts:
+            self._revise(replace(self._own, conflicts=conflicts))
+
+
+def _end_of(replica: Replica) -> tuple[int, int]:
+    entries = replica.group.raft.log
+    return entries.last_term, entries.last_index
