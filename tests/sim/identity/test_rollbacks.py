@@ -14,6 +14,8 @@ from shardforge.node.admin import ACCEPT_LOSS
 from shardforge.node.membership.rollbacks import RollbackWatch
 from shardforge.raft import conflicts
 from shardforge.raft.conflicts import ConflictError
+from shardforge.raft.messages import Entry, HardState
+from shardforge.raft.ready import Ready
 from shardforge.shard.replica.member import GroupMember
 from shardforge.sim.rollbacks import restore, would_notice
 from shardforge.sim.run import simulate
@@ -156,6 +158,15 @@ def test_without_histories_a_running_leader_has_the_old_replica_rebuilt() -> Non
         assert await verdict(cluster, rows) == "whole"
 
     at_the_previous_version(scene)
+
+
+@given_by(run_scene, shards=1)
+async def test_a_stored_commit_index_covers_no_entry_that_the_same_write_replaces(cluster: Cluster) -> None:
+    replica = cluster[3].host.find(1)
+    last, term = replica.group.last_index, replica.group.term + 1
+    replica._writer.append(Ready([], [Entry(last, term, b"")], (), HardState(term, 0, last)))
+    assert replica.machine.log.hard_state.commit < last, "a torn write would commit the old entry"
+    await cluster.crash(3)
 
 
 @pytest.mark.slow
