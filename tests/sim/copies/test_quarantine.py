@@ -12,6 +12,7 @@ from shardforge.shard.host.quarantine import quarantine
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.quarantine import restricted
 from shardforge.shard.leader.service import Leaders
+from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene
@@ -68,3 +69,30 @@ def test_the_status_names_the_shard_behind_which_a_drain_waits() -> None:
         assert "node 3 cannot leave while the leader of shard 1 is damaged" in status["summary"]
 
     run_scene(scene, nodes=4)
+
+
+def test_a_quarantined_catalog_stops_the_rows_but_not_the_logins() -> None:
+    async def scene(cluster: Cluster) -> None:
+        await (await cluster.session(1)).run("CREATE TABLE t (id int PRIMARY KEY)", "TABLE t")
+        quarantine(cluster[1].host, cluster[1].host.meta, "it may lack a REVOKE")
+        assert await (await cluster.session(1)).outcome("TABLE t") == "XX001"
+        await cluster[1].ask(ACCEPT_LOSS, 0)
+        assert await (await cluster.session(1)).outcome("TABLE t") == "ok"
+
+    run_scene(scene, nodes=1)
+
+
+def test_the_only_copy_is_quarantined_if_an_intent_is_unreadable() -> None:
+    async def scene(cluster: Cluster) -> None:
+        client, replica = await cluster.session(1), cluster[1].host.find(1)
+        await client.run("CREATE TABLE t (id int PRIMARY KEY)")
+        key, value = mvcc.put_intent(b"h\x00\x00lost", b"?")
+        replica.machine.engine.write([(key, value)])
+        replica.machine.engine.spoiled = frozenset((key,))
+        cluster[1].services.leaders.led[1].renew()
+        read = f"SELECT FROM t WHERE id = {cluster.ids_in(1)[0]}"
+        assert await client.outcome(read) == "XX001"
+        await cluster[1].ask(ACCEPT_LOSS, 1)
+        assert await client.outcome(read) == "ok"
+
+    run_scene(scene, nodes=1)

@@ -55,6 +55,8 @@ class ReadOnly(msgspec.Struct, frozen=True):
     """The commits that its log has lost."""
     writes: Sequence[KeyValue] = ()
     """Some of the writes of those commits, as far as they could be read."""
+    is_accepted: bool = False
+    """Whether an operator has accepted what the damage has cost."""
 
 
 class ShardFiles(ABC):
@@ -387,7 +389,7 @@ class DiskFiles(ShardFiles):
         if kept is not None and kept.reason == _log_lost(kept.commits):
             self._files.remove(self._note)
         elif kept is not None:
-            self.keep_files(ReadOnly(kept.reason))
+            self.keep_files(ReadOnly(kept.reason, is_accepted=True))
         with suppress(FileNotFoundError):
             self._files.remove(self._folder.path / QUARANTINE)
         self._files.sync_folder(self._folder.path)

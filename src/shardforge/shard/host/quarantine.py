@@ -56,6 +56,5 @@ async def accept_loss(host: Host, shard: ShardId) -> None:
 
 def _announce(host: Host, replica: Replica) -> None:
     """Renew the affected tenures. That invalidates all copies, read indexes and watches of their shards."""
-    for one in host.replicas if replica.id == META_SHARD else [replica]:
-        one.group.rouse()  # the reports of sleeping groups are cached
-        host.announce(one)
+    replica.group.rouse()  # the reports of sleeping groups are cached
+    host.announce(replica)

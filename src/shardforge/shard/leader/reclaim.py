@@ -22,6 +22,7 @@ from shardforge.rpc.retry import Backoff, retry
 from shardforge.scheduler.yielding import ROWS, preemptible, run_preemptible, yield_now
 from shardforge.shard.calls.messages import Location, MovedError
 from shardforge.shard.client.client import ShardClient
+from shardforge.shard.host.quarantine import quarantine_of
 from shardforge.shard.leader.bulk_loads import back_to_streaming
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.local import LocalLeader
@@ -109,6 +110,9 @@ async def _take_office(leader: Leader, client: ShardClient, authority: Authority
     with nullcontext() if attempt else _awaited(client, leader.location):
         await preemptible(recover_pending(leader, leader.blocking))
         await run_preemptible(recover_receipts, leader, leader.receipts)
+    if leader.quarantine != quarantine_of(leader.host, replica):  # some intents were unreadable
+        leader.renew()
+        raise MovedError
     tenure = await leader.oracle.reach(INFINITY)  # the shard may hold the rows of a reserved timestamp
     while not leader.lease.held():  # so the next leader allocates a later one
         await leader.host.heard()

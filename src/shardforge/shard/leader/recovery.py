@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import chain
 
 from shardforge import limits
+from shardforge.ids import META_SHARD
 from shardforge.ports import Blocking
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.hashtables import distinct
@@ -43,7 +45,7 @@ def readable_intents(shard: ShardReader, at: bytes, end: bytes) -> Iterator[tupl
     except DamageError as error:
         if len(members.voters) + len(members.learners) > 1:
             raise
-        log.error("shard %d: intents may be lost: %s", shard.replica.id, error)
+        _note_lost_intents(shard, error)
     else:
         return
     engine = shard.machine.engine
@@ -51,6 +53,16 @@ def readable_intents(shard: ShardReader, at: bytes, end: bytes) -> Iterator[tupl
         pairs, _, at = read_past(lambda start: mvcc.intents(engine, start, end), at, end, INTENTS_A_TURN)
         for key, data in pairs:
             yield key, decode_intent(data)
+
+
+def _note_lost_intents(shard: ShardReader, damage: DamageError) -> None:
+    """No read would fail for a lost intent, although its transaction may be committed in other shards."""
+    replica, kept = shard.replica, shard.replica.files.kept
+    log.error("shard %d: intents may be lost: %s", replica.id, damage)
+    if replica.id == META_SHARD or replica.files.quarantine or (kept is not None and kept.is_accepted):
+        return  # the catalog is rebuilt from its copy
+    with suppress(OSError):  # the next start meets the damage again
+        replica.files.put_in_quarantine(f"it may lack parts of transactions over several shards: {damage.message}")
 
 
 def recover_receipts(shard: ShardReader, receipts: Receipts) -> None:
@@ -114,7 +126,7 @@ def _commits_of_parcels(shard: ShardReader) -> list[PendingCommit]:
     except DamageError as error:
         if not shard.replica.group.only_copy:
             raise
-        log.error("shard %d: intents may be lost: %s", shard.replica.id, error)
+        _note_lost_intents(shard, error)
         parcels = readable_parcels(shard.engine)
     commits = [PendingCommit(one.txn, one.floor, [key for key, _ in one.writes]) for one in parcels]
     for commit, parcel in zip(commits, parcels, strict=True):

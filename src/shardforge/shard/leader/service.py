@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from shardforge.ids import NodeId, ShardId, incarnation_of
+from shardforge.ids import META_SHARD, NodeId, ShardId, incarnation_of
 from shardforge.ports import Blocking, Clock
 from shardforge.rpc.calls import Calls
 from shardforge.scheduler.jobs import Job, Lifetime
@@ -128,6 +128,9 @@ class Leaders:
 
     def _on_change(self, replica: Replica) -> None:
         self._authority.on_change(replica)
+        if replica.id == META_SHARD:  # its quarantine applies to the others
+            for one in [one for one in self.led.values() if one.quarantine != quarantine_of(self.host, one.replica)]:
+                self.renew(one)
         shard, leader = replica.id, self.led.get(replica.id)
         if replica.group.lead is not None and replica.group.lead != self.host.node:
             self._former[shard] = replica.group.lead
