@@ -102,6 +102,15 @@ _QUERIES: Final = (
     Template("above a window", "SELECT id, <list:id>, count(*) OVER () FROM t WHERE <where?id>"),
     Template("running window", "SELECT id, <list:id>, sum(<argument:id>) OVER (ORDER BY -id) FROM t", is_ordered=False),
     Template("lag", "SELECT id, lag(<argument:id>, 0) OVER (ORDER BY id) FROM t", is_ordered=False),
+    _movable(
+        "window under limit",
+        "SELECT id, <list:id>, sum(<argument:id>) OVER (PARTITION BY id % 2 ORDER BY id) FROM t LIMIT {limit}",
+    ),
+    _movable(
+        "filtered window",
+        "SELECT * FROM (SELECT id, id % 2 AS k, <list:id>, sum(<argument:id>) OVER (PARTITION BY id % 2 ORDER BY id)"
+        " FROM t) q WHERE k = 1",
+    ),
     # Beside a bare set, PostgreSQL computes the other outputs once more than it has rows.
     Template("set in the list", "SELECT id, <list=id>, generate_series(1, 1 + <argument:id> % 2) FROM t"),
     Template("set in an output", "SELECT id, <list:id>, -generate_series(1, 1 + <argument:id> % 2) FROM t"),
@@ -133,6 +142,13 @@ _QUERIES: Final = (
     Template("union", "SELECT <left:id> FROM t UNION ALL SELECT <right:id> FROM u WHERE <where?id> LIMIT {n} + 1"),
     _movable("subquery", f"SELECT id, v, <above:id> FROM ({_BOTH}) q LIMIT {{limit}}"),
     _movable("filtered subquery", "SELECT * FROM (SELECT id, <list:id> AS v FROM t OFFSET 0) q WHERE <above&q.id>"),
+    _movable("entered subquery", "SELECT * FROM (SELECT id, <list:id> AS v FROM t) q WHERE <above?q.id>"),
+    _movable(
+        "filtered union all",
+        "SELECT * FROM v WHERE <above?v.id>",
+        "CREATE VIEW v AS SELECT id, <left:id> AS x FROM t UNION ALL SELECT id, <right:id> FROM u",
+    ),
+    _movable("filtered union", "SELECT * FROM (SELECT id FROM t UNION SELECT id FROM u) q WHERE <above?q.id>"),
     _movable("limited subquery", f"SELECT * FROM ({_BOTH} LIMIT {{limit}}) q WHERE <above?id>"),
     _movable("unused output", f"SELECT count(*) FROM ({_BOTH}) q"),
     _movable("view", "SELECT id, v, <above:id> FROM v LIMIT {limit}", f"CREATE VIEW v AS {_BOTH}"),

@@ -53,11 +53,11 @@ class StreamedWindow(Window):
     def open(self, run: Run) -> Cursor:
         return _Streamed(self, run)
 
-    def of_beginning(self, rows: Sequence[Row], run: Run) -> Iterator[list[Row]]:
+    def of_beginning(self, rows: Sequence[Row], known: Spool, run: Run) -> Iterator[list[Row]]:
         """Those of a partition's first rows that are settled, with their new values."""
         peers = self._peers(rows, run)
         count = min(settled(rows, peers, run) for settled in self._settled)
-        return self._with_values(chunks(Section(rows, 0, count)), rows, peers, run)
+        return self._with_values(chunks(Section(rows, 0, count)), rows, known, peers, run)
 
 
 def _settled_by_shift(distance: Function, direction: int, rows: Sequence[Row], _: Peers, run: Run) -> int:
@@ -79,6 +79,9 @@ class _Streamed(Staged):
         self._account = self.hold(Account(run))
         self._kept = Spool(self._account)
         """The rows of the current partition, which has the `_key`."""
+        self._arguments = self.hold(Account(run))
+        self._known = Spool(self._arguments)
+        """Its late arguments so far, which must not be computed again."""
         self._key: Row = ()
         self._given = 0
         """The number of its rows that have gone out."""
@@ -108,12 +111,14 @@ class _Streamed(Staged):
             self._kept.add(list(rows))
         if window.early and not self._kept.on_disk and len(self._kept) >= 2 * self._computed:
             self._computed = len(self._kept)
-            yield from self._not_yet_given(window.of_beginning(self._kept.for_random_access(), run))
+            yield from self._not_yet_given(window.of_beginning(self._kept.for_random_access(), self._known, run))
 
     def _end_partition(self) -> Iterator[list[Row]]:
         if len(self._kept) > self._given:
-            yield from self._not_yet_given(self._window.of_partition(self._kept, self._run, self._account))
+            yield from self._not_yet_given(self._window.of_partition(self._kept, self._known, self._run, self._account))
         self._account.release()
+        self._arguments.release()
+        self._known = Spool(self._arguments)
         self._kept, self._given, self._computed = Spool(self._account), 0, 0
 
     def _not_yet_given(self, batches: Iterator[list[Row]]) -> Iterator[list[Row]]:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import replace
 from itertools import repeat
 from typing import Any, Final
 
@@ -22,6 +21,7 @@ from shardforge.sql.execute.expressions import Function, Layout
 from shardforge.sql.execute.frames import FrameFinder
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.sorting import Order, order_key
+from shardforge.sql.execute.operators.window_arguments import LateArguments, WithArguments
 from shardforge.sql.execute.rows import key_function, row_function
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.spool import Spool
@@ -32,8 +32,8 @@ from shardforge.sql.plan import nodes
 BOUNDS_BYTES: Final = 16
 """The memory of two row numbers. Each row has them for its peers, and for its frame in each call."""
 
-Compute = Callable[[Sequence[Row], "Peers", Any], Iterable[Any]]
-"""(a partition's rows, their peers, ctx) -> a value for each row, made when it is asked for."""
+Compute = Callable[[Sequence[Row], Sequence[Row], "Peers", Any], Iterable[Any]]
+"""(a partition's rows, the same with late arguments, their peers, ctx) -> a value for each row, made on demand."""
 
 
 class Peers:
@@ -70,22 +70,22 @@ class Window(Operator):
         self._sorted_by = Order([*by, *node.order_by], layout)
         self._order = [order_key(key, layout) for key in node.order_by]
         self._frames = FrameFinder(node.frame, node.order_by, layout)
-        self._calls = [self._compiled(call, layout) for call in node.calls]
+        late = LateArguments(node.calls, layout, len(source.columns))
+        self._late = late.functions
+        self.has_effects = bool(self._late)
+        self._calls = [self._compiled(call, late.layout) for call in late.calls]
 
     def _compiled(self, call: tree.WindowCall, layout: Layout) -> Compute:
         if call.aggregate is not None:
-            aggregate = call.aggregate
-            if call.filter is not None and aggregate.filter is None:
-                aggregate = replace(aggregate, filter=call.filter)
-            return self._aggregate(aggregate, layout)
+            return self._aggregate(call.aggregate, layout)
         function = window_function(call.name)
         if function is None:
             raise unsupported(f"window function {call.name}")
         arguments, frames = row_function(call.args, layout), self._frames  # to keep `self` would make a cycle
 
-        def compute(rows: Sequence[Row], peers: Peers, run: Any) -> Iterable[Any]:
+        def compute(rows: Sequence[Row], given: Sequence[Row], peers: Peers, run: Any) -> Iterable[Any]:
             frame_of = frames.finder(rows, peers.start, peers.end, run)
-            return function(Partition(_Arguments(rows, arguments, run), peers.start, peers.end, frame_of))
+            return function(Partition(_Arguments(given, arguments, run), peers.start, peers.end, frame_of))
 
         return compute
 
@@ -107,7 +107,7 @@ class Window(Operator):
             "every",
         )
 
-        def grown(rows: Sequence[Row], peers: Peers, run: Any) -> Iterator[Any]:
+        def grown(rows: Sequence[Row], given: Sequence[Row], peers: Peers, run: Any) -> Iterator[Any]:
             ends = frames.bounds(rows, peers.start, peers.end, run).last
             state, done, last, value = compiled.begin(run, run.account), 0, -1, None
             step = _rows_at_once(rows)
@@ -115,13 +115,13 @@ class Window(Operator):
                 yield_point()
                 if end != last:
                     for start in range(done, end, step):
-                        state = compiled.add(state, rows[start : min(start + step, end)], run, None)
+                        state = compiled.add(state, given[start : min(start + step, end)], run, None)
                         yield_point()
                     done, last = max(done, end), end
                     value = compiled.end(state, run)
                 yield value
 
-        def afresh(rows: Sequence[Row], peers: Peers, run: Any) -> Iterator[Any]:
+        def afresh(rows: Sequence[Row], given: Sequence[Row], peers: Peers, run: Any) -> Iterator[Any]:
             frame_of = frames.finder(rows, peers.start, peers.end, run)
             remembered: tuple[Sequence[int], Any] | None = None
             step = _rows_at_once(rows)
@@ -131,12 +131,12 @@ class Window(Operator):
                 if remembered is None or remembered[0] != frame:
                     state = compiled.begin(run, run.account)
                     for start in range(0, len(frame), step):
-                        state = compiled.add(state, [rows[i] for i in frame[start : start + step]], run, None)
+                        state = compiled.add(state, [given[i] for i in frame[start : start + step]], run, None)
                         yield_point()
                     remembered = (frame, compiled.end(state, run))
                 yield remembered[1]
 
-        def chained(rows: Sequence[Row], peers: Peers, run: Any) -> Iterator[GrowingFrame]:
+        def chained(rows: Sequence[Row], given: Sequence[Row], peers: Peers, run: Any) -> Iterator[GrowingFrame]:
             firsts, lasts = frames.bounds(rows, peers.start, peers.end, run)
             frame, head, done, step = GrowingFrame(None, ()), 0, 0, _rows_at_once(rows)
             for at, end in enumerate(each(lasts)):
@@ -145,7 +145,7 @@ class Window(Operator):
                 if not (frames.shares_results and head <= at < done):
                     state = compiled.begin(run, run.account)
                     for start in range(done, end, step):
-                        state = compiled.add(state, rows[start : min(start + step, end)], run, None)
+                        state = compiled.add(state, given[start : min(start + step, end)], run, None)
                         yield_point()
                     frame, done = GrowingFrame(frame, compiled.end(state, run)), max(done, end)
                 yield frame
@@ -164,30 +164,34 @@ class Window(Operator):
         """All rows of the source."""
         return await self._sorted_by.of_all(self.source.open(run), run, account)
 
-    def computed(self, found: MergeSort, run: Run, partitions: Account) -> Iterator[list[Row]]:
-        """The rows with their new values."""
+    def computed(self, found: MergeSort, run: Run, partitions: Account, arguments: Account) -> Iterator[list[Row]]:
+        """The rows with their new values. The two accounts are for one partition at a time."""
         for kept in self._partitions(found, run, partitions):
             yield_point()
-            yield from self.of_partition(kept, run, partitions)
+            yield from self.of_partition(kept, Spool(arguments), run, partitions)
             del kept  # or it would stay while the next one is read
             partitions.release()
+            arguments.release()
 
-    def of_partition(self, kept: Spool, run: Run, account: Account) -> Iterator[list[Row]]:
-        """The rows of one whole partition with their new values."""
+    def of_partition(self, kept: Spool, known: Spool, run: Run, account: Account) -> Iterator[list[Row]]:
+        """The rows of one whole partition with their new values. `known` keeps its late arguments."""
         if len(kept) > BATCH_ROWS:
             account.keep_bytes(len(kept) * BOUNDS_BYTES * (1 + len(self._calls)))
         rows = kept.for_random_access()
         portions: Iterable[Sequence[Row]] = (rows,) if len(rows) <= BATCH_ROWS else chunks(rows)
-        return self._with_values(kept.batches() if kept.on_disk else portions, rows, self._peers(rows, run), run)
+        return self._with_values(kept.batches() if kept.on_disk else portions, rows, known, self._peers(rows, run), run)
 
     def _peers(self, rows: Sequence[Row], run: Run) -> Peers:
         return Peers([order(row, run) for order in self._order] for row in rows)
 
     def _with_values(
-        self, portions: Iterable[Sequence[Row]], rows: Sequence[Row], peers: Peers, run: Run
+        self, portions: Iterable[Sequence[Row]], rows: Sequence[Row], known: Spool, peers: Peers, run: Run
     ) -> Iterator[list[Row]]:
         """The `portions`, which are the first of a partition's `rows` or all, with their new values."""
-        results = [iter(compute(rows, peers, run)) for compute in self._calls]
+        given = WithArguments(rows, self._late, known, run) if self._late else rows
+        results = [iter(compute(rows, given, peers, run)) for compute in self._calls]
+        if self._late and run.stops:
+            portions = _one_by_one(portions)
         for portion in portions:
             yield [(*row, *values) for row, *values in zip(portion, *results, strict=False)]
 
@@ -208,6 +212,12 @@ class Window(Operator):
             yield kept
 
 
+def _one_by_one(portions: Iterable[Sequence[Row]]) -> Iterator[Sequence[Row]]:
+    for portion in portions:
+        for row in portion:
+            yield [row]
+
+
 def _rows_at_once(rows: Sequence[Row]) -> int:
     """How many rows an aggregate takes in one go. Those that come from a file may be wide, and take new memory."""
     return BATCH_ROWS if isinstance(rows, list) else ROWS
@@ -223,7 +233,7 @@ class _Windowed(Staged):
         run = self._run
         found = await self._window.sorted_rows(run, self.hold(Account(run)))
         self.ended = True
-        return self._window.computed(found, run, self.hold(Account(run)))
+        return self._window.computed(found, run, self.hold(Account(run)), self.hold(Account(run)))
 
 
 class _Arguments(Sequence[Any]):

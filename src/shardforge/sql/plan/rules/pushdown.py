@@ -26,6 +26,7 @@ from shardforge.sql.plan.logical import (
     Relation,
     acts_on,
     columns_of,
+    is_computed,
     padded_columns,
     rejects_null,
     substitute,
@@ -86,7 +87,8 @@ def _push(push: Push, relation: Relation, conditions: Conditions) -> Relation:
             own = set(columns_of(relation))
             down, up = ([], conditions) if sets is not None else _through(conditions, dict(keys), own)
             return with_conditions(replace(relation, input=push(inner, down)), up)
-        case tree.Window(input=inner, partition_by=by) | tree.Distinct(input=inner, on=(_, *_) as by):
+        case tree.Window(input=inner) | tree.Distinct(input=inner, on=(_, *_)):
+            by = _partition_keys(relation) if isinstance(relation, tree.Window) else relation.on
             own = set(columns_of(relation)) if conditions else set()
             down, up = _parted(conditions, lambda part: _is_about_keys(part, by, own))
             return with_conditions(replace(relation, input=push(inner, down)), up)
@@ -120,7 +122,18 @@ def _spares_rows(condition: Expression, window: tree.Window) -> bool:
     """Whether PostgreSQL may test a condition before a window's select list: it is about partitions or ranks."""
     ranks = {column for column, call in window.calls if call.aggregate is None and call.name in RANKS}
     about_ranks = not ranks.isdisjoint(walk.references(condition))
-    return about_ranks or _is_about_keys(condition, window.partition_by, set(columns_of(window)))
+    return about_ranks or _is_about_keys(condition, _partition_keys(window), set(columns_of(window)))
+
+
+def _partition_keys(window: tree.Window) -> tuple[Expression, ...]:
+    """A window's partition keys, also as the select list spells those that are computed below it."""
+    keys, inner = window.partition_by, window.input
+    used = {key.column for key in keys if isinstance(key, tree.ColumnRef)}
+    while used and isinstance(inner, tree.Project):
+        values = [value for column, value in inner.outputs if column in used]
+        keys += tuple(value for value in values if is_computed(value) and not _costly(value))
+        inner = inner.input
+    return keys
 
 
 def _is_about_keys(condition: Expression, keys: tuple[Expression, ...], own: set[ColumnId]) -> bool:
@@ -308,7 +321,9 @@ def _not_padded(side: Relation, conditions: Conditions) -> Conditions:
 # ---------------------------------------------------------------- set operations
 
 
-def _set_operation(push: Push, operation: tree.SetOperation, conditions: Conditions) -> Relation:
+def for_sides(operation: tree.SetOperation, conditions: Conditions) -> tuple[Conditions, Conditions]:
+    """Conditions over a set operation, as conditions over its left side and over its right side."""
+
     def renamed(names: Iterable[ColumnId]) -> dict[ColumnId, Expression]:
         pairs = zip(operation.columns, names, strict=True)
         types = operation.types or (0,) * len(operation.columns)
@@ -316,8 +331,9 @@ def _set_operation(push: Push, operation: tree.SetOperation, conditions: Conditi
 
     left = renamed(operation.left_columns)
     right = renamed(operation.right_columns)
-    return replace(
-        operation,
-        left=push(operation.left, [substitute(c, left) for c in conditions]),
-        right=push(operation.right, [substitute(c, right) for c in conditions]),
-    )
+    return [substitute(c, left) for c in conditions], [substitute(c, right) for c in conditions]
+
+
+def _set_operation(push: Push, operation: tree.SetOperation, conditions: Conditions) -> Relation:
+    left, right = for_sides(operation, conditions)
+    return replace(operation, left=push(operation.left, left), right=push(operation.right, right))

@@ -3,6 +3,7 @@
     sum(f(a)) FILTER (WHERE p) over t   ->   sum(x) FILTER (WHERE p) over Project(CASE WHEN p THEN f(a) END as x) over t
 
 The operators themselves evaluate an expression as often, and in whatever order, as suits them.
+Only a window's arguments that change something stay in their call (`execute/operators/window_arguments.py`).
 A user's aggregate with side effects is folded right above its window, for every row and before any sort.
 """
 
@@ -12,10 +13,10 @@ from dataclasses import replace
 from typing import Any
 
 from shardforge.sql.bind import tree, walk
-from shardforge.sql.bind.effects import CHANGES, of_node
+from shardforge.sql.bind.effects import CHANGES, of_node, summary
 from shardforge.sql.bind.sameness import same
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
-from shardforge.sql.plan.lazy import is_delicate
+from shardforge.sql.plan.lazy import LazyColumn, is_delicate
 from shardforge.sql.plan.logical import ColumnIds, Relation, columns_of, with_inputs
 from shardforge.sql.types import oids
 
@@ -92,8 +93,15 @@ def _rewritten(relation: Relation, ids: ColumnIds) -> Relation:
             partition_by=tuple(map(below.moved, relation.partition_by)),
             order_by=tuple(replace(key, expression=below.moved(key.expression)) for key in relation.order_by),
         )
-    calls = tuple((column, below.call(call)) for column, call in relation.calls)
+    calls = tuple((column, call if _is_late(call) else below.call(call)) for column, call in relation.calls)
     return replace(relation, calls=calls, input=below.relation())
+
+
+def _is_late(call: tree.AggregateCall | tree.WindowCall) -> bool:
+    """Whether a window computes the arguments of a call itself. It needs the distance of `lag` beforehand."""
+    if not isinstance(call, tree.WindowCall) or (call.aggregate is None and is_delicate(call.args[1:])):
+        return False
+    return bool(summary(call) & CHANGES) and not walk.has(call, LazyColumn)
 
 
 class _Below:

@@ -5,7 +5,11 @@
     WHERE NOT EXISTS (SELECT ...) AND send(id)    an anti join comes last, as in all of PostgreSQL's plans
 
 Each such condition becomes a filter of its own. Without side effects, all subqueries follow the plain conditions.
-Source: PostgreSQL 15, order_qual_clauses (createplan.c), cost_subplan (costsize.c), subplan_is_hashable (subselect.c).
+
+It also enters the branches of a UNION or INTERSECT, and goes below a select list that is volatile. PostgreSQL plans
+these as subqueries, and gives them all conditions but those that need a subplan.
+Source: PostgreSQL 15, order_qual_clauses (createplan.c), cost_subplan (costsize.c), subplan_is_hashable (subselect.c),
+subquery_is_pushdown_safe and qual_is_pushdown_safe (allpaths.c), is_safe_append_member (prepjointree.c).
 """
 
 from __future__ import annotations
@@ -18,18 +22,21 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.effects import has_effects
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.plan.comparisons import EQUAL, as_comparison
+from shardforge.sql.plan.comparisons import EQUAL, as_comparison, tells_equals_apart
 from shardforge.sql.plan.lazy import leaves
 from shardforge.sql.plan.logical import (
     Relation,
     acts_on,
     columns_of,
     free_columns,
+    is_computed,
+    is_declared_pure,
     is_pure,
     substitute,
     with_conditions,
 )
 from shardforge.sql.plan.rules.cheap_first import evaluation_cost
+from shardforge.sql.plan.rules.pushdown import for_sides
 
 T = TypeVar("T")
 
@@ -59,6 +66,8 @@ class _Turns:
             return None
         conditions = walk.conjuncts(node.condition)
         inner = replace(node, condition=None) if is_inner else node.input
+        if _is_planned_apart(inner) and (entered := self._entered(inner, list(conditions))) is not None:
+            return entered
         own, staying = set(columns_of(inner)), []
         for condition in conditions:
             lower = _beside_effects(inner, condition) if self._is_guard(condition, inner, own) else None
@@ -67,6 +76,50 @@ class _Turns:
             else:
                 inner = lower
         return self._filtered(self.everywhere(inner), list(self.everywhere(tuple(staying))), own)
+
+    def _entered(self, relation: Relation, conditions: list[Expression]) -> Relation | None:
+        """A relation that `_is_planned_apart`, after the rule and with the conditions. None if they stay above it."""
+        if isinstance(relation, tree.Filter):
+            return self._entered(relation.input, [*walk.conjuncts(relation.condition), *conditions])
+        if isinstance(relation, tree.SetOperation):
+            return self._in_branches(relation, conditions)
+        values = dict(relation.outputs)
+        if walk.has([values.get(column) for column in walk.references(conditions)], tree.Subquery):
+            return None
+        if is_declared_pure(relation.outputs):
+            lower = self._entered(relation.input, [substitute(one, values) for one in conditions])
+            return None if lower is None else replace(relation, input=lower, outputs=self.everywhere(relation.outputs))
+        down = [one for one in conditions if _may_enter(relation, one)]
+        if not any(acts_on(one, relation) for one in down):
+            return None
+        lower = replace(relation, input=with_conditions(relation.input, [substitute(one, values) for one in down]))
+        return self._above(lower, [one for one in conditions if one not in down])
+
+    def _in_branches(self, operation: tree.SetOperation, conditions: list[Expression]) -> Relation | None:
+        subqueries = [node for node in walk.nodes(conditions) if isinstance(node, tree.Subquery)]
+        if operation.orders or not is_pure(subqueries):  # each branch would run a subquery anew
+            return None
+        down = conditions if _appends(operation) else [one for one in conditions if _may_enter(operation, one)]
+        acting = [one for one in down if acts_on(one, operation)]
+        if not acting and not (walk.has(down, tree.Subquery) and has_effects(operation)):
+            return None
+        if not _appends(operation) and any(
+            tells_equals_apart(one, operation.columns) for one in down if one not in acting
+        ):
+            return None
+        left, right = map(self._branch, (operation.left, operation.right), for_sides(operation, down))
+        staying = self.everywhere(tuple(one for one in conditions if one not in down))
+        return self._filtered(replace(operation, left=left, right=right), list(staying), set(operation.columns))
+
+    def _branch(self, branch: Relation, conditions: list[Expression]) -> Relation:
+        own = set(columns_of(branch))
+        late = [] if _is_appended_scan(branch) else [one for one in conditions if _needs_subplan(one, own)]
+        return self._above(with_conditions(branch, [one for one in conditions if one not in late]), late)
+
+    def _above(self, relation: Relation, conditions: list[Expression]) -> Relation:
+        """A relation after the rule, under conditions that do not enter it."""
+        staying = list(self.everywhere(tuple(conditions)))
+        return self._filtered(self.everywhere(relation), staying, set(columns_of(relation)))
 
     def _filtered(self, inner: Relation, conditions: list[Expression], own: set[ColumnId]) -> Relation:
         acting = [condition for condition in conditions if acts_on(condition, inner)]
@@ -96,6 +149,53 @@ class _Turns:
             if isinstance(leaf, tree.Subquery) and _runs_for_each_row(leaf, own):
                 cost += _SCAN if walk.has(leaf.query, tree.Scan) else evaluation_cost(leaf.query, self._catalog)
         return cost
+
+
+def _is_planned_apart(relation: Relation) -> bool:
+    """Whether it is a set operation or has a volatile select list, perhaps under views that PostgreSQL flattens."""
+    while isinstance(relation, tree.Filter | tree.Project):
+        if isinstance(relation, tree.Project) and not is_declared_pure(relation.outputs):
+            return True
+        relation = relation.input
+    return isinstance(relation, tree.SetOperation)
+
+
+def _appends(relation: Relation) -> bool:
+    return isinstance(relation, tree.SetOperation) and relation.op == "union" and relation.all
+
+
+def _is_appended_scan(branch: Relation) -> bool:
+    """Whether PostgreSQL flattens a branch of UNION ALL, so that it tests all conditions in the branch's scans."""
+    while isinstance(branch, tree.Project) and is_declared_pure(branch.outputs):
+        branch = branch.input
+    return isinstance(branch, tree.Scan | tree.Values) or _appends(branch)
+
+
+def _may_enter(subquery: Relation, condition: Expression) -> bool:
+    return not _needs_subplan(condition, set(columns_of(subquery))) and _admits(subquery, walk.references(condition))
+
+
+def _admits(subquery: Relation, used: set[ColumnId]) -> bool:
+    """Whether PostgreSQL gives a subquery a volatile condition over some of its columns."""
+    if isinstance(subquery, tree.SetOperation):
+        sides = (subquery.left, subquery.left_columns), (subquery.right, subquery.right_columns)
+        return subquery.op != "except" and all(
+            _admits(side, {own for own, made in zip(columns, subquery.columns, strict=True) if made in used})
+            for side, columns in sides
+        )
+    if not isinstance(subquery, tree.Project):
+        return False
+    values, inner = [value for column, value in subquery.outputs if column in used], subquery.input
+    if isinstance(inner, tree.Window | tree.ProjectSet | tree.Limit | tree.Distinct) or not is_declared_pure(values):
+        return False
+    is_cast_of_branch = isinstance(inner, tree.Project | tree.SetOperation) and is_declared_pure(subquery.outputs)
+    return not (is_cast_of_branch and any(map(is_computed, values)))
+
+
+def _needs_subplan(condition: Expression, own: set[ColumnId]) -> bool:
+    """Whether it has a subquery whose value PostgreSQL does not compute once beforehand."""
+    subqueries = (leaf for leaf, _ in leaves(condition) if isinstance(leaf, tree.Subquery))
+    return any(one.kind in ("any", "all") or not own.isdisjoint(free_columns(one.query)) for one in subqueries)
 
 
 def _beside_effects(relation: Relation, guard: Expression) -> Relation | None:

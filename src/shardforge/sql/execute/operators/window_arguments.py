@@ -1,0 +1,74 @@
+"""Arguments of window functions that have side effects. They are computed once, when a frame first reaches their row.
+
+So a LIMIT above the window spares the later rows, as in PostgreSQL. The planner computes all other costly arguments
+below the window (`plan/rules/routines.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Any
+
+from shardforge.scheduler.yielding import each
+from shardforge.sql.bind import tree
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.expressions import Function, Layout, compile_expression
+from shardforge.sql.execute.spilling.spool import Spool
+from shardforge.sql.plan.lazy import is_delicate
+
+
+class LateArguments:
+    """Takes such arguments out of a window's calls, and makes further columns of them."""
+
+    def __init__(self, calls: Iterable[tree.WindowCall], layout: Layout, width: int) -> None:
+        self.layout = dict(layout)
+        """That of the rows with these columns."""
+        self.functions: list[Function] = []
+        """One for each column. It takes a row with the columns before its own."""
+        self._width = width
+        self.calls = [self._over_columns(call) for call in calls]
+
+    def _over_columns(self, call: tree.WindowCall) -> tree.WindowCall:
+        aggregate = call.aggregate
+        if aggregate is None:
+            return replace(call, args=tuple([self._column(arg, None) for arg in call.args]))
+        condition = aggregate.filter or call.filter
+        wanted = None if condition is None else self._column(condition, None)
+        args = tuple([self._column(arg, wanted) for arg in aggregate.args])
+        return replace(call, aggregate=replace(aggregate, args=args, filter=wanted))
+
+    def _column(self, value: tree.Expression, wanted: tree.Expression | None) -> tree.Expression:
+        if not is_delicate(value):
+            return value
+        guarded = value if wanted is None else tree.Case(((wanted, value),), None, value.type)
+        column = tree.ColumnId(-1 - len(self.functions))
+        self.layout[column] = self._width + len(self.functions)
+        self.functions.append(compile_expression(guarded, self.layout))
+        return tree.ColumnRef(column, value.type, value.typmod)
+
+
+class WithArguments(Sequence[Any]):
+    """The rows of a partition with those columns. `known` has their values for the first rows, and gets the others."""
+
+    def __init__(self, rows: Sequence[Row], functions: list[Function], known: Spool, run: Run) -> None:
+        self._rows = rows
+        self._functions = functions
+        self._known = known
+        self._run = run
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def __getitem__(self, at: Any) -> Any:
+        if isinstance(at, slice):
+            return [self[number] for number in range(len(self))[at]]
+        for number in each(range(len(self._known), at + 1)):
+            self._known.extend((self._computed(self._rows[number]),))
+        return (*self._rows[at], *self._known[at])
+
+    def _computed(self, row: Row) -> Row:
+        values: Row = ()
+        for function in self._functions:
+            values += (function((*row, *values), self._run),)
+        return values
