@@ -77,7 +77,7 @@ def _rules(ddl: Ddl, table: Table) -> Iterator[_Rule]:
             yield _Rule("column", column_of(table, attnum).name, partial(_domain, value))
     below = table
     for level in ChangePlanner(ddl.catalog).within(table):
-        above = below.bound and ddl.catalog.table_by_id(below.bound.parent)
+        above = None if below.bound is None else ddl.catalog.table_by_id(below.bound.parent)
         assert above is not None, "each level has a partitioned table"
         yield _Rule("partition", table.name, partial(_bounds, level), defined_by=above)
         below = above
