@@ -62,6 +62,10 @@ class Variables(Protocol):
         """The domain of a parameter's variable; 0 for none."""
         ...
 
+    def field_domain(self, index: int, offset: int, catalog: CatalogSnapshot) -> int:
+        """The domain that a field of a record has now; 0 for none."""
+        ...
+
     def relation(self, name: str) -> tuple[int, int] | None:
         """(index of the parameter that holds the rows, their type) of a transition table."""
         ...

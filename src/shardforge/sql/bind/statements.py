@@ -11,6 +11,7 @@ from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.dml.current_names import with_current_names
 from shardforge.sql.bind.dml.insert import bind_insert
 from shardforge.sql.bind.dml.merge import bind_merge
+from shardforge.sql.bind.dml.null_columns import with_null_paths
 from shardforge.sql.bind.dml.update import bind_delete, bind_update
 from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target, resolve_unknown, type_name
@@ -36,7 +37,8 @@ _CHANGES: Final[dict[str, Callable[[Scope, Node], Change]]] = {
 def bind_change(scope: Scope, kind: str, node: Node) -> Change:
     """An INSERT, UPDATE, DELETE or MERGE node."""
     with scope.shared.within(node):
-        return _CHANGES[kind](scope, with_current_names(scope.shared.catalog, scope.shared.env.search_path, node))
+        bound = _CHANGES[kind](scope, with_current_names(scope.shared.catalog, scope.shared.env.search_path, node))
+        return with_null_paths(scope, bound)
 
 
 def bind_statement(node: Node, env: BindEnvironment) -> BoundStatement:
@@ -101,6 +103,7 @@ class BoundValue(NamedTuple):
     """The collation of each field, if it is a row; none if all have that of their type."""
     type_collation: str
     """The collation of its domain."""
+    domain: int
 
 
 def bind_value(node: Node, env: BindEnvironment) -> BoundValue | None:
@@ -114,6 +117,7 @@ def bind_value(node: Node, env: BindEnvironment) -> BoundValue | None:
         bound = resolve_unknown(scope, bound, None)
         texts = derivation(bound, shared) if key_type(bound.type) == oids.RECORD else None
         fields = () if texts is None else texts.of_fields(bound)
-        return BoundValue(
-            ordered(bound, shared), fields, Domains(scope).collation_of(bound) if shared.by_language else ""
-        )
+        domains = Domains(scope)
+        collation = domains.collation_of(bound) if shared.by_language else ""
+        domain = domains.of(bound)
+        return BoundValue(ordered(bound, shared), fields, collation, domain)

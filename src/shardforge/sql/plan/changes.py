@@ -14,6 +14,7 @@ from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expres
 from shardforge.sql.bind.definitions import stored_expression
 from shardforge.sql.bind.effects import UNKNOWN, Effects, summary
 from shardforge.sql.bind.expressions.collation import ordered
+from shardforge.sql.bind.expressions.domain_nulls import EVERYWHERE, NullPaths
 from shardforge.sql.bind.expressions.domains import storable
 from shardforge.sql.bind.inheritance import is_whole, members
 from shardforge.sql.bind.partition_maps import Kept, partition_map, partitions_in_order
@@ -40,6 +41,19 @@ from shardforge.sql.stored.staleness import with_stale_constraints
 from shardforge.sql.stored.triggers import bind_condition
 from shardforge.sql.types import oids
 from shardforge.sql.types.hashes import PARTITION_SEED
+
+
+def _passing_nulls(change: TableChange, bound: tree.Insert | tree.Update) -> TableChange:
+    """The change whose domains let the statement's NULLs pass. So do the columns that an update leaves alone."""
+
+    def by_name(clause: tree.Insert | tree.Update | tree.ConflictClause | None) -> dict[str, NullPaths]:
+        paths = {} if clause is None else dict(clause.null_paths)
+        if isinstance(clause, tree.Update | tree.ConflictClause) and clause.assignments is not None:
+            assigned = dict(clause.assignments)
+            paths |= {column.id: EVERYWHERE for column in bound.table.columns if column.id not in assigned}
+        return {column.name: paths[column.id] for column in bound.table.columns if column.id in paths}
+
+    return change.passing_nulls(by_name(bound), by_name(bound.conflict if isinstance(bound, tree.Insert) else None))
 
 
 def _given(bound: tree.Insert | tree.Update | tree.Delete) -> frozenset[int]:
@@ -91,6 +105,8 @@ class ChangePlanner:
             published_in=self._published_in(table),
             trigger_conditions=self._trigger_conditions(table),
         )
+        if change.domains and not isinstance(bound, tree.Delete):
+            change = _passing_nulls(change, bound)
         changes_rows = not isinstance(bound, tree.Insert) or (bound.conflict and bound.conflict.assignments is not None)
         if changes_rows and publications(self._catalog):
             self._check_identity(table, kept, "delete" if isinstance(bound, tree.Delete) else "update")

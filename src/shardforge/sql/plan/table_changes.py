@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from shardforge.sql.bind.effects import Effects, summary
+from shardforge.sql.bind.expressions.domain_nulls import NOWHERE, NullPaths, passing_nulls
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.catalog.inheritance import InheritanceMap
@@ -101,6 +102,20 @@ class TableChange:
     """The table's database, if a publication has the table."""
     trigger_conditions: Effects = 0
     """The effects of the WHEN clauses of its row triggers."""
+    null_paths: Mapping[str, NullPaths] = field(default_factory=dict)
+    """By column name, the parts of a new value whose NULLs pass `domains`. Partitions get these when they are used."""
+    conflict_null_paths: Mapping[str, NullPaths] = field(default_factory=dict)
+    """Further ones, for the rows that ON CONFLICT updates."""
+
+    def passing_nulls(self, paths: Mapping[str, NullPaths], on_conflict: Mapping[str, NullPaths]) -> TableChange:
+        """The change for new values that have some of their domains already."""
+        if not paths and not on_conflict:
+            return self
+        by_attnum = {
+            column.id: paths.get(column.name, NOWHERE) for column in self.table.columns if not column.generated
+        }
+        domains = tuple((attnum, passing_nulls(one, by_attnum.get(attnum, NOWHERE))) for attnum, one in self.domains)
+        return replace(self, domains=domains, null_paths=paths, conflict_null_paths=on_conflict)
 
     def effects(self) -> Effects:
         """The effects of what the table and its planned partitions evaluate for each changed row."""

@@ -21,7 +21,7 @@ from shardforge.sql.catalog.descriptors import fields_of
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.routines.conversion import Given, as_row, converted
 from shardforge.sql.routines.extra_checks import extra_check, is_on
-from shardforge.sql.routines.fragments import Rows, value_of, with_collations
+from shardforge.sql.routines.fragments import Rows, domain_of, value_of, with_collations
 from shardforge.sql.routines.frame import Frame
 from shardforge.sql.routines.syntax import Fragment, Into, Target
 from shardforge.sql.routines.variables import Variable, not_assigned, row_fields
@@ -29,10 +29,12 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.values import Record
 
 
-def store(frame: Frame, slot: int, value: Any, type_oid: int, columns: Sequence[OutputColumn] | None = ()) -> None:
+def store(
+    frame: Frame, slot: int, value: Any, type_oid: int, columns: Sequence[OutputColumn] | None = (), domain: int = 0
+) -> None:
     """A value of any type into a variable. A row may come from a query's `columns`, or with None stand for no row.
 
-    Raises: 22004, and what the cast raises.
+    `domain` is the one that the value has already. Raises: 22004, and what the cast raises.
     """
     variable = frame.body.variables[slot]
     if variable.type == type_oid and variable.typmod < 0:
@@ -43,11 +45,13 @@ def store(frame: Frame, slot: int, value: Any, type_oid: int, columns: Sequence[
         made = _converted(frame, value, type_oid, variable.type, variable.typmod)
     if made is None and variable.not_null:
         raise QueryError(f'null value cannot be assigned to variable "{variable.name}" declared NOT NULL', "22004")
-    frame.values[slot] = in_domain(frame, variable, made) if variable.domain else made
+    frame.values[slot] = in_domain(frame, variable, made, domain) if variable.domain else made
 
 
-def in_domain(frame: Frame, variable: Variable, value: Any) -> Any:
-    """A value for a variable of a domain. Raises: 23502, 23514."""
+def in_domain(frame: Frame, variable: Variable, value: Any, domain: int = 0) -> Any:
+    """A value for a variable of a domain. NULL passes if it has that `domain` already. Raises: 23502, 23514."""
+    if value is None and domain == variable.domain:
+        return None
     rules = variable.rules
     if rules is None or not frame.host.holds(rules[1]):
         rules = variable.rules = frame.host.recorded(partial(_domain_rules, variable))
@@ -94,23 +98,23 @@ async def assign(frame: Frame, target: Target, fragment: Fragment) -> None:
         await _assign_elements(frame, target, fragment)
     elif target.fields:
         value, type_oid = await value_of(frame, fragment)
-        put(frame, target, value, type_oid)
+        put(frame, target, value, type_oid, domain_of(fragment))
     else:
         value, type_oid = await value_of(frame, fragment, (variable.type, variable.typmod))
         if type_oid == variable.type and value is not None and not variable.domain:
             frame.values[target.slot] = value
         else:
-            store(frame, target.slot, value, type_oid)
+            store(frame, target.slot, value, type_oid, domain=domain_of(fragment))
 
 
-def put(frame: Frame, target: Target, value: Any, type_oid: int) -> None:
-    """A value into a variable or into a field of one."""
+def put(frame: Frame, target: Target, value: Any, type_oid: int, domain: int = 0) -> None:
+    """A value into a variable or into a field of one. `domain` is the one that the value has already."""
     if not target.fields:
-        store(frame, target.slot, value, type_oid)
+        store(frame, target.slot, value, type_oid, domain=domain)
         return
     variable = frame.body.variables[target.slot]
     before: Record | None = frame.values[target.slot]
-    made = _changed(frame, variable.name, before, variable.type, target.fields, value, type_oid)
+    made = _changed(frame, variable.name, before, variable.type, target.fields, value, type_oid, domain)
     frame.values[target.slot] = in_domain(frame, variable, made) if variable.domain else made
 
 
@@ -131,7 +135,14 @@ def _place(record: Record, name: str, field: str) -> int:
 
 
 def _changed(
-    frame: Frame, name: str, row: Record | None, row_type: int, path: Sequence[str], value: Any, type_oid: int
+    frame: Frame,
+    name: str,
+    row: Record | None,
+    row_type: int,
+    path: Sequence[str],
+    value: Any,
+    type_oid: int,
+    domain: int,
 ) -> Record:
     """The row with one field changed, which may be in a row that it has."""
     record = _opened(frame, name, row, row_type)
@@ -141,13 +152,15 @@ def _changed(
     known = row_fields(frame.host.catalog, row_type) if row_type != oids.RECORD else None
     typmod: int = known[place][2] if known is not None else columns[place].typmod if columns else -1
     if len(path) > 1:
-        made[place] = _changed(frame, path[0], record[place], field_type, path[1:], value, type_oid)
+        made[place] = _changed(frame, path[0], record[place], field_type, path[1:], value, type_oid, domain)
     else:
         made[place] = converted(value, type_oid, field_type, typmod, frame.context)
     if columns:  # the new value has passed no domain
         columns[place] = OutputColumn(ColumnId(0), path[0], field_type, typmod)
     changed = record.with_values(made, columns)
-    frame.host.routines.field_domains.check_field(changed, row_type, place)
+    frame.host.routines.field_domains.check_field(
+        changed, row_type, place, domain if value is None and len(path) == 1 else 0
+    )
     return changed
 
 
@@ -223,7 +236,7 @@ def put_row(frame: Frame, into: Into, columns: Sequence[OutputColumn], row: Sequ
         if row is None or place >= len(row):
             put(frame, target, None, oids.UNKNOWN)
         else:
-            put(frame, target, row[place], columns[place].type)
+            put(frame, target, row[place], columns[place].type, columns[place].domain)
 
 
 def _uneven(frame: Frame) -> None:

@@ -343,6 +343,8 @@ class Routines:
         body = frame.body
         assert body.block is not None, "a body in PL/pgSQL is a block"
         frame.values[body.found] = False
+        if body.checked and (body.returns_set or body.outputs):  # their NULLs are checked when they are given
+            frame.result_domains = (body.checked[0].domain,)
         if body.returns_set:
             results = frame.results = HeldRows(self._host.account)
             try:
@@ -381,7 +383,14 @@ class Routines:
             routine, run = frame.body.routine, partial(self.run, frame)
             assert routine is not None, "a trigger calls a function"
             value = await (self._as_declared(routine, run) if _differs(routine) else run())
-            return result_of(frame, trigger, event, value)
+            row = result_of(frame, trigger, event, value)
+            if (
+                row is not None
+                and event.new is not None
+                and (frame.body.language == PYTHON or row.names is not event.new.names)
+            ):
+                self.field_domains.check_new_nulls(row, event.new, event.table.type_oid)
+            return row
         finally:
             self.trigger_depth -= 1
             view.leave()
@@ -540,10 +549,10 @@ def _as_result(frame: Frame, value: Any, type_oid: int) -> Any:
 
 def _in_domains(frame: Frame, value: Any) -> Any:
     """A result that keeps to the rules of the domains that are declared for it. Raises: 23502, 23514."""
-    checked = frame.body.checked
+    checked, known = frame.body.checked, dict(enumerate(frame.result_domains))
     if not frame.body.fields or (frame.body.routine is not None and frame.body.routine.result_domain):
-        return in_domain(frame, checked[0], value)
-    for variable, part in zip(checked, value or (), strict=False):
+        return in_domain(frame, checked[0], value, known.get(0, 0))
+    for place, (variable, part) in enumerate(zip(checked, value or (), strict=False)):
         if variable.domain:
-            in_domain(frame, variable, part)
+            in_domain(frame, variable, part, known.get(place, 0))
     return value

@@ -8,7 +8,7 @@ Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c (exec_eval_expr, exec_simple
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
@@ -18,6 +18,7 @@ from shardforge.sql.bind import BindEnvironment, bind_value
 from shardforge.sql.bind.definitions import BARE_SELECT, marked
 from shardforge.sql.bind.dml.current_of import with_keys
 from shardforge.sql.bind.expressions.collation import ordered
+from shardforge.sql.bind.expressions.declared_domains import WITH_DOMAINS
 from shardforge.sql.bind.expressions.domains import has_domains, in_domains
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import OutputColumn
@@ -60,6 +61,8 @@ class Value:
     """Whether it changes nothing. Its function is generated then, and takes the variables in place of a row."""
     type_collation: str = ""
     """The collation of its domain."""
+    domain: int = 0
+    origins: dict[int, Sequence[Any]] = field(default_factory=dict)
 
 
 @dataclass(slots=True, eq=False)
@@ -69,6 +72,9 @@ class Query:
     prepared: Any
     shapes: dict[int, Shape]
     statement: Statement
+    origins: dict[int, Sequence[Any]]
+    domain: int = 0
+    """That of its only column, once it has run as an expression."""
 
     @property
     def dependencies(self) -> Any:
@@ -90,23 +96,26 @@ class Rows:
     """The command tag of a statement that returns no rows."""
 
 
-def _fits(shapes: dict[int, Shape], values: Sequence[Any]) -> bool:
+def _fits(plan: Value | Query, values: Sequence[Any]) -> bool:
     """Whether the records that were looked into still have the fields that they had."""
-    for slot, shape in shapes.items():
+    for slot, shape in plan.shapes.items():
         value = values[slot]
         if shape == UNCOLLATED:  # not `is`: compiled code copies a tuple of fixed length
             if value is not None and value.collations:
                 return False
         elif value is None or (value.names, value.types, value.collations) != shape:
             return False
-    return True
+    return not plan.origins or all(values[slot].columns == columns for slot, columns in plan.origins.items())
 
 
 def meaning_of(frame: Frame, fragment: Fragment) -> Meaning:
     """The names in force at a place of the body that runs."""
     body = frame.body
     records = {slot: (v.names, v.types, v.collations) for slot, v in enumerate(frame.values) if isinstance(v, Record)}
-    return Meaning(fragment.names, body.variables, records, preferred=body.preferred, collation=body.collation)
+    columns = {slot: frame.values[slot].columns for slot in records}
+    return Meaning(
+        fragment.names, body.variables, records, preferred=body.preferred, collation=body.collation, columns=columns
+    )
 
 
 def _prepare_value(frame: Frame, fragment: Fragment, target: tuple[int, int]) -> Value | Query:
@@ -141,7 +150,10 @@ def _bind_value(
     function = function_of_parameters(bound) if is_pure else compile_expression(bound, {})
     if found.field_collations and type_oid in (0, oids.RECORD):
         function = partial(_collated_row, function, found.field_collations)
-    return Value(function, bound.type, meaning.shapes, environment.needs.listed(), None, is_pure, found.type_collation)
+    needs = environment.needs.listed()
+    return Value(
+        function, bound.type, meaning.shapes, needs, None, is_pure, found.type_collation, found.domain, meaning.origins
+    )
 
 
 def _collated_row(function: Function, collations: tuple[str, ...], row: Any, context: Any) -> Any:
@@ -163,18 +175,29 @@ def check_volatility(frame: Frame, statement: Statement) -> None:
 def _prepare_query(frame: Frame, fragment: Fragment, statement: Statement) -> Query:
     check_volatility(frame, statement)
     meaning = meaning_of(frame, fragment)
-    prepared = frame.host.prepare_parsed(statement, frame.types, variables=meaning)
-    return Query(prepared, meaning.shapes, statement)
+    prepared = frame.host.prepare_parsed(_naming_domains(frame, statement), frame.types, variables=meaning)
+    return Query(prepared, meaning.shapes, statement, meaning.origins)
+
+
+def _naming_domains(frame: Frame, statement: Statement) -> Statement:
+    """A query whose columns name their domains, if the body has a variable or a result that could take their NULLs."""
+    body, select = frame.body, statement.node.get("SelectStmt")
+    has_any = any(variable.domain or has_domains(frame.host.catalog, variable.type) for variable in body.variables)
+    if select is None or not (body.checked or has_any):
+        return statement
+    return Statement({"SelectStmt": {**select, WITH_DOMAINS: True}}, statement.text, statement.offset, statement.marked)
+
+
+def domain_of(fragment: Fragment) -> int:
+    """The domain of an expression that has just been evaluated; 0 for none."""
+    domain: int = fragment.plan.domain
+    return domain
 
 
 async def value_of(frame: Frame, fragment: Fragment, target: tuple[int, int] = ANY_TYPE) -> tuple[Any, int]:
     """(value, type) of an expression; of `target`'s type unless it takes a query."""
     plan = fragment.plan
-    if (
-        plan is None
-        or not frame.host.holds(plan.dependencies)
-        or (plan.shapes and not _fits(plan.shapes, frame.values))
-    ):
+    if plan is None or not frame.host.holds(plan.dependencies) or (plan.shapes and not _fits(plan, frame.values)):
         plan = fragment.plan = _prepare_value(frame, fragment, target)
     if type(plan) is Value:
         if plan.needs and frame.host.access is not None:
@@ -194,6 +217,7 @@ async def value_of(frame: Frame, fragment: Fragment, target: tuple[int, int] = A
     if len(found.rows) > 1:
         raise QueryError("query returned more than one row", "21000")
     column = found.columns[0]
+    plan.domain = column.domain
     return with_collations(found.rows[0][0], column.field_collations) if found.rows else None, column.type
 
 
@@ -208,7 +232,7 @@ async def rows_of(frame: Frame, source: Fragment | Dynamic, most: int = 0) -> Ro
     if isinstance(source, Dynamic):
         return await _run_dynamic(frame, source, most)
     plan = source.plan
-    if plan is None or not frame.host.holds(plan.dependencies) or not _fits(plan.shapes, frame.values):
+    if plan is None or not frame.host.holds(plan.dependencies) or not _fits(plan, frame.values):
         statement = _single(source) if plan is None else plan.statement
         plan = _prepare_query(frame, source, statement)
         if source.keyed:

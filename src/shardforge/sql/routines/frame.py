@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -87,6 +88,7 @@ class Frame:
         "parts",
         "query",
         "ready",
+        "result_domains",
         "results",
         "types",
         "values",
@@ -105,6 +107,8 @@ class Frame:
         self._names: object = None
         self.results: HeldRows | None = None
         """The rows of a function in PL/pgSQL that returns a set."""
+        self.result_domains: Sequence[int] = ()
+        """The domain that the result has already, or each field of it. Their NULLs pass `Compiled.checked`."""
         self.errors: list[DatabaseError] = []
         """The errors whose handlers are running, innermost last."""
         self.query: Fragment | None = None

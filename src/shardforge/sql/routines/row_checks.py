@@ -15,12 +15,12 @@ from shardforge.sql.bind.expressions.collation import ordered
 from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import FieldSelect, OutputColumn, Param
-from shardforge.sql.catalog.descriptors import Column, Table, View, fields_of
+from shardforge.sql.catalog.descriptors import Column, fields_of
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.routines.conversion import Given, converted
 from shardforge.sql.routines.host import Host
-from shardforge.sql.routines.variables import Fields
+from shardforge.sql.routines.variables import Fields, domain_of_column
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.types.values import Record
@@ -57,7 +57,8 @@ class FieldDomains:
         A column that has the field's domain already is not checked again: an outer join may have made it NULL.
         """
         for rule in self.rules(type_oid):
-            if not (rule.domain and rule.place < len(columns) and self._domain_of(columns[rule.place]) == rule.domain):
+            has_column = rule.domain and rule.place < len(columns)
+            if not (has_column and domain_of_column(self._host.catalog, columns[rule.place]) == rule.domain):
                 rule.check((), Given(self._host.context().eval, (row,)))
 
     def columns_of(self, row: Record, type_oid: int) -> Sequence[OutputColumn | Column]:
@@ -65,18 +66,17 @@ class FieldDomains:
         row_type = None if row.columns else self._host.catalog.row_type(type_oid)
         return row.columns if row_type is None else fields_of(row_type)
 
-    def check_field(self, row: Record, type_oid: int, place: int) -> None:
-        """Check the one field that was assigned. Raises: 23502, 23514."""
+    def check_field(self, row: Record, type_oid: int, place: int, domain: int = 0) -> None:
+        """Check the one field that was assigned, unless it has this `domain` already. Raises: 23502, 23514."""
         for rule in self.rules(type_oid):
-            if rule.place == place:
+            if rule.place == place and not (domain and domain == rule.domain):
                 rule.check((), Given(self._host.context().eval, (row,)))
 
-    def _domain_of(self, column: OutputColumn | Column) -> int:
-        if isinstance(column, Column):
-            return column.domain
-        origin = self._host.catalog.relation_by_id(column.table)
-        stored = origin.columns if isinstance(origin, Table | View) else ()
-        return next((one.domain for one in stored if one.id == column.attnum), column.domain)
+    def check_new_nulls(self, row: Record, before: Record, type_oid: int) -> None:
+        """Check a row that a trigger has made without assignments, as its statement may let NULLs pass."""
+        for rule in self.rules(type_oid):
+            if row[rule.place] != before[rule.place] and (row[rule.place] is None or not rule.domain):
+                rule.check((), Given(self._host.context().eval, (row,)))
 
 
 def _bind_rules(type_oid: int, environment: BindEnvironment) -> list[_Rule]:

@@ -21,10 +21,10 @@ from shardforge.sql.catalog.descriptors import RowType, fields_of
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.spilling.held_rows import batches_of, let_go
 from shardforge.sql.routines import cursors, syntax
-from shardforge.sql.routines.assignment import put_into, put_row, record_of, rows_for, store
+from shardforge.sql.routines.assignment import in_domain, put_into, put_row, record_of, rows_for, store
 from shardforge.sql.routines.conditions import matches
 from shardforge.sql.routines.conversion import as_row, converted
-from shardforge.sql.routines.fragments import ONLY_COUNTED, rows_of, value_of
+from shardforge.sql.routines.fragments import ONLY_COUNTED, domain_of, rows_of, value_of
 from shardforge.sql.routines.frame import Frame
 from shardforge.sql.routines.host import TRANSACTION_MODES
 from shardforge.sql.routines.raising import do_assert, do_diagnostics, do_raise
@@ -78,7 +78,8 @@ async def block(frame: Frame, statement: syntax.Block) -> Signal:
         frame.values[slot] = None
         if variable.default is not None:
             frame.line, frame.word = variable.default.line, _INITIALIZATION
-            store(frame, slot, *await value_of(frame, variable.default, (variable.type, variable.typmod)))
+            value, type_oid = await value_of(frame, variable.default, (variable.type, variable.typmod))
+            store(frame, slot, value, type_oid, domain=domain_of(variable.default))
         elif variable.cursor is not None:
             frame.values[slot] = variable.name
         elif variable.domain:
@@ -306,7 +307,10 @@ async def _return(frame: Frame, statement: syntax.Return) -> Signal:
     if statement.value is None:
         return DONE
     wanted = 0 if frame.body.fields or frame.body.result == oids.TRIGGER else frame.body.result
-    return Returned(*await value_of(frame, statement.value, (wanted, -1)))
+    returned = Returned(*await value_of(frame, statement.value, (wanted, -1)))
+    if frame.body.checked:
+        frame.result_domains = (domain_of(statement.value),)
+    return returned
 
 
 def output_row(frame: Frame) -> Any:
@@ -348,8 +352,14 @@ async def _return_next(frame: Frame, statement: syntax.ReturnNext) -> Signal:
         else:
             results.append(returned_row(frame, value, type_oid))
     else:
-        results.append(converted(value, type_oid, body.result, -1, frame.context))
+        made = converted(value, type_oid, body.result, -1, frame.context)
+        results.append(_unless_refused_null(frame, domain_of(statement.value), made))
     return None
+
+
+def _unless_refused_null(frame: Frame, domain: int, value: Any) -> Any:
+    """A value of a set. Its NULL is checked at once, since only its statement knows the `domain` that it has."""
+    return in_domain(frame, frame.body.checked[0], None, domain) if value is None and frame.body.checked else value
 
 
 async def _return_query(frame: Frame, statement: syntax.ReturnQuery) -> Signal:
@@ -379,7 +389,7 @@ def _as_result(frame: Frame, columns: Sequence[OutputColumn]) -> Callable[[Any],
     wanted = body.fields or (("", body.result, -1),)
     require_types([column.type for column in columns], wanted, _OTHER_COLUMNS)
     if not body.fields:
-        return itemgetter(0)
+        return (lambda row: _unless_refused_null(frame, columns[0].domain, row[0])) if body.checked else itemgetter(0)
     has_modifiers = any(field[2] not in (-1, column.typmod) for field, column in zip(wanted, columns, strict=True))
     if has_modifiers or frame.host.routines.field_domains.rules(body.result):
         return partial(_checked_result, frame, columns)

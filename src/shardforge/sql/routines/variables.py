@@ -12,7 +12,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.tree import Collated, Expression, FieldSelect, Param
+from shardforge.sql.bind.tree import Collated, Expression, FieldSelect, OutputColumn, Param
+from shardforge.sql.catalog.descriptors import Column, Table, View
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types import oids
 
@@ -111,7 +112,9 @@ class Meaning:
         *,
         preferred: str = "",
         collation: str | None = None,
+        columns: Mapping[int, Sequence[Any]] | None = None,
     ) -> None:
+        """`columns` has those that the values of each record have come from."""
         self.preferred = preferred
         self.collation = collation
         self._names = names
@@ -119,6 +122,9 @@ class Meaning:
         self._records = records
         self.shapes: dict[int, Shape] = {}
         """The records that were asked for their fields: what is bound holds as long as they keep them."""
+        self._columns = columns or {}
+        self.origins: dict[int, Sequence[Any]] = {}
+        """The same for the `columns` of the records that have a field whose domain was used."""
 
     def find(self, names: Sequence[str], catalog: CatalogSnapshot) -> Expression | None:
         """The variable, or the field of one, that a dotted name means. Raises: 42703 for a field that is missing."""
@@ -161,6 +167,14 @@ class Meaning:
         """The domain of the variable in a slot. A literal that was taken out of the text has none."""
         return self._variables[index].domain if index < len(self._variables) else 0
 
+    def field_domain(self, index: int, offset: int, catalog: CatalogSnapshot) -> int:
+        """The domain that a field of the record in a slot has now; 0 for none."""
+        columns = self._columns.get(index, ())
+        domain = domain_of_column(catalog, columns[offset]) if offset < len(columns) else 0
+        if domain:
+            self.shapes[index], self.origins[index] = self._records[index], columns
+        return domain
+
     def relation(self, name: str) -> tuple[int, int] | None:
         """The slot that holds the rows of a transition table, and the type of those rows."""
         return self._names.all_relations().get(name)
@@ -184,6 +198,15 @@ class Meaning:
             return ()
         self.shapes[index] = shape
         return shape[2]
+
+
+def domain_of_column(catalog: CatalogSnapshot, column: OutputColumn | Column) -> int:
+    """The domain of a table's column, or of a query's column that shows one."""
+    if isinstance(column, Column):
+        return column.domain
+    origin = catalog.relation_by_id(column.table) if column.table else None
+    stored = origin.columns if isinstance(origin, Table | View) else ()
+    return next((one.domain for one in stored if one.id == column.attnum), column.domain)
 
 
 def not_assigned(name: str) -> QueryError:

@@ -28,7 +28,7 @@ from shardforge.sql.bind.expressions.casts import (
 from shardforge.sql.bind.expressions.coercion import category, element_of, pathway
 from shardforge.sql.bind.expressions.collation import COLLATION_FOR
 from shardforge.sql.bind.expressions.declared_domains import heeding_domain
-from shardforge.sql.bind.expressions.domains import has_domains, in_domains
+from shardforge.sql.bind.expressions.domains import converted_to_domain, has_domains
 from shardforge.sql.bind.expressions.range_calls import range_constructor
 from shardforge.sql.bind.expressions.resolution import Ambiguous, FunctionCandidate, Missing, has_exact_function
 from shardforge.sql.bind.expressions.rows import known_fields, relation_fields
@@ -201,7 +201,7 @@ def _is_temporary(scope: Scope, type_oid: int) -> bool:
 def _as_domain(scope: Scope, domain: int, name: str, arguments: Arguments, location: int) -> Expression | None:
     below = type_below_domain(scope.shared.catalog, domain, name, array=False)
     made = coerce_to_target(scope, arguments.values[0], below.oid, below.typmod, EXPLICIT, location)
-    return None if made is None else in_domains(scope.shared, made, domain)
+    return None if made is None else converted_to_domain(scope, made, domain)
 
 
 def call_on_row(scope: Scope, row: Expression, name: str, location: int | None) -> Expression | None:
@@ -394,7 +394,7 @@ def _in_domains(scope: Scope, oid: int, values: list[Expression]) -> list[Expres
     routine = known.routine
     declared = routine.parameters if routine.kind == "p" else inputs(routine)
     return [
-        value if parameter.mode == "o" else in_domains(scope.shared, value, parameter.domain)
+        value if parameter.mode == "o" else converted_to_domain(scope, value, parameter.domain)
         for value, parameter in zip(values, declared, strict=True)
     ]
 

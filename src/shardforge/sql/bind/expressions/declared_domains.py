@@ -13,6 +13,7 @@ from typing import Any, Final
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.expressions.coercion import element_of
+from shardforge.sql.bind.expressions.domain_nulls import EVERYWHERE, NOWHERE, NullPaths
 from shardforge.sql.bind.expressions.sources import made_columns
 from shardforge.sql.bind.query.from_items import TableItem, VirtualItem
 from shardforge.sql.bind.routines import proc_row
@@ -85,8 +86,12 @@ class DomainCollation(str):
 class Domains:
     """Derives domains in a scope that is being bound, and in the trees that it is given."""
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: Scope, *, of_parameters: bool = True) -> None:
+        """Without `of_parameters`, a client's parameter has no domain, because only its use checks it."""
         self._scope, self._shared = scope, scope.shared
+        self._parameters = scope.shared.env.parameter_domains if of_parameters else {}
+        self._stored: set[ColumnId] = set()
+        """The columns that are read from tables."""
         self._known = dict(scope.shared.listed_domains)
         self._sources: dict[ColumnId, tuple[Any, ...]] = {}
 
@@ -97,8 +102,12 @@ class Domains:
                 shift = isinstance(node, tree.VirtualScan)  # it counts its columns from 0
                 declared = {column.id - shift: column.domain for column in node.table.columns}
                 self._known.update((column, declared.get(attnum, 0)) for column, attnum in node.columns)
+                self._stored.update(column for column, _ in node.columns)
             elif isinstance(node, tree.Insert | tree.Update | tree.Delete):
-                self._known.update((node.row[c.id], c.domain) for c in node.table.columns if c.id in node.row)
+                conflict = node.conflict if isinstance(node, tree.Insert) else None
+                for row in (node.row,) if conflict is None else (node.row, conflict.existing, conflict.excluded):
+                    self._known.update((row[c.id], c.domain) for c in node.table.columns if c.id in row)
+                    self._stored.update(row.values())
             for column, (first, *others) in made_columns(node):
                 if column != (first if isinstance(first, int) else getattr(first, "column", None)):
                     self._sources[column] = first, *others
@@ -118,8 +127,7 @@ class Domains:
                 return self.of(value.arg)
             case tree.Param():
                 variables = self._shared.variables
-                declared = self._shared.env.parameter_domains.get(value.index, 0)
-                return declared if variables is None else variables.domain(value.index)
+                return self._parameters.get(value.index, 0) if variables is None else variables.domain(value.index)
             case tree.FieldSelect():
                 return self._of_field(value.arg, value.offset)
             case tree.Call() | tree.AggregateCall() | tree.WindowCall():
@@ -138,6 +146,33 @@ class Domains:
                 domain = self.of(value.query.outputs[0].column)
                 return domain if value.kind == "scalar" else _array_over(domain)
         return 0
+
+    def null_paths(self, value: Any, type_oid: int, domain: int, passed: tuple[ColumnId, ...] = ()) -> NullPaths:
+        """The parts of an expression or column that have the domains of a target already.
+
+        `passed` has the columns that have led here, since a recursive query refers to itself.
+        """
+        if domain and self.of(value) == domain:
+            return EVERYWHERE
+        row = self._shared.catalog.row_type(type_oid) if is_row_type(type_oid) else None
+        if row is None:
+            return NOWHERE
+        fields = fields_of(row)
+        all_fields: NullPaths = frozenset((place,) for place in range(len(fields)))
+        if isinstance(value, tree.RowExpr) and len(value.args) == len(fields):
+            parts = (
+                self.null_paths(arg, f.type_oid, f.domain, passed) for arg, f in zip(value.args, fields, strict=True)
+            )
+            return frozenset((place, *path) for place, paths in enumerate(parts) for path in paths)
+        if isinstance(value, tree.FieldChecks | tree.DomainCast):
+            return all_fields
+        column = value.column if isinstance(value, tree.ColumnRef) else value
+        if not isinstance(column, int) or column in passed:
+            return NOWHERE
+        own = ColumnId(column)
+        self._of_column(own)
+        found = [self.null_paths(one, type_oid, domain, (*passed, own)) for one in self._sources.get(own, ())]
+        return found[0].intersection(*found[1:]) if found else all_fields if own in self._stored else NOWHERE
 
     def collation_of(self, value: Expression) -> str:
         """The collation of an expression's domain; "" for none."""
@@ -158,6 +193,12 @@ class Domains:
         catalog = self._shared.catalog
         if is_row_type(row.type) and (row_type := catalog.row_type(row.type)):
             return fields_of(row_type)[offset].domain
+        if isinstance(row, tree.Param) and self._shared.variables is not None:
+            return self._shared.variables.field_domain(row.index, offset, catalog)
+        if isinstance(row, tree.Subquery) and row.kind == "scalar":  # as in SET (a, b) = (SELECT ...)
+            self.note(walk.nodes(row.query.root))
+            made = self._sources.get(row.query.outputs[0].column, ())
+            return self.of(made[0].args[offset]) if len(made) == 1 and isinstance(made[0], tree.RowExpr) else 0
         known = catalog.routines.get(row.proc) if isinstance(row, tree.Call) else None
         declared = () if known is None else outputs(known.routine)
         if not isinstance(row, tree.Call) or offset >= len(declared):
@@ -209,6 +250,7 @@ class Domains:
                 self.note(walk.nodes(found.item.build()))
             elif isinstance(table := self._shared.catalog.relation_by_id(found.table), Table | VirtualTable):
                 self._known[column] = next((own.domain for own in table.columns if own.id == found.attnum), 0)
+                self._stored.add(column)
             return
 
 

@@ -10,7 +10,9 @@ from typing import Any, Final
 
 from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.bind.scope import Shared
+from shardforge.sql.bind.expressions.declared_domains import Domains
+from shardforge.sql.bind.expressions.domain_nulls import passing_nulls
+from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tables import bind_stored_condition
 from shardforge.sql.bind.tree import (
     ArrayCast,
@@ -63,6 +65,17 @@ def in_domains(shared: Shared, value: Expression, domain: int) -> Expression:
     if has_domains(shared.catalog, value.type):
         return storable(shared, value, domain)
     return _domain_cast(shared, value, domain) if domain else value
+
+
+def converted_to_domain(scope: Scope, value: Expression, domain: int) -> Expression:
+    """`in_domains` for a cast or an argument, whose NULL passes if it has the domain already."""
+    checked = in_domains(scope.shared, value, domain)
+    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text is also read without one
+    if checked is value or catalog is None or scope.shared.env.keep_conversions:
+        return checked
+    paths = Domains(scope, of_parameters=False).null_paths(value, value.type, domain)
+    made: Expression = passing_nulls(checked, paths, value)
+    return made
 
 
 def storable(shared: Shared, value: Expression, domain: int) -> Expression:

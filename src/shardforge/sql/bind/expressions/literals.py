@@ -16,7 +16,7 @@ from shardforge.sql.bind.expressions.casts import (
     type_name,
 )
 from shardforge.sql.bind.expressions.coercion import category, element_of
-from shardforge.sql.bind.expressions.domains import in_domains
+from shardforge.sql.bind.expressions.domains import converted_to_domain
 from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.bind.tree import Call, Collated, Const, Expression, Param, Relabel
 from shardforge.sql.bind.typenames import strings, written_type
@@ -111,7 +111,7 @@ def _bind_cast(scope: Scope, node: Node) -> Expression:
         made = Relabel(made, made.type)  # as `price::numeric`: its values may have other scales
     if made is expression and not domain:
         scope.shared.base_casts[id(made)] = made
-    return in_domains(scope.shared, made, domain)
+    return converted_to_domain(scope, made, domain)
 
 
 def _is_stored_array(scope: Scope, node: Node) -> bool:

@@ -40,6 +40,8 @@ class ConflictClause:
     assumed: Mapping[int, tuple[tuple[Param, Const], ...]] = field(default_factory=dict)
     """Index id -> what parameters have to be for it to be an arbiter: `WHERE kind = $1` names the index that is partial
     by `kind = 'a'` when $1 is 'a'."""
+    null_paths: tuple[tuple[int, frozenset[tuple[int, ...]]], ...] = ()
+    """Those of `assignments`, as for `Insert`."""
     visible: tuple[RowTest, ...] = ()
     """The tests that the statement may see the row in the table, over `existing`."""
     met: tuple[RowTest, ...] = ()
@@ -83,6 +85,8 @@ class Insert:
     """The tests of each new row, over `row`."""
     fills: bool = False
     """Whether it fills the table that was made of its query. An outer join may then give NULL in any domain."""
+    null_paths: tuple[tuple[int, frozenset[tuple[int, ...]]], ...] = ()
+    """By attnum, the parts of a new value that have their domains already (`expressions/domain_nulls.py`)."""
 
 
 @tree_node
@@ -111,6 +115,8 @@ class Update:
     """MERGE's tests of each row as it was, over `old`."""
     implied: frozenset[int] = frozenset()
     """The columns of `assignments` that only a trigger sets."""
+    null_paths: tuple[tuple[int, frozenset[tuple[int, ...]]], ...] = ()
+    """As for `Insert`."""
 
 
 @tree_node

@@ -79,6 +79,7 @@ class RowRules:
         """Whether there is more than NOT NULL."""
         self.shown_above: Callable[[Row, Any], str] | None = None
         """How a row is shown where the statement names a table above this one."""
+        self._on_conflict: RowRules | None = None
 
     def of_update(self, named: frozenset[int]) -> RowRules:
         """The rules for updated rows. As in PostgreSQL, only the columns among `named` are generated and checked."""
@@ -88,9 +89,19 @@ class RowRules:
         offsets = {offset for attnum, offset in self._writer.position.items() if attnum in named}
         rules.shown_above = self.shown_above
         rules._generated = [(offset, value) for offset, value in self._generated if offset in offsets]
+        rules._domains = self.on_conflict()._domains
         if not self._change.table.triggers:  # else any column may have changed
-            rules._domains = [(offset, value) for offset, value in self._domains if offset in offsets]
+            rules._domains = [(offset, value) for offset, value in rules._domains if offset in offsets]
         return rules
+
+    def on_conflict(self) -> RowRules:
+        """The rules for the rows that ON CONFLICT updates. Their domains may let further NULLs pass."""
+        if not self._change.conflict_null_paths:
+            return self
+        if self._on_conflict is None:
+            self._on_conflict = RowRules(self._change.passing_nulls(self._change.conflict_null_paths, {}), self._writer)
+            self._on_conflict.shown_above = self.shown_above
+        return self._on_conflict
 
     def completed(self, row: Row, ctx: Any) -> Row:
         """`computed`, and then `check`."""
@@ -175,21 +186,30 @@ class PartitionRules(RowRules):
     def __init__(self, change: TableChange, writer: RowWriter, route: Callable[[Row, Any], Any]) -> None:
         super().__init__(change, writer)
         self._route = route
+        self._updates = False
 
     def of_update(self, named: frozenset[int]) -> RowRules:
-        """These rules themselves. A partition may have generated columns and triggers of its own."""
-        return self
+        """The rules for all columns, since a partition may have generated columns and triggers of its own."""
+        if not self._change.conflict_null_paths:
+            return self
+        rules = PartitionRules(self._change, self._writer, self._route)
+        rules._updates = True
+        return rules
+
+    def _of(self, partition: Any) -> RowRules:
+        rules: RowRules = partition.target.rules
+        return rules.on_conflict() if self._updates else rules
 
     def completed(self, row: Row, ctx: Any) -> Row:
         """Compute the row's generated columns and check it, by the rules of its partition."""
         partition = self._route(row, ctx)
-        made: Row = partition.up(partition.target.rules.completed(partition.down(row), ctx))
+        made: Row = partition.up(self._of(partition).completed(partition.down(row), ctx))
         return made
 
     def computed(self, row: Row, ctx: Any) -> Row:
         """Return the row with the generated columns of its partition. Raises 23502 and 23514 for a domain."""
         partition = self._route(row, ctx)
-        made: Row = partition.up(partition.target.rules.computed(partition.down(row), ctx))
+        made: Row = partition.up(self._of(partition).computed(partition.down(row), ctx))
         return made
 
     def check(self, row: Row, ctx: Any) -> None:

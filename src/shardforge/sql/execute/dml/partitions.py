@@ -187,6 +187,7 @@ class _Level:
     def _made(self, change: TableChange, renamed: Mapping[int, int]) -> Partition | _Level:
         attnums = {attnum: renamed[own] for attnum, own in self._attnums.items() if own in renamed}
         path = (*self._path, change.table)
+        change = change.passing_nulls(self._change.null_paths, self._change.conflict_null_paths)
         if change.partitions is None:
             return Partition(self._named, change, attnums, path)
         return _Level(self._named, change, attnums, path)

@@ -1,0 +1,50 @@
+"""Finds the columns of a change whose new values have their domains already (`expressions/domain_nulls.py`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Any
+
+from shardforge.encoding.storedtypes import RECORD_OIDS
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.expressions.declared_domains import Domains
+from shardforge.sql.bind.expressions.domain_nulls import NullPaths, passing_nulls
+from shardforge.sql.bind.expressions.domains import in_domains
+from shardforge.sql.bind.scope import Scope
+from shardforge.sql.catalog.keyspace import column_of
+
+
+def with_null_paths(scope: Scope, change: tree.Change) -> tree.Change:
+    """A change that knows where its new rows may have NULL despite a domain."""
+    first = change.changes if isinstance(change, tree.Merge) else (change,)
+    if not any(column.domain or column.type_oid in RECORD_OIDS for one in first for column in one.table.columns):
+        return change
+    domains = Domains(scope, of_parameters=False)
+    domains.note(walk.nodes(change))
+    if isinstance(change, tree.Merge):
+        domains.note(walk.nodes(change.merged))  # its clauses read the merged rows under the ids of their sources
+        return replace(change, changes=tuple(_with_paths(scope, domains, one) for one in change.changes))
+    made: tree.Change = _with_paths(scope, domains, change)
+    return made
+
+
+def _with_paths(scope: Scope, domains: Domains, change: Any) -> Any:
+    def paths_of(values: Iterable[tuple[int, Any]]) -> dict[int, NullPaths]:
+        columns = ((column_of(change.table, attnum), value) for attnum, value in values)
+        found = {column.id: domains.null_paths(value, column.type_oid, column.domain) for column, value in columns}
+        return {attnum: paths for attnum, paths in found.items() if paths}
+
+    if isinstance(change, tree.Update):
+        return replace(change, null_paths=tuple(paths_of(change.assignments).items()))
+    if not isinstance(change, tree.Insert):
+        return change
+    inserted, conflict = paths_of(zip(change.targets, change.source_columns, strict=False)), change.conflict
+    if conflict is not None and conflict.assignments is not None:
+        # What passes in an inserted row also passes in an updated one, so an assignment needs a check of its own.
+        assignments, assigned = dict(conflict.assignments), paths_of(conflict.assignments)
+        for attnum in inserted.keys() & assignments.keys():
+            checked = in_domains(scope.shared, assignments[attnum], column_of(change.table, attnum).domain)
+            assignments[attnum] = passing_nulls(checked, assigned.get(attnum, frozenset()), assignments[attnum])
+        conflict = replace(conflict, assignments=tuple(assignments.items()), null_paths=tuple(assigned.items()))
+    return replace(change, conflict=conflict, null_paths=tuple(inserted.items()))

@@ -1,0 +1,46 @@
+"""The NULL of a value that has a domain already passes that domain's rules. PURE.
+
+An outer join or an empty subquery gives NULL in any domain. PostgreSQL checks a value only when it becomes one of the
+domain, so such a NULL can be cast, passed and stored. Other values are checked again here, which costs only time.
+Source: PostgreSQL 15, the notes of CREATE DOMAIN.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final, TypeAlias
+
+from shardforge.sql.bind import tree
+
+NullPaths: TypeAlias = frozenset[tuple[int, ...]]
+"""The parts of a value whose NULLs pass. Each is a path of field offsets, and includes all that lies below it."""
+NOWHERE: Final[NullPaths] = frozenset()
+EVERYWHERE: Final[NullPaths] = frozenset({()})
+
+
+def passing_nulls(checked: Any, paths: NullPaths, value: Any = None) -> Any:
+    """The checks that `in_domains` has put around `value`, without those of some NULLs."""
+    if not paths or checked is value:
+        return checked
+    if isinstance(checked, tree.DomainCast):
+        checked = replace(checked, arg=passing_nulls(checked.arg, paths, value))
+        if () not in paths:
+            return checked
+        is_null = tree.NullTest(tree.Placeholder(checked.type, checked.typmod), negated=False)
+        checks = tuple((name, tree.BoolOp("or", (is_null, check))) for name, check in checked.checks)
+        return replace(checked, not_null=False, checks=checks)
+    if isinstance(checked, tree.ArrayCast):
+        return replace(
+            checked, arg=passing_nulls(checked.arg, paths, value), element=passing_nulls(checked.element, paths)
+        )
+    if isinstance(checked, tree.FieldChecks):
+        return replace(checked, checks=tuple(passing_nulls(one, _of_field(paths, one)) for one in checked.checks))
+    return checked
+
+
+def _of_field(paths: NullPaths, check: Any) -> NullPaths:
+    if () in paths:
+        return paths
+    while not isinstance(check, tree.FieldSelect):
+        check = check.arg
+    return frozenset(path[1:] for path in paths if path[0] == check.offset)
