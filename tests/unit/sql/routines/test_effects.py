@@ -428,3 +428,12 @@ async def test_a_hidden_permanent_effect_is_not_repeated(one: Session, other: Se
     with pytest.raises(DatabaseError) as raised:
         await retried(one, other, "select from job where f(id) > 0 for update")
     assert raised.value.sqlstate == "40001"
+
+
+async def test_the_arguments_of_a_window_may_spill_and_are_computed_once(one: Session) -> None:
+    await run(one, "create sequence ticket")
+    one.context().work_memory = 20_000
+    window = "over (order by g rows 1 preceding) from generate_series(1, 2000) g"
+    sums = await run(one, f"select sum(nextval('ticket')) {window}")
+    assert [int(total) for (total,) in sums] == list(range(1, 4000, 2))
+    assert await run(one, "select lastval()") == [(2000,)]
