@@ -44,6 +44,7 @@ _PASSING: Final = ("08", "40", "53", "55P03", "57")
 _SETTINGS: Final = {
     "session_replication_role": "replica",
     "search_path": "pg_catalog",
+    "row_security": "off",  # a policy then raises an error, instead of hiding the row to change
     "default_transaction_isolation": "read committed",
     "transaction_isolation": "read committed",
     "shardforge.columnar": "off",

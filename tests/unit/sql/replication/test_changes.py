@@ -12,7 +12,7 @@ from shardforge.sql.replication import order
 from shardforge.sql.subscriptions import applier
 from shardforge.txn.feeds import change_watcher
 from tests.asynchronous import async_fixture
-from tests.unit.sql.replication.mirrors import mirror, rows
+from tests.unit.sql.replication.mirrors import eventually, mirror, rows
 
 both = async_fixture(mirror)
 
@@ -259,4 +259,19 @@ async def test_a_partition_in_several_publications_arrives_once_as_its_topmost_t
         await both.copy.execute("ALTER SUBSCRIPTION s SET PUBLICATION leaves")
     await both.copy.execute("ALTER SUBSCRIPTION s SET PUBLICATION leaves WITH (copy_data = false)")
     await both.source.execute("INSERT INTO t VALUES (3)")
+    await both.same("t")
+
+
+async def test_a_policy_that_would_hide_rows_from_the_owner_holds_the_subscription_up(both):
+    await both.at_both("CREATE TABLE t (a int PRIMARY KEY, b int)")
+    await both.source.execute("INSERT INTO t VALUES (1, 1)")
+    await both.copy.execute(
+        "CREATE ROLE boss SUPERUSER; ALTER TABLE t ENABLE ROW LEVEL SECURITY; GRANT ALL ON t TO boss"
+    )
+    await both.copy.execute("SET ROLE boss")
+    await both.subscribe()
+    await both.copy.execute("RESET ROLE; ALTER ROLE boss NOSUPERUSER")
+    await both.source.execute("UPDATE t SET b = 2")
+    await eventually(lambda: both.copy.fetchval("SELECT last_error ~ 'row-level' FROM pg_stat_subscription"), True)
+    await both.copy.execute("ALTER ROLE boss SUPERUSER")
     await both.same("t")

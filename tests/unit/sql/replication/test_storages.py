@@ -150,3 +150,13 @@ async def test_rows_that_exchange_a_deferrable_unique_value_are_sent_as_updates(
     async with source(filled) as made:
         await made.run("UPDATE t SET n = 3 - n")
         assert sorted((await told(made.client)).split(", ")) == ["U t 1 2", "U t 2 1"]
+
+
+async def test_a_transaction_cannot_filter_its_earlier_changes_by_altering_their_publication():
+    async with source(FILLED, "FOR TABLE t WHERE (id > 0)") as made:
+        for altered in ("SET (publish = 'update')", "SET TABLE t WHERE (id > 5)", "SET TABLE t"):
+            with pytest.raises(asyncpg.FeatureNotSupportedError, match="has changed"):
+                await made.run(f"INSERT INTO t VALUES (3); ALTER PUBLICATION p {altered}")
+        await made.run("INSERT INTO t VALUES (3); ALTER PUBLICATION p ADD TABLE bare; ALTER TABLE t RENAME id TO k")
+        await made.run("ALTER PUBLICATION p SET TABLE t WHERE (k > 4); INSERT INTO t VALUES (4), (5)")
+        assert await told(made.client) == "I t 3, I t 5"

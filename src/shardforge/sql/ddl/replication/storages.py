@@ -10,13 +10,13 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from shardforge.errors import serialization_failure
+from shardforge.errors import serialization_failure, unsupported
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.replication.journal import Cause, Definition, Replaced
-from shardforge.sql.catalog.replication.publishing import Coverage, publications, with_partitions
+from shardforge.sql.catalog.replication.publishing import Coverage, Published, publications, with_partitions
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.execute.dml.journal import write_entries
@@ -32,19 +32,27 @@ class _Publications:
         self._catalog = catalog
         self._coverages = {one.name: Coverage(one) for one in publications(catalog)}
 
+    def sending(self, oid: int) -> dict[str, Published]:
+        """Return those that have a table, by their names."""
+        table = self._catalog.table_by_id(oid)
+        return {name: how for name, one in self._coverages.items() if table and (how := one.of(self._catalog, table))}
+
     def of(self, oid: int) -> set[str]:
         """Return the names of those that have a table."""
-        table = self._catalog.table_by_id(oid)
-        return {name for name, one in self._coverages.items() if table and one.of(self._catalog, table)}
+        return set(self.sending(oid))
 
 
 def note_storages(ddl: Ddl, began_with: CatalogSnapshot, *, loaded: bool = False) -> None:
-    """Note which storages a statement has replaced, dropped, published or unpublished. `loaded`: it was a bulk load."""
+    """Note which storages a statement has replaced, dropped, published or unpublished. `loaded`: it was a bulk load.
+
+    Raises: 0A000 if it has altered how the transaction's earlier changes are filtered.
+    """
     replaced, regrouped = dict(_replaced(ddl, loaded=loaded)), _regrouped(ddl, began_with)
     if not (replaced or regrouped):
         return
     transaction, committed = ddl.transaction, ddl.store.current(ddl.catalog.database.name)
     first, before, now = map(_Publications, (committed, began_with, ddl.catalog))
+    _check_filters(ddl, before, now, regrouped & transaction.changed_published)
     kept = [oid for oid in regrouped if oid not in replaced and committed.table_by_id(oid)]
     joined = {oid for oid in each(kept) if now.of(oid) - before.of(oid)}
     left = [oid for oid in each(kept) if before.of(oid) - now.of(oid) and oid not in transaction.changed_published]
@@ -58,6 +66,21 @@ def note_storages(ddl: Ddl, began_with: CatalogSnapshot, *, loaded: bool = False
     _write(ddl, noted, began_with)
     is_dropped = any(one.id in ddl.former for one in publications(began_with))
     _write(ddl, dict.fromkeys(left, Cause.UNPUBLISH if is_dropped else Cause.MOVE), ddl.catalog)
+
+
+def _check_filters(ddl: Ddl, before: _Publications, now: _Publications, changed: set[int]) -> None:
+    """A decoder filters all changes of a storage alike, so it would lose earlier ones, or show hidden rows."""
+    for oid in changed:
+        later = now.sending(oid)
+        for name, old in before.sending(oid).items():
+            if (new := later.get(name)) is None or old.shown.id in ddl.former:  # RENAME COLUMN rewrites a filter
+                continue
+            conditions = {one.listed.condition if one.listed else None for one in (old, new)}
+            if len(conditions) > 1 or not set(old.publication.actions) <= set(new.publication.actions):
+                what = (
+                    f'altering what "{name}" publishes of table "{old.shown.name}", which this transaction has changed,'
+                )
+                raise unsupported(what, hint="Alter the publication first, or in a transaction of its own.")
 
 
 def _write(ddl: Ddl, tables: dict[int, Cause], catalog: CatalogSnapshot) -> None:
