@@ -20,6 +20,7 @@ import pytest
 from shardforge.backup.omissions import Omitted
 from shardforge.client import connect
 from shardforge.errors import DatabaseError
+from shardforge.losses import LossError
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1.database_pb2_grpc import DatabaseServiceStub
 from tests.e2e.commands import command
@@ -274,3 +275,22 @@ def test_programs_back_up_and_restore(fresh: ServerProcess, tmp_path: Path) -> N
     clerk = connect(f"127.0.0.1:{fresh.port}", user="clerk", password="secret")
     with clerk, pytest.raises(DatabaseError, match="must be superuser"):
         clerk.backup(tmp_path / "b")
+
+
+@pytest.mark.slow
+def test_programs_accept_a_loss_as_the_command_does(fresh: ServerProcess, tmp_path: Path) -> None:
+    fresh.start()
+    place, address = str(tmp_path / "b"), f"127.0.0.1:{fresh.port}"
+    with connect(address) as database, grpc.insecure_channel(address) as channel:
+        database.execute("CREATE TABLE t (id int)")
+        database.execute("CREATE RULE r AS ON DELETE TO t DO INSTEAD NOTHING")
+        database.backup(place)
+        with pytest.raises(LossError):
+            database.restore(place, database="shardforge", table="t", name="a")
+        assert database.restore(place, database="shardforge", table="t", name="a", accept=["rules"]).notices
+        stub = DatabaseServiceStub(channel)
+        asked = pb.RestoreBackupRequest(destination=place, database="shardforge", table="t", new_name="b")
+        with pytest.raises(grpc.RpcError, match="would be lost"):
+            stub.RestoreBackup(asked, timeout=SECONDS_MAX)
+        asked.accept.append("rules")
+        assert stub.RestoreBackup(asked, timeout=SECONDS_MAX).notices == ['rule "r" is left out']
