@@ -317,7 +317,9 @@ class Planner:
             if found.id < FIRST_USER_OID:  # the schema `public`, whose oid a renamed one may have
                 oids[found.id] = await self._catalog.new_oid()
         self._notices |= copy.notices
-        made = [as_restored(one, database, inside.database) if isinstance(one, Table) else one for one in copy.made]
+        made: list[Descriptor] = [
+            as_restored(one, database, inside.database) if isinstance(one, Table) else one for one in copy.made
+        ]
         await self._make(inside.database.id, made, oids, Numbers(oids, copy.namesakes))
         for found in each(objects):
             for oid in self._reg_columns.nameable(found):

@@ -7,7 +7,7 @@ Keys that hold one are computed again from the row, which is possible unless tha
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -60,7 +60,7 @@ class RegColumns:
         self.types: set[int] = set()
         """The reg types of those values."""
 
-    def add(self, copied: Iterable[Descriptor], database: Iterable[Descriptor]) -> None:
+    def add(self, copied: Collection[Descriptor], database: Collection[Descriptor]) -> None:
         """Examine the tables among the `copied` objects of a `database`."""
         row_types = {
             found.id if isinstance(found, d.CompositeType) else found.type_oid: found
