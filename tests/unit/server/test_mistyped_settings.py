@@ -34,14 +34,23 @@ async def test_every_path_refuses_the_same_names(both):
         await client.execute(text.format("backups.own"))
 
 
+async def test_applications_keep_their_own_names_outside_alter_system(both):
+    client = await both.connect()
+    for name in ("storage.operation", "security.tenant", "security.user_id", "cluster.region"):
+        with pytest.raises(asyncpg.UndefinedObjectError):
+            await client.execute(STATEMENTS[0].format(name))
+        for text in STATEMENTS[1:]:
+            await client.execute(text.format(name))
+
+
 async def test_a_name_that_an_earlier_release_has_stored_stops_no_login_and_can_be_reset(both, monkeypatch):
     client = await both.connect()
     await change_settings(both.node.instance, lambda known: known | {"backup.destinaton": "x"})
     with monkeypatch.context() as earlier:
         earlier.setattr(parameters, "_OWN_PREFIXES", frozenset())
-        await client.execute("ALTER ROLE shardforge SET security.tenant = 'blue'")
+        await client.execute("ALTER ROLE shardforge SET security.rule = 'blue'")
     client = await both.connect()
-    assert await client.fetchval("SELECT current_setting('security.tenant')") == "blue"
-    await client.execute("RESET ALL; ALTER ROLE shardforge RESET security.tenant")
+    assert await client.fetchval("SELECT current_setting('security.rule')") == "blue"
+    await client.execute("RESET ALL; ALTER ROLE shardforge RESET security.rule")
     await client.execute("ALTER SYSTEM RESET backup.destinaton")
     assert not await client.fetch("SELECT FROM pg_file_settings")

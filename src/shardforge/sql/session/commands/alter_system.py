@@ -82,7 +82,7 @@ def _check(session: SessionState, name: str, value: str | None) -> None:
     elif name in PARAMETERS or "." not in name:
         normalized(name, session.settings.show(name) if value is None else value)
     elif value is not None or name not in session.instance.live.altered:  # an earlier release may have stored it
-        check_custom_name(name)
+        check_custom_name(name, cluster_wide=True)
 
 
 def _is_only_shown(name: str) -> bool:

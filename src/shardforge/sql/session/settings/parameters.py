@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from difflib import get_close_matches
 from functools import lru_cache, partial
 
 from shardforge.config.live import SYSTEM_KEYS
@@ -491,18 +492,26 @@ _KEYS = frozenset(f"{section}.{key}" for section, key, _, _ in entries(Config())
 _OWN_PREFIXES = frozenset(name.partition(".")[0] for name in (*_KEYS, *audit_policy.DEFAULTS))
 
 
-def check_custom_name(name: str) -> None:
+@lru_cache(maxsize=256)
+def _is_mistyped(prefix: str, key: str) -> bool:
+    """Whether a name resembles a key of its section. The audit log's prefix is wholly reserved, as in PostgreSQL."""
+    keys = [name.partition(".")[2] for name in _KEYS if name.startswith(f"{prefix}.")]
+    return not keys or bool(get_close_matches(key, keys, n=1, cutoff=0.75))
+
+
+def check_custom_name(name: str, *, cluster_wide: bool = False) -> None:
     """Check that an application may have a parameter of this dotted name, which is no known parameter's.
 
-    A name under the prefix of a section of the configuration, or of the audit log, is a typing error.
+    ALTER SYSTEM takes none under the prefix of a section of the configuration, or of the audit log. Elsewhere only a
+    name that resembles one of ours is a typing error, because applications set others, such as `storage.operation`.
     Raises: 42602, 42704, or 55P02 for a key that only the configuration sets.
     """
-    prefix = name.partition(".")[0]
+    prefix, _, key = name.partition(".")
     if name in _KEYS:
         raise QueryError(
             f'parameter "{name}" cannot be changed', "55P02", hint="Set it in the configuration of each node."
         )
-    if prefix in _OWN_PREFIXES:
+    if prefix in _OWN_PREFIXES and (cluster_wide or _is_mistyped(prefix, key[:100])):
         message = f'unrecognized configuration parameter "{abridged(name)}"'
         raise QueryError(message, "42704", detail=f'"{prefix}" is a reserved prefix.')
     if name.startswith(RESERVED_PREFIX):
