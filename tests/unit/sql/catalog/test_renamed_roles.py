@@ -94,3 +94,12 @@ async def test_the_session_of_a_dropped_role_is_not_that_of_a_new_one(both: Pair
     assert await kim.fetchval("SELECT current_schema") == "public"
     seen = await admin.fetch("SELECT usename FROM pg_stat_activity WHERE pid = $1", kim.get_server_pid())
     assert [tuple(row) for row in seen] == [(None,)]
+
+
+async def test_a_rename_is_refused_while_a_column_stores_access_lists(both: Pair) -> None:
+    admin, _ = await _scene(both)
+    await admin.execute("CREATE TABLE saved AS SELECT relacl FROM pg_class WHERE relname = 'note'")
+    with pytest.raises(asyncpg.FeatureNotSupportedError, match='"saved"'):
+        await admin.execute(NEW_KIM)
+    await admin.execute("ALTER TABLE saved ALTER relacl TYPE text[]")
+    await admin.execute(NEW_KIM)

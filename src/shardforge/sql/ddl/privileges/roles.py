@@ -6,12 +6,13 @@ Passwords are kept only as SCRAM-SHA-256 verifiers. Source: PostgreSQL 15, src/b
 from __future__ import annotations
 
 import re
+from itertools import chain
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import Role
+from shardforge.sql.catalog.descriptors import CompositeType, Role, Table
 from shardforge.sql.catalog.passwords import is_empty, secret_of, utc_text
 from shardforge.sql.catalog.roles import OPTIONS_SINCE, PREDEFINED
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -29,6 +30,8 @@ from shardforge.sql.ddl.privileges.owned import dependents
 from shardforge.sql.ddl.privileges.role_managers import check_attributes, check_giver, check_manager, with_attributes
 from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.parse.without_effect import ignored_options
+from shardforge.sql.types import oids
+from shardforge.sql.types.collation.values import innermost
 from shardforge.sql.types.registry import TIMESTAMPTZ, input_function
 
 _FLAGS: Final = {
@@ -190,7 +193,21 @@ async def rename_role(ddl: Ddl, old: str, new: str) -> None:
         raise QueryError(f'role "{new}" already exists', "42710")
     if old == ddl.ctx.session_user:
         raise QueryError("session user cannot be renamed", "0A000")
+    _refuse_beside_stored_acls(ddl)
     await ddl.put(replace(role, name=new))
+
+
+def _refuse_beside_stored_acls(ddl: Ddl) -> None:
+    """A stored aclitem has roles by name, so it would go on naming the old role, or a later one of that name."""
+    for database in ddl.store.databases():
+        catalog = ddl.catalog if database.id == ddl.database_id else ddl.store.current(database.name)
+        rows = (found for found in catalog.types() if isinstance(found, CompositeType))
+        for holder in chain[Table | CompositeType](catalog.tables(), rows):
+            if any(not one.dropped and innermost(one.type_oid) == oids.ACLITEM for one in holder.columns):
+                raise unsupported(
+                    f'renaming a role while "{holder.name}" in database "{database.name}" stores aclitem values',
+                    hint="Change that column's type to text or text[] first.",
+                )
 
 
 async def comment_on_role(ddl: Ddl, name: str, text: str | None) -> None:
