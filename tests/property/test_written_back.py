@@ -13,11 +13,13 @@ from hypothesis import strategies as st
 from shardforge.errors import QueryError
 from shardforge.sql.bind import bind_table_expression
 from shardforge.sql.bind.tree import BoolOp, Const, LengthCoercion
+from shardforge.sql.catalog.expressions.places import Place
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.parse import deparse_expression, deparse_statement, parse, parse_expression
-from shardforge.sql.stored.expressions import bind_stored
-from shardforge.sql.stored.printer import pretty_text
-from shardforge.sql.stored.ruleutils import expression_text
+from shardforge.sql.stored.expressions import NewExpression
+from shardforge.sql.stored.former.conversion import converted
+from shardforge.sql.stored.former.writer import former_text
+from shardforge.sql.stored.printer import Style, expression_text
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.types.base import STORED_TEXT
 from tests.bind_catalog import catalog_of, environment
@@ -141,6 +143,7 @@ def test_a_query_written_back_is_the_same_tree(text):
 
 CATALOG = catalog_of(f"CREATE TABLE t ({COLUMNS})")
 TABLE = CATALOG.table(None, "t", ("public",))
+READER = Reader(CATALOG, ("public",), STORED_TEXT)
 NAMES = {column.id: column.name for column in TABLE.columns}
 
 
@@ -165,20 +168,37 @@ def grouped(value: Any) -> Any:
     return made
 
 
+def as_written(text: str) -> Any:
+    return bind_table_expression(
+        text, TABLE, dataclasses.replace(environment(CATALOG, ""), keep_conversions=True), as_text=True
+    )
+
+
 @pytest.mark.parametrize("pretty", [False, True])
 @given(text=typed_expressions())
 @example(text="(3000000000)::numeric(6,1)")
-def test_a_stored_expression_is_bound_to_the_same_tree(text, pretty):
+def test_the_former_spelling_is_bound_to_the_same_tree(text, pretty):
     bound = bind_table_expression(parse_expression(text), TABLE, environment(CATALOG, text))
 
     def text_of(expression):
-        stored = expression_text(expression, NAMES)
-        return pretty_text(Reader(CATALOG, ("public",), STORED_TEXT), TABLE, stored) if pretty else stored
+        stored = former_text(expression, NAMES)
+        return expression_text(READER, stored, Place(TABLE), Style(pretty)) if pretty else stored
 
     written = text_of(bound)
-    again = bind_stored(TABLE, written)
+    again = as_written(written)
     if re.search(r"ARRAY\[.*\]\)?::", written):
         # Here, as in PostgreSQL, the cast goes to the elements when the text is read: from then on it stays the same.
         written = text_of(again)
-        bound, again = again, bind_stored(TABLE, written)
+        bound, again = again, as_written(written)
     assert grouped(again) == grouped(bound), written
+
+
+@given(text=typed_expressions())
+def test_an_expression_keeps_its_tree_when_it_is_stored_or_converted(text):
+    env, new = environment(CATALOG, text), NewExpression(parse_expression(text), Place(TABLE))
+    written = bind_table_expression(new.node, TABLE, dataclasses.replace(env, keep_conversions=True), as_text=True)
+    bound = bind_table_expression(parse_expression(text), TABLE, env)
+    assert bind_table_expression(new.stored(CATALOG, written), TABLE, env) == bound
+    former = former_text(written, NAMES)
+    again = converted(env, Place(TABLE), former)
+    assert bind_table_expression(again, TABLE, env) == bind_table_expression(former, TABLE, env)

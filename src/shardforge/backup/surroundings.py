@@ -8,6 +8,7 @@ PURE.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from functools import partial
 from itertools import product
 from typing import Final, TypeVar
 
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 
 from shardforge.backup.names import InSchema, Names, Object, described
 from shardforge.backup.omissions import Notices, Omitted
+from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.catalog.descriptors import (
     FIRST_USER_OID,
     Column,
@@ -32,11 +34,14 @@ from shardforge.sql.catalog.descriptors import (
     View,
     fields_of,
 )
+from shardforge.sql.catalog.expressions.form import unpacked
+from shardforge.sql.catalog.expressions.places import Place, all_expressions_of, expressions_of, with_expressions
 from shardforge.sql.catalog.named_objects import FamilyMember, OperatorFamily
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.pgdata import EXTENSION_OIDS, extension_of
+from shardforge.sql.stored.expressions import are_alike
 from shardforge.sql.stored.references import Kind, MissingError, Reference, references, rewritten
 
 S = TypeVar("S", bound=Struct)
@@ -185,7 +190,24 @@ class Surroundings:
         if isinstance(found, Schema | Sequence) or (isinstance(found, Table | View) and oid != found.type_oid):
             return True
         old = self._as_living(found)
-        return _is_alike(old, self._names.living(old, old.name))
+        known = self._names.living(old, old.name)
+        if isinstance(old, Domain | Routine) and isinstance(known, Domain | Routine) and not _lacks_namesake(old):
+            old = with_expressions(old, self._inside, partial(self._as_written_in, known))
+        if isinstance(found, RowType) and isinstance(known, RowType) and not self._has_same_numbers(found, known):
+            return False
+        return _is_alike(old, known)
+
+    def _as_written_in(self, known: Domain | Routine, text: str, place: Place) -> str:
+        """The living object's expression that means the same. Another author or release may have written it."""
+        env = BindEnvironment(self._inside, ())
+        return next((one for one in sorted(expressions_of(known)) if are_alike(env, place, text, one)), text)
+
+    def _has_same_numbers(self, old: RowType, known: RowType) -> bool:
+        """Whether the expressions that know a type's fields by their numbers would find them in a living one."""
+        if [one.id for one in fields_of(old)] == [one.id for one in fields_of(known)]:
+            return True
+        expressions = (unpacked(text) for user in self._holders.values() for text in all_expressions_of(user))
+        return all(row.oid != old.id for stored in expressions if stored for row in stored.bindings.rows)
 
     def _answers_to_its_name(self, oid: int) -> bool:
         """Whether a stored query works with the living object that has the name of one."""
@@ -242,6 +264,10 @@ class Surroundings:
             return self.namesake(oid) or _NO_NAMESAKE
 
         return rewritten(found, new_oid)[0]
+
+
+def _lacks_namesake(living: Object) -> bool:
+    return any(oid < 0 for _, oid in references(living))
 
 
 def _alone(found: Object) -> Object:

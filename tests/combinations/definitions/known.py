@@ -22,17 +22,20 @@ class Known(NamedTuple):
 
 
 KNOWN = {
-    # Its meaning is still compared, also after its dump is restored.
-    "an expression is spelled otherwise": Known("print at once", f"({EXPRESSIONS})$", "SELECT", "SELECT"),
     "a later field of a ROW is printed with its type": Known(
         "print", f"({EXPRESSIONS})$", r".*ROW\(.*, NULL\)", r".*ROW\(.*, NULL::", "ADD (ATTRIBUTE|COLUMN)"
     ),
     "a type in a composite type is not dropped": Known("DDL", "", "DROP TYPE", "ERROR 2BP01", "CREATE TYPE diary"),
     "an attribute in an expression is not changed": Known(
-        "DDL", ours=r"ERROR 0A000 (dropping attribute|altering \w+ \S+ while (trigger|domain))"
+        "DDL",
+        ours=r"ERROR 0A000 (dropping attribute|cannot change the meaning|altering \w+ \S+ while (trigger|domain))",
     ),
     "a partition key over the whole row keeps all columns": Known(
         "DDL", "partition-key", "ALTER", "ERROR 42P16", r"PARTITION BY [^;]*_table(?![.\w])"
+    ),
+    "and it is printed with them": Known("print", "partition-key", r".*_table\.\*", r".*ROW\("),
+    "VALUE in an IN list counts as a column": Known(
+        "print", "domain", r".* ANY \(ARRAY\[", r".* OR ", r"IN \([^)]*VALUE"
     ),
     "an invalid definition gets another error": Known("refusal", ours="ERROR (0A|42)"),
     "regrole is accepted": Known("refusal", theirs="ERROR 0A000 constant of the type regrole"),

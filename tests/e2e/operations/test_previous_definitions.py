@@ -101,12 +101,17 @@ def test_definitions_go_both_ways(tmp_path: Path) -> None:
     of_old = release(PREVIOUS_RELEASE, tmp_path)
     with started(tmp_path / "raised", of_old) as old:
         expected = define(old, VIRTUAL)
-    with started(tmp_path / "raised", {}) as new:
-        until(lambda: f"format_version = {NEWEST:d}" in (new.data / "cluster" / "node.toml").read_text())
+    with started(tmp_path / "raised", {"SHARDFORGE_CLUSTER_HOLD_VERSION": "true"}) as new:
         assert answers(new) == expected
         execute(new, "ALTER TABLE doubled ADD c int", "CREATE POLICY p ON doubled USING (a > 0)")
         command(new, "backup", "create", str(tmp_path / "backup"))
+    with started(tmp_path / "raised", {}) as new:
+        until(lambda: f"format_version = {NEWEST:d}" in (new.data / "cluster" / "node.toml").read_text())
+        until(lambda: answer(new, "SELECT count(*) FROM pg_attrdef WHERE left(adbin::text, 1) <> '{'") == [(0,)])
+        assert answers(new) == expected
+        command(new, "backup", "create", str(tmp_path / "converted"))
     with started(tmp_path / "restored", of_old) as old:
+        assert "a catalog row cannot be read" in restore(old, tmp_path / "converted").stderr
         restore(old, tmp_path / "backup").check_returncode()
         assert answers(old) == expected
         assert answer(old, "INSERT INTO doubled (a) VALUES (2) RETURNING *") == [(2, 4, None)]
@@ -130,7 +135,7 @@ def test_older_definitions_keep_their_meaning_and_their_release_refuses_a_newer_
         execute(new, VIRTUAL)
         command(new, "backup", "create", str(tmp_path / "backup"))
     with started(tmp_path / "restored", of_old) as old:
-        assert "a catalog row cannot be read: b'6'" in restore(old, tmp_path / "backup").stderr
+        assert "a catalog row cannot be read" in restore(old, tmp_path / "backup").stderr
         assert answer(old, "TABLE words") == "42P01"
 
 

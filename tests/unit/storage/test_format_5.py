@@ -65,9 +65,7 @@ async def diary(node: Node, database: str = "shardforge") -> str:
 
 
 def is_converted(node: Node) -> bool:
-    """A WHEN with a whole row keeps its table on the list for good."""
-    left = unconverted(node.instance.catalog.current("shardforge"))
-    return {one.name for one in left} == {"guest", "stay"} and "is_open(new.room)" not in repr(left)
+    return not unconverted(node.instance.catalog.current("shardforge"))
 
 
 async def check_every_object(node: Node) -> None:

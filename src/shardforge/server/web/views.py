@@ -21,7 +21,7 @@ from shardforge.server.sessions import Sessions
 from shardforge.server.web.ranking import Selection, ranked
 from shardforge.server.web.rates import Series, series
 from shardforge.server.web.visitors import Visitor
-from shardforge.sql.catalog.typenames import visible_types
+from shardforge.sql.catalog.expressions.former import visible_names
 from shardforge.sql.session.cluster.activity import SAMPLES
 from shardforge.sql.session.cluster.statements import Statements
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
@@ -176,7 +176,7 @@ async def _plan(text: str, session: Session) -> list[str]:
     if prepared is None or prepared.executable is None:
         return ["This kind of statement has no plan."]
     session.check_privileges(prepared)
-    return [visible_types(line, session.catalog, session.search_path) for line in prepared.executable.plan.explain()]
+    return [visible_names(line, session.catalog, session.search_path) for line in prepared.executable.plan.explain()]
 
 
 async def _sessions(session: Session) -> list[Json]:

@@ -12,10 +12,12 @@ from collections.abc import Collection, Sequence
 from functools import lru_cache
 from typing import Any, Final, TypeAlias
 
+from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.bindings import Binding, Bindings, BoundRow, Sort
 from shardforge.sql.catalog.descriptors import Column, RowType, View, fields_of
+from shardforge.sql.catalog.expressions.form import OWN_ROW, StoredExpression, unpacked
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -38,6 +40,12 @@ class Definition:
     is_fixed = False
     """Whether they are recalled."""
     routine = ""
+    is_expression = False
+    """Whether the text is an expression of a table, a domain or a parameter."""
+    is_spelled = False
+    """Whether it has the former spelling, in which bare names are built in."""
+    has_all_casts = False
+    """Whether its implicit casts are written out."""
 
     def __init__(self) -> None:
         self._names: dict[tuple[object, ...], Binding] = {}
@@ -150,14 +158,33 @@ class _StoredDefinition(Definition):
         self._rows = {row.oid: row for row in bindings.rows}
 
 
+class _StoredExpression(_StoredDefinition):
+    is_expression = True
+
+    def __init__(self, stored: StoredExpression) -> None:
+        super().__init__(stored.bindings)
+        self.has_all_casts = stored.converted
+        self._types = {oid for binding in stored.bindings.names for oid in binding.types}
+
+    def recall(
+        self, sort: Sort, written: Sequence[str], types: tuple[int, ...] = (), details: tuple[str, ...] = ()
+    ) -> Binding | None:
+        if OWN_ROW in self._types:  # a partition, a child or a copy of the table has another row type
+            types = tuple(OWN_ROW if oid in ROW_OIDS and oid not in self._types else oid for oid in types)
+        return super().recall(sort, written, types, details)
+
+
+class _SpelledExpression(Definition):
+    is_expression = is_spelled = has_all_casts = True
+
+
 def _key(binding: Binding) -> tuple[object, ...]:
     return binding.sort, binding.written, binding.types, binding.details
 
 
 BY_PATH: Final = Definition()
 """The definition of a node without a mark."""
-EXPRESSION: Final = Definition()
-"""The definition of the expressions of tables and domains. They spell oids, so their bare names are built in."""
+_SPELLED: Final = _SpelledExpression()
 
 
 def definition_of(node: Node) -> Definition:
@@ -198,10 +225,26 @@ def parsed_expression(text: str, definition: Definition) -> Node:
     return value
 
 
+def assigned(value: Node, type_oid: int, typmod: int = -1, collation: str = "") -> Node:
+    """A marked tree with an assignment cast that is not printed. A literal is read by the tree's definition."""
+    cast = {"arg": value, "type": type_oid, "typmod": typmod, "collation": collation}
+    return {"AssignedExpr": {**cast, MARK: definition_of(*value.values())}}
+
+
+def expression_tree(text: str) -> Node:
+    """A new tree of an expression of a table, a domain or a parameter, from the string that its descriptor has."""
+    stored = unpacked(text)
+    if stored is None:
+        return parsed_expression(text, _SPELLED)
+    definition = _StoredExpression(stored)
+    value, result = parsed_expression(stored.text, definition), definition.recall(Sort.TYPE, ())
+    return value if result is None else assigned(value, result.oid)
+
+
 @lru_cache(maxsize=1024)
 def stored_expression(text: str) -> Node:
-    """The shared tree of an expression of a table or domain."""
-    return parsed_expression(text, EXPRESSION)
+    """The same as a shared tree."""
+    return expression_tree(text)
 
 
 @lru_cache(maxsize=1024)

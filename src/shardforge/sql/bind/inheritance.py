@@ -63,9 +63,11 @@ def origin_of_check(catalog: CatalogSnapshot | None, table: Table, expression: s
     """The farthest ancestor that hands a CHECK down to a table, or the table itself."""
     if catalog is None or table.inheritance is None:
         return table
-    for parent in map(catalog.table_by_id, table.inheritance.parents):
-        if parent is not None and any(one.expression == expression and not one.no_inherit for one in parent.checks):
-            return origin_of_check(catalog, parent, expression)
+    names = {check.name for check in table.checks if check.expression == expression}  # a parent may spell it otherwise
+    for parent in filter(None, map(catalog.table_by_id, table.inheritance.parents)):
+        for check in parent.checks:
+            if (check.name in names or check.expression == expression) and not check.no_inherit:
+                return origin_of_check(catalog, parent, check.expression)
     return table
 
 

@@ -11,8 +11,8 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final
 
+from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.sql import pgdata
-from shardforge.sql.bind.definitions import EXPRESSION
 from shardforge.sql.bind.expressions.coercion import can_coerce_all
 from shardforge.sql.bind.expressions.resolution import (
     AMBIGUOUS,
@@ -31,10 +31,11 @@ from shardforge.sql.bind.inheritance import ancestor_types
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.bindings import Binding, Sort
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
-from shardforge.sql.catalog.routines import STORED_OPERATOR, STORED_ROUTINE, operator_row
+from shardforge.sql.catalog.routines import STORED_ROUTINE, operator_row
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot, real_schema_name
+from shardforge.sql.types.registry import is_row_type
 
-_STORED: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_(\d+)(?:_0)?")
+_STORED: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_\d+")
 _NEWER: Final = frozenset({pgdata.NEWER})
 
 
@@ -48,13 +49,6 @@ def proc_row(shared: Shared, oid: int) -> pgdata.ProcRow | None:
     return None if known is None else known.row
 
 
-def stored_parameters(shared: Shared, name: Sequence[str]) -> Sequence[int]:
-    """The types of the parameters of a routine that stored text names by its oid; none for any other name."""
-    stored_call = _STORED.fullmatch(".".join(name)) if len(name) > 1 else None
-    row = None if stored_call is None else proc_row(shared, int(stored_call[1]))
-    return () if row is None else row.proargtypes
-
-
 def own_operators(scope: Scope, names: Sequence[str]) -> list[pgdata.OperatorRow]:
     """The database's own operators of that name in the schema that is named, or on the search path."""
     catalog: Any = scope.shared.catalog
@@ -63,19 +57,6 @@ def own_operators(scope: Scope, names: Sequence[str]) -> list[pgdata.OperatorRow
         return []
     schemas = {schema.id for name in _schemas(scope, names) if (schema := catalog.schema_by_name(name)) is not None}
     return [operator_row(known, operator) for known, operator in found if operator.schema_id in schemas]
-
-
-def stored_operator(names: Sequence[str]) -> tuple[int, int, int] | None:
-    """The oids of the function, the result and the operator, if stored text names a user's operator by them."""
-    found = STORED_OPERATOR.fullmatch(".".join(names[:2])) if len(names) == 3 else None
-    return None if found is None else (int(found[1]), int(found[2]), int(found[3]))
-
-
-def operator_siblings(catalog: CatalogSnapshot, name: str, oid: int) -> list[pgdata.OperatorRow]:
-    """A user's operator, and the others of its name in its schema."""
-    every = catalog.routines.operators(name)
-    schemas = {operator.schema_id for _, operator in every if operator.oid == oid}
-    return [operator_row(known, operator) for known, operator in every if operator.schema_id in schemas]
 
 
 def operator_by_oid(catalog: CatalogSnapshot, name: str, oid: int) -> pgdata.OperatorRow | None:
@@ -93,24 +74,22 @@ def _schemas(scope: Scope, name: Sequence[str]) -> list[str]:
     return path if "pg_catalog" in path else ["pg_catalog", *path]
 
 
-def _stored(
-    scope: Scope, oid: int, result: int, actual: tuple[int, ...], names: tuple[str, ...]
-) -> FunctionCandidate | Ambiguous | Missing:
-    """The function that stored text spells by its oid; without a catalog only its types are known."""
-    catalog: Any = scope.shared.catalog
-    if catalog is not None:
-        row = proc_row(scope.shared, oid)
-        found = None if row is None else candidate(row, len(actual), names, expand=False)
-        if found is None:
-            return MISSING
-        by_own_cast = any(ends in catalog.routines.casts for ends in zip(actual, found.types, strict=True))
-        known = catalog.routines.get(oid)
-        if known is None or by_own_cast or choose(actual, [found]) is found:
-            return found
-        name = (catalog.schema_by_id(known.routine.schema_id).name, known.routine.name)
-        return resolve(scope, name, actual, names, expand=False)  # ALTER TABLE has changed the type of an argument
-    unknown = pgdata.ProcRow(oid, "", "", "sql", "f", False, False, "i", 0, result, actual, (), (), (), ())
-    return FunctionCandidate(unknown, actual, tuple(range(len(actual))))
+def _stored(scope: Scope, oid: int, actual: tuple[int, ...]) -> FunctionCandidate | Ambiguous | Missing:
+    """The function that the former spelling names by its oid."""
+    catalog, row = scope.shared.catalog, proc_row(scope.shared, oid)
+    found = None if row is None else candidate(row, len(actual), (), expand=False)
+    if found is None:
+        return MISSING
+    pairs = list(zip(actual, found.types, strict=True))
+    is_converted = any(
+        ends in catalog.routines.casts or (ends[0] in ROW_OIDS and is_row_type(ends[1])) for ends in pairs
+    )
+    own = scope.shared.routine(oid)
+    schema = None if own is None else catalog.schema_by_id(own.schema_id)
+    if schema is None or is_converted or choose(actual, [found]) is found:
+        return found
+    name = (schema.name, found.row.proname)
+    return resolve(scope, name, actual, (), expand=False)  # ALTER TABLE has changed the type of an argument
 
 
 def resolve(
@@ -174,9 +153,9 @@ def _resolve_as_in_15(
     catalog: Any = scope.shared.catalog
     stored_call = _STORED.fullmatch(".".join(name)) if len(name) > 1 else None
     if stored_call is not None:
-        return _stored(scope, int(stored_call[1]), int(stored_call[2]), actual, names)
+        return _stored(scope, int(stored_call[1]), actual)
     own = [] if catalog is None else catalog.routines.named(name[-1])
-    if not own or scope.shared.definition is EXPRESSION:
+    if not own or scope.shared.definition.is_spelled:
         stored = pgdata.proc_by_oid(stored_name(name))
         wanted = name[-1] if stored is None else stored.proname
         among = sources(scope.shared, name) if stored is None else frozenset({pgdata.source_of(stored.oid)})

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError, too_deep
-from shardforge.sql.bind.definitions import BY_PATH, EXPRESSION, Definition, definition_of
+from shardforge.sql.bind.definitions import BY_PATH, Definition, definition_of
 from shardforge.sql.bind.environment import BindEnvironment, Variables
 from shardforge.sql.bind.tree import (
     AggregateCall,
@@ -28,10 +28,11 @@ from shardforge.sql.bind.tree import (
     Expression,
     FieldSelect,
     Param,
+    RowExpr,
     WindowCall,
 )
 from shardforge.sql.catalog.collations import order_of
-from shardforge.sql.catalog.descriptors import Column, Routine, Schema, View, fields_of
+from shardforge.sql.catalog.descriptors import Column, Routine, RowType, Schema, View, fields_of
 from shardforge.sql.catalog.routines import outputs
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import char_position
@@ -97,12 +98,13 @@ class Shared:
     @property
     def is_stored(self) -> bool:
         """Whether the node that is being bound comes from the catalog."""
-        return bool(self.silent) or self.definition.is_fixed or self.definition is EXPRESSION
+        return bool(self.silent) or self.definition.is_fixed or self.definition.is_spelled
 
     @property
     def variables(self) -> Variables | None:
         """The variables of the routine, unless the node belongs to a view or a rule that its statement uses."""
-        is_foreign = self.silent or (self.definition.has_bindings and not self.definition.routine)
+        definition = self.definition
+        is_foreign = self.silent or (definition.has_bindings and not (definition.routine or definition.is_expression))
         return None if is_foreign else self.env.variables
 
     @contextmanager
@@ -113,6 +115,14 @@ class Shared:
             yield
         finally:
             self.definition = before
+
+    def recorded_row(self, value: Expression) -> RowType | None:
+        """The type of a row whose fields the definition knows by their numbers. An expression names its own columns."""
+        is_own = self.definition.is_expression and isinstance(value, RowExpr) and value.whole
+        catalog: CatalogSnapshot | None = self.catalog  # stored text is also read without one
+        if catalog is None or is_own or not self.definition.has_bindings:
+            return None
+        return catalog.row_type(value.type)
 
     def describe(self, value: Expression, domain: int) -> None:
         """Note the domain that tells a parameter's type, if `value` is one whose type nothing has told before."""

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.sql.bind.definitions import stored_expression
-from shardforge.sql.bind.dispatch import bind_in, binds
+from shardforge.sql.bind.dispatch import bind, bind_in, binds
 from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.expressions.casts import (
     ASSIGNMENT,
@@ -36,8 +36,9 @@ from shardforge.sql.bind.tree import (
 from shardforge.sql.bind.walk import references
 from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import DATED_CTID_COLUMN, Column, Table
+from shardforge.sql.catalog.expressions.form import STORED_ROW, has_whole_row
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.typenames import STORED_ROW, domain_default, has_whole_row
+from shardforge.sql.catalog.typenames import domain_default
 from shardforge.sql.types import oids
 
 NEXTVAL: Final = 1574
@@ -246,8 +247,10 @@ def _bind_default(shared: Shared, expression: str | Node, column: Column) -> Exp
     stored = isinstance(expression, str)
     shared.silent += stored
     try:
-        bound = bind_in(scope, stored_expression(expression) if isinstance(expression, str) else expression, "default")
-        made = coerce_to_target(scope, bound, column.type_oid, column.typmod, ASSIGNMENT)
+        node = stored_expression(expression) if isinstance(expression, str) else expression
+        bound = bind_in(scope, node, "default")
+        with shared.within(*node.values()):
+            made = coerce_to_target(scope, bound, column.type_oid, column.typmod, ASSIGNMENT)
     finally:
         shared.silent -= stored
     if made is None:
@@ -266,6 +269,20 @@ def _next_identity(shared: Shared, table: Table, column: Column) -> Expression:
         raise shared.error(f'no owned sequence found for column "{column.name}"', "XX000")
     scope = Scope(shared)
     return assign(scope, column, _bind_next_value(scope, {"seqid": int(sequence.id)}), None)
+
+
+@binds("AssignedExpr")
+def _bind_assigned(scope: Scope, node: Node) -> Expression:
+    """The node that `definitions.assigned` makes."""
+    value = bind(scope, node["arg"])
+    made = coerce_to_target(scope, value, node["type"], node["typmod"], ASSIGNMENT)
+    if made is None:
+        message = f"cannot cast type {type_name(scope, value.type)} to {type_name(scope, node['type'])}"
+        raise scope.shared.error(message, "42846")
+    if not node["collation"]:
+        return made
+    scope.shared.by_language = True
+    return Collated(made, node["collation"], made.type, made.typmod)
 
 
 @binds("NextValueExpr")

@@ -101,6 +101,8 @@ def lookup_type(shared: Shared, names: list[str], location: int | None) -> tuple
     """(oid, written name) of a type: PostgreSQL's own, an enum, a range, a domain, or the row type of a relation."""
     schema, name = (names[-2] if len(names) > 1 else None), names[-1]
     catalog: CatalogSnapshot | None = shared.catalog  # stored text is also read without one
+    if shared.definition.is_expression and (recalled := shared.definition.recall(Sort.TYPE, names)) is not None:
+        return recalled.oid, name
     if schema in (None, "pg_catalog"):
         found = type_named(name)
         if found is not None and found.kind != "c":

@@ -131,8 +131,6 @@ class Index(msgspec.Struct, frozen=True):
     scattered: bool = False
     """Whether its entries lie by their own hash although it has the shard key, because it compares that by a
     nondeterministic collation."""
-    with_defaults: Annotated[tuple[tuple[str, str], ...], Declared(ClusterVersion.V0_7, copied=True)] = ()
-    """Each of its texts that names or omits arguments, with the full calls that have computed the entries."""
     semantics: Recorded = None
     is_twin: Annotated[bool, Declared(ClusterVersion.V0_7, copied=True)] = False
     """Whether a background rebuild has made it. A new controller drops what its predecessor has left."""

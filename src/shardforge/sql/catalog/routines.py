@@ -6,7 +6,6 @@ too, which is what the binder resolves calls over, beside PostgreSQL's own.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
@@ -20,11 +19,7 @@ from shardforge.sql.catalog.routine_parts import Cast, Operator, Parameter
 from shardforge.sql.types.registry import find_type
 
 STORED_ROUTINE: Final = "pg_catalog.routine_"
-"""Stored text spells a function as this prefix, its oid, and the oid of the call's result type."""
-STORED_AS_WRITTEN: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}\d+_\d+_0\(")
-"""Matches a call that names or omits arguments. Only the catalog tells their places and defaults."""
-STORED_OPERATOR: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_(\d+)_([1-9]\d*)")
-"""Matches the qualifier of a user's operator: the oids of its function, of its result and of itself."""
+"""The former spelling of expressions has a function as this prefix, its oid, and the oid of the call's result type."""
 INPUT_MODES: Final = ("i", "b", "v")
 OUTPUT_MODES: Final = ("o", "b", "t")
 POLYMORPHIC_ARRAYS: Final = {2277: 2283, 5078: 5077}

@@ -32,6 +32,7 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
+from shardforge.sql.catalog.expressions.uses import types_below, types_of
 from shardforge.sql.catalog.named_objects import NamedObject, OperatorClass, OperatorFamily, SearchConfiguration
 from shardforge.sql.catalog.object_names import dictionaries_of
 from shardforge.sql.catalog.snapshot import (
@@ -42,7 +43,7 @@ from shardforge.sql.catalog.snapshot import (
 )
 from shardforge.sql.catalog.stored_rows import names_of
 from shardforge.sql.catalog.tablelocks import TableLockMode, modes_of
-from shardforge.sql.catalog.typenames import type_below, types_below, types_of
+from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.ddl.host import DdlContext
 from shardforge.sql.ddl.object_locks import (
     builders_key,

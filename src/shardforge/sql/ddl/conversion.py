@@ -16,32 +16,39 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import BindEnvironment
-from shardforge.sql.bind.definitions import is_unbound, stored_expression
+from shardforge.sql.bind.definitions import is_unbound
 from shardforge.sql.catalog.descriptors import (
+    Domain,
     Enum,
     Extension,
     Routine,
     RowType,
-    Sequence,
     Table,
     Trigger,
     View,
     fields_of,
 )
+from shardforge.sql.catalog.expressions.form import has_bindings
+from shardforge.sql.catalog.expressions.places import Place, all_expressions_of, with_expressions
+from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.policies import queries_of
+from shardforge.sql.catalog.replication.descriptors import Publication
+from shardforge.sql.catalog.replication.publishing import publications
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.expressions import rewritten, stores_bindings
 from shardforge.sql.ddl.routines.bodies import with_bindings
-from shardforge.sql.ddl.routines.triggers import condition_text
 from shardforge.sql.ddl.views.query import converted_query
 from shardforge.sql.ddl.views.rule_texts import converted_rule
+from shardforge.sql.stored.former.conversion import converted
 from shardforge.sql.stored.references import Kind, own_oids, references
 from shardforge.sql.stored.routines import listed_names
+from shardforge.versions import NEWEST, OLDEST, ClusterVersion
 
-Holder: TypeAlias = Table | View | Routine
+Holder: TypeAlias = Table | View | Routine | Domain | ExtendedStatistics | Publication
 Part = TypeVar("Part", View, Rule, Routine)
 _WHOLE_ROW: Final = re.compile(r'\b(?:old|new)\b(?!\.[\w"])')
 """Release 0.5.0 has stored a WHEN with a whole row as it was typed."""
@@ -59,24 +66,37 @@ def _former_parts(holder: object) -> list[View | Rule | Routine]:
     return [part for part in parts if part is not None and part.bindings is None]
 
 
+def _is_as_typed(trigger: Trigger) -> bool:
+    text = trigger.condition or ""
+    return not has_bindings(text) and _WHOLE_ROW.search(text) is not None
+
+
+def _forms(holder: object) -> list[ClusterVersion]:
+    """The versions that a cluster needs to convert the definitions in a descriptor."""
+    triggers = holder.triggers if isinstance(holder, Table | View) else ()
+    found = [OLDEST] if _former_parts(holder) or any(map(_is_as_typed, triggers)) else []
+    return found if all(map(has_bindings, all_expressions_of(holder))) else [*found, ClusterVersion.V0_7]
+
+
+def _routine_forms(known: Known) -> list[ClusterVersion]:
+    return _forms(known.routine)
+
+
 def may_need_conversion(holder: object) -> bool:
     """Whether a descriptor may have a definition in an earlier form."""
-    triggers = holder.triggers if isinstance(holder, Table | View) else ()
-    return bool(_former_parts(holder)) or any(_WHOLE_ROW.search(trigger.condition or "") for trigger in triggers)
+    return bool(_forms(holder))
 
 
-def unconverted(catalog: CatalogSnapshot) -> list[Holder]:
-    """The objects of which that is true."""
-    relations = [one for one in catalog.referring((True,), _index_keys) if not isinstance(one, Sequence)]
-    return [*relations, *catalog.routines_referring((True,), _routine_keys)]
-
-
-def _index_keys(holder: object) -> list[bool]:
-    return [True] if may_need_conversion(holder) else []
-
-
-def _routine_keys(known: Known) -> list[bool]:
-    return _index_keys(known.routine)
+def unconverted(catalog: CatalogSnapshot, version: ClusterVersion = NEWEST) -> list[Holder]:
+    """The objects of which that is true, and which a cluster of that version can convert."""
+    keys = [one for one in ClusterVersion if one <= version]
+    found = [*catalog.referring(keys, _forms), *catalog.routines_referring(keys, _routine_forms)]
+    others = (
+        [*catalog.types_referring(keys, _forms), *catalog.objects.over_expressions(), *publications(catalog)]
+        if version > OLDEST
+        else []
+    )
+    return [one for one in (*found, *filter(_forms, others)) if isinstance(one, Holder)]
 
 
 async def convert(ddl: Ddl, holder: Holder) -> list[str]:
@@ -101,7 +121,9 @@ async def keep_meanings(ddl: Ddl) -> None:
         return is_used or any(word in text for word in words for text in _texts(part))
 
     holders = [
-        one for one in each(unconverted(ddl.catalog)) if any(is_concerned(one, part) for part in _former_parts(one))
+        one
+        for one in each(unconverted(ddl.catalog, OLDEST))
+        if any(is_concerned(one, part) for part in _former_parts(one))
     ]
     conversion = _Conversion(ddl, ddl.before)
     for holder in holders:
@@ -138,11 +160,16 @@ class _Conversion:
         self._unbound: list[str] = []
 
     async def store(self, holder: Holder) -> list[str]:
-        """Convert an object, and return the definitions that do not bind. Its readers and writers go on meanwhile."""
+        """Convert an object, and return the definitions that do not bind. Its readers continue meanwhile."""
         ddl, change = self._ddl, self._ddl.change(holder)
         new = self._converted(holder)
+        if self._before is None and stores_bindings(ddl):
+            new = with_expressions(new, ddl.catalog, partial(self._expression, holder))
         if new != holder:
-            await ddl.acquire(change, TableLockMode.SHARE_UPDATE_EXCLUSIVE, holder.name)
+            # A writer that has encoded its rows for other columns or indexes would have to retry.
+            waits = isinstance(new, Table) and isinstance(holder, Table) and new.stored() != holder.stored()
+            mode = TableLockMode.SHARE_ROW_EXCLUSIVE if waits else TableLockMode.SHARE_UPDATE_EXCLUSIVE
+            await ddl.acquire(change, mode, holder.name)
             now = ddl.current(change)
             if now is not holder:
                 return await self.store(now) if isinstance(now, Holder) else []
@@ -165,7 +192,7 @@ class _Conversion:
 
         if isinstance(holder, Routine) and isinstance(old, Routine):
             return part(holder, f'routine "{holder.name}"', partial(_converted_body, old.name))
-        if isinstance(holder, Routine) or not isinstance(old, Table | View):
+        if not isinstance(holder, Table | View) or not isinstance(old, Table | View):
             return holder
         on, relation = f'on "{holder.name}"', old
 
@@ -194,14 +221,34 @@ class _Conversion:
             self._unbound.append(f"{what} (SQLSTATE {error.sqlstate})")
             return found
 
+    def _expression(self, holder: Holder, text: str, place: Place) -> str:
+        if has_bindings(text):
+            return text
+        ddl = self._ddl
+        try:
+            return converted(
+                BindEnvironment(ddl.catalog, _path(ddl, ddl.catalog, holder), ddl.ctx.settings), place, text
+            )
+        except QueryError as error:
+            if not is_unbound(error):
+                raise
+            self._unbound.append(f'an expression of "{holder.name}" (SQLSTATE {error.sqlstate})')
+            return text
+
     def _trigger(self, holder: Table | View, trigger: Trigger) -> Trigger:
-        if self._before is not None or trigger.condition is None or not _WHOLE_ROW.search(trigger.condition):
+        """The WHEN in the spelling of release 0.6.0, while the cluster cannot store its bindings."""
+        if (
+            self._before is not None
+            or stores_bindings(self._ddl)
+            or trigger.condition is None
+            or not _is_as_typed(trigger)
+        ):
             return trigger
         table = holder if isinstance(holder, Table) else holder.as_table()
-        self._ddl.inside = _path(self._ddl, self._ddl.catalog, holder, trigger)
+        self._ddl.inside = _path(self._ddl, self._ddl.catalog, holder)
         try:
-            node = stored_expression(trigger.condition)
-            return replace(trigger, condition=condition_text(self._ddl, table, node, row=trigger.row, events=""))
+            text = rewritten(self._ddl, table, table, trigger.condition, of_trigger=True)
+            return replace(trigger, condition=text)
         except QueryError as error:
             if not is_unbound(error):
                 raise
@@ -214,7 +261,9 @@ def _converted_body(former_name: str, environment: BindEnvironment, routine: Rou
     return replace(with_bindings(environment, replace(routine, name=former_name)), name=routine.name)
 
 
-def _path(ddl: Ddl, catalog: CatalogSnapshot, holder: Holder, part: View | Rule | Routine | Trigger) -> tuple[str, ...]:
+def _path(
+    ddl: Ddl, catalog: CatalogSnapshot, holder: Holder, part: View | Rule | Routine | None = None
+) -> tuple[str, ...]:
     """The search path for a text that has followed that of each caller.
 
     A routine's own setting comes first. Then come the schemas of the sequences, functions and extensions that the text
@@ -222,7 +271,7 @@ def _path(ddl: Ddl, catalog: CatalogSnapshot, holder: Holder, part: View | Rule 
     """
     own = dict(holder.settings).get("search_path", "") if isinstance(holder, Routine) else ""
     usual = catalog.database.settings.get(0, {}).get("search_path", "public")
-    oids = [] if isinstance(part, Trigger) else [oid for kind, oid in references(part) if kind is Kind.NAMED]
+    oids = [] if part is None else [oid for kind, oid in references(part) if kind is Kind.NAMED]
     used = [
         catalog.relation_by_id(oid) or catalog.routines.stored(oid) or catalog.extensions.owner_of(oid) for oid in oids
     ]

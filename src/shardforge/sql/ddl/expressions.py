@@ -1,12 +1,11 @@
-"""Expressions in definitions: bound against their table, checked for what such a place allows, and turned into text.
+"""Expressions in definitions: bound against their table, checked for what such a place allows, and stored.
 
-The text that is stored is canonical (see `stored.ruleutils`), not what the user typed.
 Source: PostgreSQL 15, src/backend/catalog/heap.c (cookDefault, cookConstraint), src/backend/parser/parse_expr.c.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
@@ -14,23 +13,29 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expression, tree, walk
-from shardforge.sql.bind.definitions import is_unbound
+from shardforge.sql.bind.definitions import is_unbound, stored_expression
 from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_boolean, coerce_to_target
 from shardforge.sql.bind.expressions.collation import ordered
-from shardforge.sql.bind.expressions.domains import in_domains
+from shardforge.sql.bind.expressions.domains import in_domains, over_value
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.sqljson.mutability import check_indexable, is_mutable
 from shardforge.sql.bind.tables import open_row
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Table
+from shardforge.sql.catalog.expressions.form import has_bindings, has_whole_row
+from shardforge.sql.catalog.expressions.places import Place
 from shardforge.sql.catalog.extensions import EVERY
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.typenames import has_whole_row, routines_named
 from shardforge.sql.ddl.context import Ddl, Node
+from shardforge.sql.parse import parse_expression
 from shardforge.sql.routines.validation import inlined
-from shardforge.sql.stored.expressions import columns_of, named_columns
-from shardforge.sql.stored.ruleutils import cast_argument, expression_text, is_cast
-from shardforge.sql.types import oids
+from shardforge.sql.stored import expressions as stored
+from shardforge.sql.stored.expressions import columns_of
+from shardforge.sql.stored.former.conversion import converted
+from shardforge.sql.stored.former.writer import former_text, value_function, with_typed_fields, without_implicit
+from shardforge.sql.stored.printer import Style, expression_text
+from shardforge.sql.stored.shown import Reader
+from shardforge.sql.stored.triggers import bind_condition
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.versions import ClusterVersion
 
@@ -56,40 +61,19 @@ def require_schemas(ddl: Ddl, used: BindEnvironment) -> None:
         ddl.ctx.access.check(tuple(need for need in used.needs.listed() if need.kind == "n"))
 
 
+def stores_bindings(ddl: Ddl) -> bool:
+    """Whether all nodes of the cluster can read an expression with bindings."""
+    return ddl.store.coordinator.cluster_version >= ClusterVersion.V0_7
+
+
 def column_names(table: Table) -> dict[int, str]:
-    """Column id to name, for printing."""
+    """Column id to name."""
     return {column.id: column.name for column in table.columns}
 
 
-def text_of(
-    ddl: Ddl,
-    expression: tree.Expression,
-    columns: Mapping[int, str] | Mapping[int, tuple[str, str]],
-    *,
-    whole_rows: bool = False,
-) -> str:
-    """`expression_text` that every node of the cluster can read."""
-    return expression_text(expression, columns, whole_rows=whole_rows, version=ddl.store.coordinator.cluster_version)
-
-
-def with_defaults(ddl: Ddl, table: Table, text: str, catalog: CatalogSnapshot | None = None) -> str:
-    """Stored text in which each call has all its arguments in their places, as release 0.6.0 has written it."""
-    seen = environment(ddl, keep_conversions=True)
-    seen.catalog = catalog or seen.catalog
-    bound = bind_table_expression(text, table, seen, as_text=True)
-    return expression_text(bound, column_names(table), whole_rows=True, version=ClusterVersion.V0_6)
-
-
 def are_alike(ddl: Ddl, table: Table, one: str | None, other: str | None) -> bool:
-    """Whether two stored texts are one expression over a table, also if two releases have written them."""
-    if one == other or one is None or other is None:
-        return one == other
-    try:
-        return other == with_defaults(ddl, table, one) or one == with_defaults(ddl, table, other)
-    except QueryError as error:
-        if not is_unbound(error):
-            raise
-        return False
+    """Whether two stored expressions over a table mean the same."""
+    return stored.are_alike(environment(ddl), Place(table), one, other)
 
 
 def bind(ddl: Ddl, table: Table, text: str) -> tree.Expression:
@@ -97,48 +81,103 @@ def bind(ddl: Ddl, table: Table, text: str) -> tree.Expression:
     return bind_table_expression(text, table, environment(ddl))
 
 
-def rewritten(ddl: Ddl, old: Table, new: Table, text: str, change: Change | None = None) -> str:
-    """Stored text over `old`'s columns as text over `new`'s names. `change` replaces nodes, as for `walk.rewrite`."""
-    seen = environment(ddl, keep_conversions=True)
+def in_newest_form(ddl: Ddl, place: Place, text: str, catalog: CatalogSnapshot | None = None) -> str:
+    """A stored expression with bindings, if the cluster's version allows that and it can be converted."""
+    if has_bindings(text) or not stores_bindings(ddl):
+        return text
+    try:
+        return converted(BindEnvironment(catalog or ddl.catalog, ddl.search_path, ddl.ctx.settings), place, text)
+    except QueryError as error:
+        if not is_unbound(error):
+            raise
+        return text
+
+
+def rewritten(
+    ddl: Ddl,
+    old: Table,
+    new: Table,
+    text: str,
+    change: Change | None = None,
+    *,
+    of_trigger: bool = False,
+    type_oid: int = 0,
+) -> str:
+    """A stored expression over `old`'s columns as one over `new`'s names.
+
+    `change` gives rows their new fields, as for `walk.rewrite`. Bindings follow these by themselves, so there it only
+    raises for a field that goes.
+    """
+    seen, place = environment(ddl, keep_conversions=True), Place(old, type_oid, of_trigger)
     if change is None and ddl.changes:  # the table's parent may have the new names already
         seen.catalog = ddl.before
+    text = in_newest_form(ddl, place, text, seen.catalog)
+    if has_bindings(text):
+        if change is not None:
+            walk.rewrite(stored.bind_at(place, text, seen), change)
+        names = column_names(new)
+        return stored.renamed(text, {one.name: names[one.id] for one in old.columns if names[one.id] != one.name})
+    if of_trigger:
+        bound, shown = bind_condition(seen, old, stored_expression(text), new)
+        return former_text(bound if change is None else walk.rewrite(bound, change), shown, whole_rows=bool(shown))
     bound = bind_table_expression(text, old, seen, as_text=True)
-    changed = bound if change is None else walk.rewrite(bound, change)
-    return text_of(ddl, changed, column_names(new), whole_rows=True)
+    return former_text(bound if change is None else walk.rewrite(bound, change), column_names(new), whole_rows=True)
 
 
-def _bind_node(ddl: Ddl, table: Table, node: Node | str, clause: str) -> tree.Expression:
-    return bind_table_expression(node, table, environment(ddl, keep_conversions=True), clause, as_text=True)
+def retyped(ddl: Ddl, old: Table, new: Table, text: str) -> Node | str:
+    """What to bind once columns have other types. As in PostgreSQL, that is the printed text, with all its casts."""
+    types = {column.id: (column.type_oid, column.domain) for column in new.columns}
+    if all(types[one.id] == (one.type_oid, one.domain) for one in old.columns if stored.refers_to(text, one)):
+        return text
+    text = in_newest_form(ddl, Place(old), text)
+    return _printed(ddl, old, text) if has_bindings(text) else text
 
 
-def check(ddl: Ddl, table: Table, node: Node | str) -> tuple[str, set[int]]:
+def _printed(ddl: Ddl, table: Table, text: str) -> Node:
+    reader = Reader(ddl.catalog, ddl.search_path, ddl.ctx.settings)
+    return parse_expression(expression_text(reader, text, Place(table), Style(exact=True)))
+
+
+class _Bound:
+    """An expression over a table's columns, from a statement or from a descriptor."""
+
+    def __init__(self, ddl: Ddl, table: Table, node: Node | str, clause: str, type_oid: int = 0) -> None:
+        self._ddl, self._table = ddl, table
+        self._source = node if isinstance(node, str) else stored.NewExpression(node, Place(table, type_oid))
+        given = self._source if isinstance(self._source, str) else self._source.node
+        self.expression = bind_table_expression(
+            given, table, environment(ddl, keep_conversions=True), clause, as_text=True
+        )
+
+    def text(self, *, whole_rows: bool = False) -> str:
+        """The stored form. `whole_rows`: whether nodes of release 0.6.0 let a whole row follow the columns there."""
+        source = self._source
+        if isinstance(source, str) and has_bindings(source):
+            return source
+        if not isinstance(source, str) and stores_bindings(self._ddl):
+            return source.stored(self._ddl.catalog, self.expression)
+        return former_text(self.expression, column_names(self._table), whole_rows=whole_rows)
+
+
+def check(ddl: Ddl, table: Table, node: Node | str) -> tuple[str, frozenset[int]]:
     """(text, ids of the columns that it may be named after) of a CHECK. Raises: 42804 when it is not boolean."""
-    expression = rule(ddl, table, node)
-    text = text_of(ddl, expression, column_names(table), whole_rows=True)
-    return text, set() if has_whole_row(text) else named_columns(expression)
-
-
-def rule(ddl: Ddl, table: Table, node: Node | str) -> tree.Expression:
-    """The condition of a CHECK."""
-    expression = _bind_node(ddl, table, node, "check")
-    _require_boolean(ddl, expression, node, "CHECK")
-    return expression
+    bound = _Bound(ddl, table, node, "check")
+    _require_boolean(ddl, bound.expression, node, "CHECK")
+    if not table.id and not stores_bindings(ddl):  # of a domain
+        return former_text(over_value(bound.expression), {}), frozenset()
+    text = bound.text(whole_rows=True)
+    return text, frozenset(() if has_whole_row(text) else columns_of(bound.expression))
 
 
 def predicate(ddl: Ddl, table: Table, node: Node | str) -> str:
     """The text of a partial index's WHERE."""
-    expression = _bind_node(ddl, table, node, "index_predicate")
+    bound = _Bound(ddl, table, node, "index_predicate")
+    expression = bound.expression
     refuse_virtual(table, columns_of(expression), "indexes")
     _require_boolean(ddl, expression, node, "WHERE")
     _require_immutable(_planned(ddl, expression), "functions in index predicate must be marked IMMUTABLE")
     check_indexable(expression)
-    return _index_text(ddl, table, expression)
-
-
-def _index_text(ddl: Ddl, table: Table, expression: tree.Expression) -> str:
-    """Nodes of release 0.6.0 do not rebuild an index when the columns of its whole row change."""
-    follows = ddl.store.coordinator.cluster_version >= ClusterVersion.V0_7
-    return text_of(ddl, expression, column_names(table), whole_rows=follows)
+    return bound.text()
 
 
 def partition_key(ddl: Ddl, table: Table, text: str) -> str:
@@ -148,37 +187,38 @@ def partition_key(ddl: Ddl, table: Table, text: str) -> str:
     """
     if not has_whole_row(text):
         return text
-    expression = _bind_node(ddl, table, text, "index")
+    expression = _Bound(ddl, table, text, "index").expression
     for call in walk.nodes(expression):
         is_foreign = isinstance(call, tree.Call) and (call.proc >= FIRST_USER_OID or call.proc in pgdata.EXTENSION_OIDS)
         if is_foreign and any(isinstance(part, tree.RowExpr) and part.whole for part in walk.nodes(call)):
             message = "passing the whole row to a function in a partition key is not supported"
             raise QueryError(message, "0A000", hint="Name the columns themselves.")
-    return text_of(ddl, expression, column_names(table))
+    return _Bound(ddl, table, stored.with_row_expanded(_printed(ddl, table, text), table), "index").text()
 
 
 def publication_filter(ddl: Ddl, table: Table, node: Node) -> tuple[str, tree.Expression]:
     """The text of a publication's WHERE, and the expression."""
-    expression = _bind_node(ddl, table, node, "where")
-    _require_boolean(ddl, expression, node, "PUBLICATION WHERE")
-    return text_of(ddl, expression, column_names(table)), expression
+    bound = _Bound(ddl, table, node, "where")
+    _require_boolean(ddl, bound.expression, node, "PUBLICATION WHERE")
+    return bound.text(), bound.expression
 
 
 def index_key(ddl: Ddl, table: Table, node: Node | str) -> tuple[int, str | None, int]:
     """(column, text, type) of an index expression: one that is just a column counts as that, and has no text."""
-    expression = _bind_node(ddl, table, node, "index")
+    bound = _Bound(ddl, table, node, "index")
+    expression = bound.expression
     refuse_virtual(table, columns_of(expression), "indexes")
     if isinstance(expression, tree.ColumnRef):
         return expression.column, None, expression.type
     _require_immutable(_planned(ddl, expression), "functions in index expression must be marked IMMUTABLE")
     check_indexable(expression)
-    return 0, _index_text(ddl, table, expression), expression.type
+    return 0, bound.text(), expression.type
 
 
-def counted(ddl: Ddl, table: Table, node: Node) -> tuple[str, tree.Expression]:
+def counted(ddl: Ddl, table: Table, node: Node | str) -> tuple[str, tree.Expression]:
     """The text of an expression of extended statistics, and the expression."""
-    expression = _bind_node(ddl, table, node, "statistics")
-    return text_of(ddl, expression, column_names(table)), expression
+    bound = _Bound(ddl, table, node, "statistics")
+    return bound.text(), bound.expression
 
 
 def refuse_virtual(table: Table, used: set[int], what: str) -> None:
@@ -196,7 +236,7 @@ def check_virtual_type(column: Column) -> None:
 
 def _check_built_in(table: Table, expression: tree.Expression) -> None:
     """Whoever reads a virtual column computes it, and must not run the code of the table's owner by that."""
-    if routines_named(expression_text(expression, column_names(table))):
+    if any(getattr(part, "proc", 0) >= FIRST_USER_OID for part in walk.nodes(expression)):
         raise QueryError("generation expression uses user-defined function", "0A000")
     used = columns_of(expression)
     if any(column.domain for column in table.columns if column.id in used) or any(
@@ -220,10 +260,10 @@ def generated(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
         check_virtual_type(column)
     if generated_from(ddl, table, column):
         raise _nested_generation(column)
-    constant = _constant(node)
-    if "sval" in constant or constant.get("isnull"):  # it has no type of its own, and takes the column's
-        return text_of(ddl, bind_default(node, replace(column, typmod=-1), environment(ddl, keep_conversions=True)), {})
-    expression = _bind_node(ddl, table, node, "generated")
+    if stored.is_untyped(node):  # it takes the column's type
+        return _value(ddl, table, column, node)
+    bound = _Bound(ddl, table, node, "generated", column.type_oid if stores_bindings(ddl) else 0)
+    expression = bound.expression
     for used in columns_of(expression):
         other = next(c for c in table.columns if c.id == used)
         if other.id == column.id or other.generated is not None:
@@ -238,59 +278,52 @@ def generated(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
             "42804",
             hint="You will need to rewrite or cast the expression.",
         )
-    return text_of(ddl, _without_implicit(_with_typed_fields(ddl, expression, column), node), column_names(table))
+    if stores_bindings(ddl):
+        return bound.text()
+    return former_text(
+        without_implicit(with_typed_fields(environment(ddl, keep_conversions=True), expression, column), node),
+        column_names(table),
+    )
 
 
 def default(ddl: Ddl, table: Table, column: Column, node: Node) -> str | None:
     """The text of a DEFAULT, or None for DEFAULT NULL. Raises: 0A000 for column references, 42804."""
-    constant = _constant(node)
-    if constant.get("isnull"):
-        return "NULL" if column.domain else None  # it may stand against the domain's
+    if "StoredExpr" in node:  # a partition or a child takes that of its table
+        return str(node["StoredExpr"]["text"])
+    if stored.constant_of(node).get("isnull"):
+        if not column.domain:  # else it may stand against the domain's
+            return None
+        if not stores_bindings(ddl):
+            return "NULL"
+    return _value(ddl, table, column, node)
+
+
+def _value(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
+    new = stored.NewExpression(node, Place(None, column.type_oid))
     bare = replace(column, not_null=False, typmod=-1)  # the length is applied when a row is stored
-    coerced = bind_default(node, bare, environment(ddl, keep_conversions=True))
+    coerced = bind_default(new.node, bare, environment(ddl, keep_conversions=True))
     if columns_of(coerced):
         raise QueryError("cannot use column reference in DEFAULT expression", "0A000")
-    if "sval" in constant:
-        return text_of(ddl, coerced, {})
+    if stores_bindings(ddl):
+        return new.stored(ddl.catalog, coerced)
+    if stored.is_untyped(node):
+        return former_text(coerced, {})
     if "SQLValueFunction" in node:
-        return _value_function(node["SQLValueFunction"])
-    expression = _with_typed_fields(ddl, _bind_node(ddl, table, node, "default"), column)
-    return text_of(ddl, _without_implicit(expression, node), {})
-
-
-def _constant(node: Node) -> Node:
-    """The A_Const that an expression is, also below COLLATE; else an empty node."""
-    return _constant(node["CollateClause"]["arg"]) if "CollateClause" in node else node.get("A_Const", {})
+        return value_function(node["SQLValueFunction"])
+    expression = with_typed_fields(
+        environment(ddl, keep_conversions=True), _Bound(ddl, table, node, "default").expression, column
+    )
+    return former_text(without_implicit(expression, node), {})
 
 
 def changed_default(ddl: Ddl, column: Column, change: Change) -> str:
-    """The text of a column's default, with the nodes that `change` gives."""
+    """A column's default after a change of rows' fields, as for `rewritten`."""
     assert column.default is not None, "the caller has looked"
-    bound = bind_default(column.default, replace(column, typmod=-1), environment(ddl, keep_conversions=True))
-    return text_of(ddl, walk.rewrite(bound, change), {})
-
-
-def _value_function(node: Node) -> str:
-    """CURRENT_DATE and its kin, as written."""
-    word = str(node["op"]).removeprefix("SVFOP_").removesuffix("_N")
-    return f"{word}({node.get('typmod', 0)})" if node["op"].endswith("_N") else word  # the parser leaves a 0 out
-
-
-def _with_typed_fields(ddl: Ddl, expression: tree.Expression, column: Column) -> tree.Expression:
-    """A ROW whose literals are read as the column's fields now. Later there is no session to read an enum's label."""
-    if not isinstance(expression, tree.RowExpr) or expression.type != oids.RECORD:
-        return expression
-    scope = Scope(Shared(environment(ddl, keep_conversions=True)))
-    row = coerce_to_target(scope, expression, column.type_oid, -1, ASSIGNMENT)
-    return tree.RowExpr(row.args, expression.names, oids.RECORD) if isinstance(row, tree.RowExpr) else expression
-
-
-def _without_implicit(expression: tree.Expression, node: Node) -> tree.Expression:
-    """Without a cast at the top that the user did not write: storing puts it back."""
-    if "TypeCast" not in node and "FuncCall" not in node and not isinstance(expression, tree.Const):
-        while is_cast(expression):
-            expression = cast_argument(expression)
-    return expression
+    text = in_newest_form(ddl, Place(None, column.type_oid), column.default)
+    bound = walk.rewrite(
+        bind_default(text, replace(column, typmod=-1), environment(ddl, keep_conversions=True)), change
+    )
+    return text if has_bindings(text) else former_text(bound, {})
 
 
 def _require_boolean(ddl: Ddl, expression: tree.Expression, node: Node | str, place: str) -> None:

@@ -7,7 +7,7 @@ They are table locks on the objects' oids. Who changes an object holds one of `E
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import chain
+from itertools import chain, product
 from typing import Final
 
 from shardforge.sql.catalog.descriptors import (
@@ -21,12 +21,17 @@ from shardforge.sql.catalog.descriptors import (
     Table,
     View,
 )
+from shardforge.sql.catalog.expressions.places import all_expressions_of, expressions_of
+from shardforge.sql.catalog.expressions.uses import (
+    functions_of_operators,
+    operators_named,
+    relations_named,
+    routines_named,
+)
 from shardforge.sql.catalog.privileges import roles_named
-from shardforge.sql.catalog.routines import STORED_OPERATOR
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.tablelocks import CONFLICTS, TableLockMode
-from shardforge.sql.catalog.typenames import all_expressions_of, expressions_of, relations_named, routines_named
 
 EXCLUSIVE: Final = sum(
     1 << mode
@@ -79,9 +84,9 @@ def newly_named(old: Descriptor | None, new: Descriptor) -> set[tuple[str, int]]
 
 
 def _operators(descriptor: Descriptor | None) -> set[tuple[int, int]]:
-    """The function and the oid of each user's operator in an object's expressions."""
-    found = (match for text in all_expressions_of(descriptor) for match in STORED_OPERATOR.finditer(text))
-    return {(int(match[1]), int(match[3])) for match in found}
+    """The users' operators in an object's expressions, each behind the functions that it may call."""
+    texts = all_expressions_of(descriptor)
+    return {pair for text in texts for pair in product(functions_of_operators(text), operators_named(text))}
 
 
 def _named_by(descriptor: Descriptor) -> set[tuple[str, int]]:

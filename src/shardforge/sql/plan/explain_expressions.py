@@ -15,8 +15,8 @@ from shardforge.sql.plan.counterpart import Counterpart
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.paths.prefixes import PrefixBound
 from shardforge.sql.plan.paths.shapes import Edge
+from shardforge.sql.stored.constants import constant_text
 from shardforge.sql.stored.json_syntax import JsonSyntax
-from shardforge.sql.stored.ruleutils import constant_text
 from shardforge.sql.types.collation.orders import label
 from shardforge.sql.types.oids import REGCONFIG, REGDICTIONARY
 from shardforge.sql.types.registry import format_type

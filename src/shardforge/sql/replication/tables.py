@@ -11,15 +11,15 @@ from shardforge.errors import unsupported
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.replication.publishing import Published, identity_names, lineage, sent_columns
+from shardforge.sql.catalog.expressions.uses import routines_named, types_named
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.typenames import routines_named, types_named
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.replication import pgoutput
 from shardforge.sql.session.settings.values import Settings
-from shardforge.sql.stored.expressions import bind_stored, bind_to_evaluate, columns_of
+from shardforge.sql.stored.expressions import bind_to_evaluate, columns_read
 from shardforge.sql.types.encodings import encode
 from shardforge.sql.types.registry import output_function, send_function
 
@@ -144,7 +144,7 @@ def _runs_code(index: Index) -> bool:
 
 
 def _columns(table: Table, index: Index) -> list[int]:
-    used = {attnum for text in index.texts for attnum in columns_of(bind_stored(table, text))}
+    used = {attnum for text in index.texts for attnum in columns_read(table, text)}
     return sorted(used | {part.column_id for part in index.columns if part.column_id})
 
 

@@ -31,6 +31,9 @@ from shardforge.sql.bind.effects import (
     Effects,
 )
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Routine
+from shardforge.sql.catalog.expressions.form import sql_of
+from shardforge.sql.catalog.expressions.places import expressions_of
+from shardforge.sql.catalog.expressions.uses import routines_named
 from shardforge.sql.catalog.routines import STORED_ROUTINE, RoutineIndex
 from shardforge.sql.parse import Node, parse, parse_type_name
 from shardforge.sql.routines import syntax
@@ -160,7 +163,9 @@ def _direct(routine: Routine, routines: RoutineIndex) -> tuple[Effects, list[Rou
             callees += [one for one in routines.called() if one.id >= FIRST_USER_OID]  # by operators and casts
         elif outline.own:
             found = SNAPSHOT
-        defaults = [_outline("sql", f"SELECT {one.default}", ()) for one in routine.parameters if one.default]
+        texts = sorted(expressions_of(routine))
+        numbered += [oid for text in texts for oid in routines_named(text)]
+        defaults = [_outline("sql", f"SELECT {sql_of(text)}", ()) for text in texts]
         called = outline.called.union(*(one.called for one in defaults))
         for name in called:
             if (built_in := _of_built_ins(name)) is not None:

@@ -122,7 +122,7 @@ def _prepare_value(frame: Frame, fragment: Fragment, target: tuple[int, int]) ->
     statement = checked(parse(f"SELECT {fragment.text}")[0])
     select = marked(statement.node, fragment.definition)["SelectStmt"]
     if select.keys() <= _PLAIN_SELECT and len(select["targetList"]) == 1:
-        node = select["targetList"][0]["ResTarget"]["val"]
+        node = fragment.tree or select["targetList"][0]["ResTarget"]["val"]
         value, dependencies = frame.host.recorded(partial(_bind_value, frame, fragment, node, target))
         if value is not None:
             value.dependencies = dependencies

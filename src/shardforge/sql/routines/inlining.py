@@ -13,7 +13,6 @@ Source: PostgreSQL 15, inline_function and inline_set_returning_function (src/ba
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
@@ -26,8 +25,8 @@ from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Routine
+from shardforge.sql.catalog.expressions.uses import routines_named
 from shardforge.sql.catalog.privileges import access_of
-from shardforge.sql.catalog.routines import STORED_ROUTINE
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.functions.routines import Use
 from shardforge.sql.plan.constants import fails_when_planned
@@ -48,7 +47,6 @@ NODES_MAX: Final = 5_000
 """The nodes that may take the place of a statement's calls. Functions that call others twice double at each level."""
 _COPIED_COST_MAX: Final = 10.0
 """An argument that costs more operators is not computed twice."""
-_STORED_CALL: Final = re.compile(rf"{re.escape(STORED_ROUTINE)}(\d+)_")
 _PASSING_NULL: Final = (
     *(tree.Param, tree.Const, tree.Relabel, tree.IoCast),
     *(tree.LengthCoercion, tree.CollationKey, tree.FieldSelect),
@@ -120,7 +118,7 @@ class _Inlining:
                 self._last_cte = max(self._last_cte, node.name)
             elif isinstance(node, tree.Scan):
                 for table in each(list(with_partitions(self._catalog, node.table))):
-                    self._indexed.update(int(oid) for text in texts_of(table) for oid in _STORED_CALL.findall(text))
+                    self._indexed.update(oid for text in texts_of(table) for oid in routines_named(text))
 
     def within(self, value: Any, inside: frozenset[int]) -> Any:
         """Any part of a tree after the rule. `inside` has the functions from whose bodies it comes."""

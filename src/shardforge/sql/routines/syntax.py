@@ -30,6 +30,8 @@ class Fragment:
     """Whether the keys of its rows are asked for too: see `bind.dml.current_of`."""
     definition: Definition = BY_PATH
     """What its names mean, if it was bound when it was stored."""
+    tree: dict[str, Any] | None = None
+    """The expression that is bound in the place of the text, for a trigger's WHEN."""
     plan: Any = None
     """How it is run, once that is known (`fragments`)."""
 

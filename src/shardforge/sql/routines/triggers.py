@@ -10,8 +10,8 @@ from typing import Any, Final
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import frozen
 from shardforge.sql.bind import BindEnvironment
-from shardforge.sql.bind.definitions import EXPRESSION
 from shardforge.sql.catalog.descriptors import Routine, Table, Trigger, fields_of
+from shardforge.sql.catalog.expressions.form import sql_of
 from shardforge.sql.execute.dml.triggers import Event
 from shardforge.sql.routines.compilation import Types, name_in_contexts, read
 from shardforge.sql.routines.frame import Compiled, Frame
@@ -55,9 +55,8 @@ def trigger_body(
     body.routine = routine
     read(body, routine.source, names, Types(environment, variables), environment.settings)
     if trigger is not None and table is not None and trigger.condition is not None:
-        body.condition = Fragment(
-            with_virtual_columns(environment, table, trigger.condition), names, 0, definition=EXPRESSION
-        )
+        tree = with_virtual_columns(table, trigger.condition)
+        body.condition = Fragment(sql_of(trigger.condition), names, 0, tree=tree)
     return body
 
 

@@ -12,8 +12,9 @@ from typing import Final
 
 from shardforge.sql.bind.names import UNNAMED, column_name
 from shardforge.sql.catalog.descriptors import IndexColumn, Table
+from shardforge.sql.catalog.expressions.form import sql_of
+from shardforge.sql.catalog.expressions.former import visible_names
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.typenames import visible_types
 from shardforge.sql.parse import parse_expression
 
 NAME_MAX: Final = 63
@@ -52,7 +53,7 @@ def column_labels(catalog: CatalogSnapshot, table: Table, parts: Iterable[IndexC
         if part.column_id:
             base = by_id[part.column_id]
         else:
-            base = _expression_name(visible_types(part.expression or "", catalog, ()))
+            base = _expression_name(visible_names(sql_of(part.expression or ""), catalog, ()))
         name, number = base, 0
         while name in labels:
             number += 1

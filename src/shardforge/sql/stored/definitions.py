@@ -6,11 +6,9 @@ Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import lru_cache
 from typing import Final
 
 from shardforge.sql import pgdata
-from shardforge.sql.bind.expressions.domains import value_table
 from shardforge.sql.catalog.descriptors import (
     Check,
     Domain,
@@ -20,45 +18,20 @@ from shardforge.sql.catalog.descriptors import (
     Table,
     Trigger,
 )
+from shardforge.sql.catalog.expressions.form import has_bindings
+from shardforge.sql.catalog.expressions.places import Place, value_table
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.object_names import collation_name, object_name
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
-from shardforge.sql.catalog.typenames import hidden_schema, visible_row
-from shardforge.sql.stored.expressions import bind_stored, named_columns
+from shardforge.sql.catalog.typenames import hidden_schema
+from shardforge.sql.stored.expressions import columns_in, has_columns
 from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
-from shardforge.sql.stored.printer import pretty_text
+from shardforge.sql.stored.printer import Style, expression_text
 from shardforge.sql.stored.shown import Reader
 
 _COUNTED: Final = {"d": "ndistinct", "f": "dependencies", "m": "mcv"}
 _ACTIONS: Final = {"r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}
-
-
-@lru_cache(maxsize=1024)
-def _columns_used(text: str, columns: tuple[tuple[int, str, int, int], ...], table: _Same) -> frozenset[int]:
-    return frozenset(named_columns(bind_stored(table.table, text)))
-
-
-class _Same:
-    """A table that equals any other: the cache key is the columns beside it."""
-
-    def __init__(self, table: Table) -> None:
-        self.table = table
-
-    def __hash__(self) -> int:
-        return 0
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Same)
-
-
-def _shape(table: Table) -> tuple[tuple[int, str, int, int], ...]:
-    return tuple((c.id, c.name, c.type_oid, c.typmod) for c in table.columns)
-
-
-def columns_in(table: Table, text: str) -> frozenset[int]:
-    """The ids of the columns that a stored expression names."""
-    return _columns_used(text, _shape(table), _Same(table))
 
 
 def columns_of_check(table: Table, check: Check) -> frozenset[int]:
@@ -102,8 +75,17 @@ class Definitions:
 
     def expression(self, table: Table, text: str, *, pretty: bool = False) -> str:
         """A stored expression over the table's columns."""
-        text = visible_row(text, table)
-        return pretty_text(self._reader, table, text) if pretty else self._reader.visible(text)
+        return expression_text(
+            self._reader, text, Place(table if not has_bindings(text) or has_columns(text) else None), Style(pretty)
+        )
+
+    def expression_alone(self, text: str) -> str:
+        """A stored expression without a table. Only a domain's check has a column then."""
+        domains = self._snapshot.domains() if has_bindings(text) and has_columns(text) else ()
+        own = next((one for one in domains if any(check.expression == text for check in one.checks)), None)
+        return expression_text(
+            self._reader, text, Place(None if own is None else value_table(own.type_oid, own.typmod))
+        )
 
     def collation(self, kept: str) -> str:
         """The name of what a column keeps of a collation."""

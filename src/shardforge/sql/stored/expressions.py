@@ -1,32 +1,285 @@
-"""Stored expressions as bound trees, and which columns they use.
+"""The expressions of tables, domains and parameters: how they are recorded, compared and renamed.
 
-Stored text is canonical (see `ruleutils`): it names nothing that a search path could change, so it is bound without a
-session. Bound again each time it is asked for; callers that ask often keep what they get.
+Partitions and children share an expression with their table, under other column numbers. So its text has the bare
+names of the table's columns, and its bindings have neither those nor the table's row type.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
 from typing import Any
 
-from shardforge.sql.bind import BindEnvironment, bind_table_expression, tree, walk
-from shardforge.sql.catalog.descriptors import Index, Table
+from msgspec.structs import replace
+
+from shardforge.errors import QueryError
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expression, tree, walk
+from shardforge.sql.bind.definitions import MARK, NewDefinition, Node, assigned, is_unbound, marked, stored_expression
+from shardforge.sql.bind.routines import operator_by_oid
+from shardforge.sql.bind.sameness import same
+from shardforge.sql.bind.tables import NEXTVAL, SYSTEM_COLUMNS
+from shardforge.sql.catalog.bindings import Binding, Bindings, BoundRow, Sort
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Index, Sequence, Table, fields_of
+from shardforge.sql.catalog.expressions.form import (
+    OWN_ROW,
+    PART,
+    STORED_ROW,
+    StoredExpression,
+    has_whole_row,
+    packed,
+    unpacked,
+)
+from shardforge.sql.catalog.expressions.places import Place, value_table
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.parse import deparse_expression, parse_expression
+from shardforge.sql.stored.rules import reference
+from shardforge.sql.stored.triggers import bind_condition
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import is_row_type
 
 
-def bind_stored(table: Table, text: str) -> tree.Expression:
-    """A stored expression over the table's columns. It names relations by oid only, so no catalog is needed."""
-    return bind_table_expression(text, table, _without_catalog(keep_conversions=True), as_text=True)
+class NewExpression:
+    """An expression that is bound for the first time. Binding its `node` records the meanings of its names."""
+
+    def __init__(self, node: Node, place: Place, *, is_spelled: bool = False) -> None:
+        """A literal or a ROW takes the type of its place. `is_spelled`: it comes from the former spelling."""
+        self._place = place
+        self.definition = NewDefinition()
+        self.definition.is_expression = True
+        self.definition.is_spelled = self.definition.has_all_casts = is_spelled
+        self._written = self.node = marked(_mapped(node, lambda _: None), self.definition)
+        self._result = 0
+        if place.type and (is_untyped(node) or ("RowExpr" in node and is_row_type(place.type))):
+            self.assign(place.type)
+
+    def assign(self, type_oid: int) -> None:
+        """Let the value have a type, by a cast that is not printed."""
+        self._result, self.node = type_oid, assigned(self._written, type_oid)
+
+    def stored(
+        self, catalog: CatalogSnapshot, bound: tree.Expression, labels: Mapping[tuple[str, ...], tuple[str, ...]] = {}
+    ) -> str:
+        """The string for a descriptor, once `node` is `bound`. `labels` gives functions other names in the text."""
+        recorded, table = self.definition.bindings(), self._place.table
+        own = 0 if table is None else table.type_oid
+        rows = tuple(row for row in recorded.rows if table is None or row.oid != table.id or _has_fields(bound, own))
+        has_own = any(map(_is_whole, walk.nodes(bound)))
+
+        def kept(name: Binding) -> Binding:
+            is_part = name.sort is Sort.CONSTANT and name.oid and name.oid not in self.definition.used_objects
+            types = tuple(OWN_ROW if has_own and oid == own else oid for oid in name.types)
+            written = labels.get(name.written, name.written) if name.sort is Sort.FUNCTION else name.written
+            return replace(name, written=written, types=types, value=PART if is_part else name.value)
+
+        names = (*map(kept, recorded.names), *self._implied(catalog, recorded, rows))
+        text = deparse_expression(_Normalizer(self._place, recorded, labels).of(self._written))
+        return packed(StoredExpression(text, Bindings(names, rows), self.definition.is_spelled))
+
+    def _implied(self, catalog: CatalogSnapshot, recorded: Bindings, rows: tuple[BoundRow, ...]) -> Iterator[Binding]:
+        """The type of the result, the functions of users' operators, and the types of rows. They are dependencies."""
+        if self._result:
+            yield Binding(Sort.TYPE, (), oid=self._result)
+        own = (name for name in recorded.names if name.sort is Sort.OPERATOR and name.oid >= FIRST_USER_OID)
+        for number, name in enumerate(own):
+            operator = operator_by_oid(catalog, name.written[-1], name.oid)
+            assert operator is not None, "it was just bound"
+            yield Binding(Sort.FUNCTION, (), details=(str(number),), oid=operator.oprcode)
+        for number, row in enumerate(rows):
+            type_oid = getattr(catalog.relation_by_id(row.oid), "type_oid", row.oid)
+            yield Binding(Sort.TYPE, (), details=(str(number),), oid=type_oid)
+
+
+def _is_whole(part: object) -> bool:
+    return isinstance(part, tree.RowExpr) and part.whole
+
+
+def _has_fields(bound: tree.Expression, row_type: int) -> bool:
+    """Whether an expression builds or takes apart a row of its table's type, other than the row at hand."""
+    for part in walk.nodes(bound):
+        row = part.arg if isinstance(part, tree.FieldSelect) else part
+        is_made = row is not part or isinstance(part, tree.RowExpr | tree.Const)
+        if is_made and row.type & ~1 == row_type and not _is_whole(row):
+            return True
+    return False
+
+
+def constant_of(node: Node) -> Node:
+    """The A_Const that an expression is, also below COLLATE; else an empty node."""
+    return constant_of(node["CollateClause"]["arg"]) if "CollateClause" in node else node.get("A_Const", {})
+
+
+def is_untyped(node: Node) -> bool:
+    """Whether an expression is a literal without a type of its own."""
+    constant = constant_of(node)
+    return "sval" in constant or bool(constant.get("isnull"))
+
+
+def _mapped(node: Any, change: Callable[[Node], Node | None]) -> Any:
+    """A copy of a parse tree without its marks, and with the nodes that `change` gives."""
+    if isinstance(node, list):
+        return [_mapped(item, change) for item in node]
+    if not isinstance(node, dict):
+        return node
+    yield_point()
+    return change(node) or {key: _mapped(value, change) for key, value in node.items() if key != MARK}
+
+
+def _words(items: list[Node]) -> list[str]:
+    """The parts of a name. A star and a subscript are empty."""
+    return [item.get("String", {}).get("sval", "") for item in items]
+
+
+def _whole_row(row: str) -> Node:
+    return {"ColumnRef": {"fields": [{"String": {"sval": row}}, {"A_Star": {}}]}}
+
+
+def _call(name: tuple[str, ...]) -> Node:
+    return {"funcname": [{"String": {"sval": word}} for word in name], "funcformat": "COERCE_EXPLICIT_CALL"}
+
+
+class _Normalizer:
+    """Gives one spelling to all references to the rows at hand: `a` and `pg_row.*`, or `new.a` and `new.*`."""
+
+    def __init__(self, place: Place, recorded: Bindings, labels: Mapping[tuple[str, ...], tuple[str, ...]]) -> None:
+        self._of_trigger = place.of_trigger
+        self._columns = [] if place.table is None else [column.name for column in fields_of(place.table)]
+        self._functions = {name.written for name in recorded.names if name.sort is Sort.FUNCTION}
+        self._labels = labels
+
+    def of(self, node: Any) -> Any:
+        """A tree that has been bound, so all its references are valid."""
+        return _mapped(node, self._changed)
+
+    def _row(self, node: Node) -> str:
+        """The stored name of the row that a node is as a whole; else ""."""
+        words = _words(node.get("ColumnRef", {}).get("fields", []))
+        if not words or (words[-1] and (len(words) > 1 or self._is_column(words[0]))):
+            return ""
+        return (words[-1] or words[-2]) if self._of_trigger else STORED_ROW
+
+    def _is_column(self, name: str) -> bool:
+        return name in self._columns or name in SYSTEM_COLUMNS
+
+    def _selected(self, row: str, name: str) -> Node:
+        if not self._is_column(name):
+            return {"FuncCall": {**_call((name,)), "args": [_whole_row(row)]}}
+        return reference(row, name) if self._of_trigger else reference(name)
+
+    def _changed(self, node: Node) -> Node | None:
+        if row := self._row(node):
+            return _whole_row(row)
+        match node:
+            case {"ColumnRef": {"fields": fields}}:
+                words = _words(fields)
+                return self._selected(words[-2] if self._of_trigger else STORED_ROW, words[-1])
+            case {"A_Indirection": {"arg": arg, "indirection": [{"String": {"sval": name}}, *rest]}} if self._row(arg):
+                value = self._selected(self._row(arg), name)
+                return {"A_Indirection": {"arg": value, "indirection": self.of(rest)}} if rest else value
+            case {"FuncCall": call}:
+                return self._called(call)
+            case {"RowExpr": {"args": args} as inner}:
+                return {
+                    "RowExpr": {
+                        **self.of({**inner, "args": []}),
+                        "args": [one for arg in args for one in self._fields(arg)],
+                    }
+                }
+        return None
+
+    def _called(self, call: Node) -> Node | None:
+        name, args = tuple(_words(call["funcname"])), call.get("args", [])
+        if name in self._labels:
+            return {"FuncCall": {**self.of(call), **_call(self._labels[name])}}
+        is_column = len(args) == 1 and name not in self._functions and len(name) == 1 and self._is_column(name[0])
+        return self._selected(row, name[0]) if is_column and (row := self._row(args[0])) else None
+
+    def _fields(self, item: Node) -> list[Node]:
+        """An entry of a ROW. A star stands for today's columns, and a whole row must not be read as such a star."""
+        selection = item.get("A_Indirection", {})
+        is_star = selection.get("indirection") == [{"A_Star": {}}]
+        row = self._row(selection["arg"] if is_star else item)
+        if not row:
+            return [self.of(item)]
+        if is_star or "A_Star" in item["ColumnRef"]["fields"][-1]:
+            return [self._selected(row, name) for name in self._columns]
+        return [{"CoalesceExpr": {"args": [_whole_row(row)]}}]
+
+
+def next_value_of(sequence: Sequence) -> str:
+    """The default of a serial column, whose sequence the catalog does not have yet."""
+    label = sequence.name if sequence.name.isidentifier() else "sequence"
+    names = (
+        Binding(Sort.FUNCTION, ("nextval",), (oids.UNKNOWN,), oid=NEXTVAL),
+        Binding(Sort.CONSTANT, (label,), (oids.REGCLASS,), oid=sequence.id),
+    )
+    return packed(StoredExpression(f"nextval('{label}')", Bindings(names, ())))
+
+
+def renamed(text: str, names: Mapping[str, str]) -> str:
+    """An expression with bindings, after some columns of its table have got other names."""
+    stored = unpacked(text)
+    assert stored is not None, "the former spelling has its own writer"
+    if names.keys().isdisjoint(_column_names(text)):
+        return text
+
+    def change(node: Node) -> Node | None:
+        match node:
+            case {"ColumnRef": {"fields": fields}} if _words(fields)[-1] in names:
+                *row, name = _words(fields)
+                return reference(*row, names[name])
+            case {"ResTarget": {"val": {"ColumnRef": {"fields": fields}}} as target} if "name" not in target:
+                return {"ResTarget": {"name": _words(fields)[-1], "val": _mapped(target["val"], change)}}  # in XML
+        return None
+
+    return packed(replace(stored, text=deparse_expression(_mapped(parse_expression(stored.text), change))))
+
+
+def with_row_expanded(node: Node, table: Table) -> Node:
+    """A tree with a ROW of today's columns in the place of each `table.*`."""
+    row = {
+        "RowExpr": {
+            "args": [reference(column.name) for column in fields_of(table)],
+            "row_format": "COERCE_EXPLICIT_CALL",
+        }
+    }
+    expanded: Node = _mapped(
+        node, lambda part: row if _words(part.get("ColumnRef", {}).get("fields", []))[1:] == [""] else None
+    )
+    return expanded
+
+
+# ---- binding -------------------------------------------------------------------------------------
+
+
+def bind_at(place: Place, expression: str | Node, env: BindEnvironment) -> tree.Expression:
+    """An expression in its place, with the assignment cast to that place's type."""
+    if place.table is None and place.type:
+        return bind_default(expression, Column(0, "", place.type), env)
+    table = place.table or value_table(oids.BOOL, -1)
+    node = stored_expression(expression) if isinstance(expression, str) else expression
+    if place.of_trigger:
+        return bind_condition(env, table, node, table)[0]
+    expression = assigned(node, place.type) if place.type else expression
+    return bind_table_expression(expression, replace(table, inheritance=None), env, as_text=env.keep_conversions)
+
+
+def are_alike(env: BindEnvironment, place: Place, one: str | None, other: str | None) -> bool:
+    """Whether two stored expressions mean the same in a place, however they were written."""
+    if one == other or one is None or other is None:
+        return one == other
+    try:
+        return same(bind_at(place, one, env), bind_at(place, other, env))
+    except QueryError as error:
+        if not is_unbound(error):
+            raise
+        return False
 
 
 def bind_to_evaluate(table: Table, text: str, postgresql_version: int) -> tree.Expression:
-    """The same over a stored row, in which virtual columns and sort keys have to be computed."""
-    return bind_table_expression(text, table, _without_catalog(keep_conversions=False, version=postgresql_version))
-
-
-def _without_catalog(*, keep_conversions: bool, version: int = 0) -> BindEnvironment:
+    """An expression without users' functions and types, over a stored row. Its bindings stand in for the catalog."""
     catalog: Any = None
-    return BindEnvironment(
-        catalog=catalog, search_path=(), keep_conversions=keep_conversions, postgresql_version=version
-    )
+    return bind_table_expression(text, table, BindEnvironment(catalog, (), postgresql_version=postgresql_version))
 
 
 def is_volatile(expression: tree.Expression) -> bool:
@@ -34,23 +287,47 @@ def is_volatile(expression: tree.Expression) -> bool:
     return any(isinstance(part, tree.Call) and part.volatile == "v" for part in walk.nodes(expression))
 
 
+# ---- columns -------------------------------------------------------------------------------------
+
+
 def columns_of(expression: tree.Expression) -> set[int]:
-    """The ids of the columns that an expression uses."""
+    """The ids of the columns that a bound expression uses."""
     return {int(part.column) for part in walk.nodes(expression) if isinstance(part, tree.ColumnRef)}
 
 
-def named_columns(expression: tree.Expression) -> set[int]:
-    """The ids of the columns that an expression names. A whole row names none, because it outlives each of them."""
-    return columns_of(walk.rewrite(expression, _emptied))
+@lru_cache(maxsize=4096)
+def _column_names(text: str) -> frozenset[str]:
+    found: set[str] = set()
+
+    def note(node: Node) -> None:
+        found.update(_words(node.get("ColumnRef", {}).get("fields", []))[-1:])
+
+    _mapped(stored_expression(text), note)
+    return frozenset(found)
 
 
-def _emptied(part: tree.Expression) -> tree.Expression | None:
-    return tree.RowExpr((), (), part.type) if isinstance(part, tree.RowExpr) and part.whole else None
+def has_columns(text: str) -> bool:
+    """Whether a stored expression refers to a column or a whole row."""
+    return bool(_column_names(text))
+
+
+def refers_to(text: str, column: Column) -> bool:
+    """Whether a stored expression names a column. A whole row names none, because it outlives each of them."""
+    return column.name in _column_names(text)
+
+
+def columns_in(table: Table, text: str) -> frozenset[int]:
+    """The ids of those columns. It works for an expression that no longer binds."""
+    return frozenset(column.id for column in fields_of(table) if refers_to(text, column))
+
+
+def columns_read(table: Table, text: str) -> frozenset[int]:
+    """The same with the columns of a whole row."""
+    return frozenset(column.id for column in fields_of(table)) if has_whole_row(text) else columns_in(table, text)
 
 
 def index_uses(table: Table, index: Index, column_id: int) -> bool:
     """Whether an index has the column in its key, its INCLUDE list or its expressions."""
     if column_id in index.include or any(p.column_id == column_id for p in index.columns):
         return True
-    # The same DROP may have taken their functions from the catalog.
-    return any(column_id in named_columns(bind_stored(table, text)) for text in index.texts)
+    return any(column_id in columns_in(table, text) for text in index.texts)

@@ -13,8 +13,8 @@ from shardforge.sql.catalog.partitioning import HASH, LIST, PartitionBound
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse
+from shardforge.sql.stored.constants import constant_text
 from shardforge.sql.stored.definitions import Definitions
-from shardforge.sql.stored.ruleutils import constant_text
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import input_function
 

@@ -10,8 +10,8 @@ The shape of a field also says what happens when a copy cannot have the object t
 from __future__ import annotations
 
 import enum
-import re
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec import Struct
@@ -23,19 +23,18 @@ from shardforge.sql.catalog import descriptors as d
 from shardforge.sql.catalog import named_objects as named
 from shardforge.sql.catalog.bindings import Binding, Bindings, BoundRow, Sort
 from shardforge.sql.catalog.collations import own_oid, renumbered
-from shardforge.sql.catalog.extensions import STORED_EXTENSION, InitialPrivileges
+from shardforge.sql.catalog.expressions.form import OWN_ROW, PART, packed, unpacked
+from shardforge.sql.catalog.expressions.former import renumbered_text
+from shardforge.sql.catalog.extensions import InitialPrivileges
 from shardforge.sql.catalog.grants import DefaultPrivileges, Grant, Membership
 from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.partitioning import PartitionBound, PartitionColumn, Partitioning
 from shardforge.sql.catalog.replication.descriptors import Publication, PublishedSchema, PublishedTable, Subscription
 from shardforge.sql.catalog.routine_parts import Aggregate, Cast, Operator, Parameter, Uses
-from shardforge.sql.catalog.routines import STORED_ROUTINE
 from shardforge.sql.catalog.rules import Rule
-from shardforge.sql.catalog.typenames import STORED_DOMAIN, STORED_FIELD, stored_field
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.pgdata import extensions
-from shardforge.sql.types.registry import STORED_COMPOSITE, STORED_ENUM, STORED_RANGE
 
 S = TypeVar("S", bound=Struct)
 
@@ -215,33 +214,31 @@ def _collation(walk: _Walk, kept: str) -> str:
     return renumbered(kept, walk.oid(Kind.USE, oid)) if (oid := own_oid(kept)) else kept
 
 
-_SPELLINGS: Final = "|".join(map(re.escape, (STORED_ENUM, STORED_RANGE, STORED_COMPOSITE, STORED_EXTENSION)))
-_IN_TEXT: Final = re.compile(
-    r"(')(\d+)(?='::reg[a-z]+)"
-    r'|(pg_catalog\.")(\d+)(?=:[dn]:)'
-    rf"|({_SPELLINGS})(\d+)"
-    rf"|({re.escape(STORED_DOMAIN)}|{re.escape(STORED_ROUTINE)})(\d+_\d+(?:_\d+)?)"
-)
-"""A prefix and the oids behind it: constants of the reg types, collations, types, and functions with their results."""
-_IN_ARRAY: Final = re.compile(r"(?<!')('(?:\[[-\d:\[\]]+=)?)(\{[-\d{},NUL]*\})(?='::reg(?!role)[a-z]+\[\])")
-"""The bounds and the elements of an array constant of a reg type."""
-
-
 def _text(walk: _Walk, stored: str) -> str:
-    def changed(match: re.Match[str]) -> str:
-        prefix, oids = (str(group) for group in match.groups() if group)
-        return prefix + "_".join(str(walk.oid(Kind.USE, int(oid))) for oid in oids.split("_"))
+    """A query of an earlier release, or one that its author has written with oids."""
+    return renumbered_text(stored, partial(walk.oid, Kind.USE), partial(walk.oid, Kind.MENTIONED))
 
-    def field(match: re.Match[str]) -> str:
-        composite, place, type_oid, typmod = map(int, match.groups())
-        return stored_field(walk.oid(Kind.USE, composite), place, walk.oid(Kind.USE, type_oid), typmod)
 
-    def elements(match: re.Match[str]) -> str:
-        return match[1] + re.sub(r"\d+", lambda oid: str(walk.oid(Kind.MENTIONED, int(oid[0]))), match[2])
+def _expression(walk: _Walk, text: str) -> str:
+    """Unlike a query, an expression may use a copy of an object under another name. Its text stays as it is."""
+    stored = unpacked(text)
+    if stored is None:
+        return _text(walk, text)
 
-    if "pg_catalog." not in stored and "'::reg" not in stored:
-        return stored
-    return STORED_FIELD.sub(field, _IN_TEXT.sub(changed, _IN_ARRAY.sub(elements, stored)))
+    def copied(name: Binding) -> Binding:
+        is_constant = name.sort is Sort.CONSTANT
+        types = tuple(
+            oid if oid == OWN_ROW else walk.oid(Kind.USE if is_constant else Kind.FORMER, oid) for oid in name.types
+        )
+        return replace(
+            name,
+            types=types,
+            oid=walk.oid(Kind.MENTIONED if is_constant and name.value == PART else Kind.USE, name.oid),
+        )
+
+    rows = tuple(replace(row, oid=walk.oid(Kind.USE, row.oid)) for row in stored.bindings.rows)
+    bindings = Bindings(tuple(map(copied, stored.bindings.names)), rows)
+    return text if bindings == stored.bindings else packed(replace(stored, bindings=bindings))
 
 
 def _body(walk: _Walk, source: str) -> str:
@@ -283,7 +280,7 @@ _RELATION: Final = _SECURABLE | {
     "triggers": _some(_PART),
     "rules": _some(_PART),
 }
-_KEY_COLUMN: Final = {"expression": _text, "type_oid": _USE, "collation": _collation}
+_KEY_COLUMN: Final = {"expression": _expression, "type_oid": _USE, "collation": _collation}
 _QUERY: Final = {
     "depends_on": _every(_NAMED),
     "depends_on_columns": _every(_item(0, _NAMED)),
@@ -313,26 +310,25 @@ FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
         "type_oid": _USE,
         "domain": _USE,
         "collation": _collation,
-        "default": _optional(_text),
-        "generated": _text,
+        "default": _optional(_expression),
+        "generated": _expression,
     },
     d.Index: {
         "id": _OWN,
         "constraint_oid": _OWN,
         "number": _storage,
         "columns": _every(_index_column),
-        "predicate": _text,
-        "with_defaults": _every(_every(_text)),
+        "predicate": _expression,
         "exclusion": _every(_USE),
         "parent": _optional(_LINK),
     },
     d.IndexColumn: _KEY_COLUMN,
-    d.Check: {"oid": _OWN, "expression": _text},
+    d.Check: {"oid": _OWN, "expression": _expression},
     d.ForeignKey: {"oid": _OWN, "target": _LINK, "parent": _optional(_LINK)},
     d.Trigger: {
         "oid": _OWN,
         "routine": _USE,
-        "condition": _text,
+        "condition": _expression,
         "constraint_table": _optional(_LINK),
         "parent": _optional(_LINK),
     },
@@ -354,7 +350,7 @@ FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
         "type_oid": _USE,
         "parent": _USE,
         "collation": _collation,
-        "default": _text,
+        "default": _expression,
         "checks": _every(_PART),
         "constraint_comments": _keyed(_LINK),
     },
@@ -380,7 +376,7 @@ FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
         "operators": _some(_PART),
         "casts": _some(_PART),
     },
-    Parameter: {"type_oid": _USE, "domain": _USE, "default": _text},
+    Parameter: {"type_oid": _USE, "domain": _USE, "default": _expression},
     Aggregate: {"transition": _USE, "state_type": _USE, "final": _USE},
     Uses: {"relations": _every(_NAMED), "columns": _every(_item(0, _NAMED)), "others": _every(_NAMED)},
     Operator: {"oid": _OWN, "schema_id": _PLACE, "owner": _OWNER, "left": _USE, "right": _USE},
@@ -389,12 +385,12 @@ FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
     named.SearchMapping: {"dictionaries": _every(_USE)},
     named.SearchDictionary: _OBJECT,
     named.Collation: _OBJECT,
-    named.ExtendedStatistics: _OBJECT | {"table": _LINK, "expressions": _every(_text)},
+    named.ExtendedStatistics: _OBJECT | {"table": _LINK, "expressions": _every(_expression)},
     named.OperatorFamily: _OBJECT | {"members": _some(_PART)},
     named.FamilyMember: {"oid": _OWN} | dict.fromkeys(("left", "right", "target", "sort_family", "of_class"), _USE),
     named.OperatorClass: _OBJECT | {"family": _USE, "type_oid": _USE},
     Publication: _OBJECT | {"tables": _some(_PART), "schemas": _some(_PART)},
-    PublishedTable: {"oid": _OWN, "table": _LINK, "condition": _text},
+    PublishedTable: {"oid": _OWN, "table": _LINK, "condition": _expression},
     PublishedSchema: {"oid": _OWN, "schema": _PLACE},
     Subscription: _OBJECT,
     d.Schema: {"id": _OWN, "database_id": _PLACE, "owner": _OWNER, "acl": _some(_PART)},

@@ -39,7 +39,7 @@ from shardforge.sql.catalog.descriptors import Column, Table, View
 from shardforge.sql.catalog.rules import INSERT, Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse_type_name
-from shardforge.sql.stored.ruleutils import type_or_domain
+from shardforge.sql.stored.constants import type_or_domain
 from shardforge.sql.types.registry import STORED_COMPOSITE
 
 Node = dict[str, Any]

@@ -14,6 +14,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment, resolve_type_name
 from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
+from shardforge.sql.catalog.expressions.former import visible_names
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot, Relation
 from shardforge.sql.catalog.typenames import catalog_table_of, extension_name, user_type_name, visible_types
@@ -105,12 +106,12 @@ class Reader:
 
     def with_names(self, text: str) -> str:
         """The same for text that is bound again. Its times stay, because a zone's abbreviation may be ambiguous."""
-        return plain_strings(visible_types(text, self.catalog, self.search_path))
+        return plain_strings(visible_names(text, self.catalog, self.search_path))
 
     def _constant(self, found: re.Match[str]) -> str:
         """A stored oid by its name, and a stored time in the session's zone and style."""
         text, written = found[1], found[2]
-        if written is None or written in ("regconfig", "regdictionary", "regcollation"):  # `visible_types` has those
+        if written is None or written in ("regconfig", "regdictionary", "regcollation"):  # `visible_names` has those
             return found[0]
         if written == "regclass":
             text = (self.name_by_id(int(text)) if text.isdecimal() else None) or text

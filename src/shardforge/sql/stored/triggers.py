@@ -8,17 +8,15 @@ from __future__ import annotations
 from typing import Any, Final
 
 from shardforge.sql.bind import BindEnvironment
-from shardforge.sql.bind.definitions import EXPRESSION, definition_of
+from shardforge.sql.bind.definitions import assigned, definition_of, stored_expression
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.scope import Scope, Shared
-from shardforge.sql.bind.tables import bind_generated, new_row, open_stored
-from shardforge.sql.bind.tree import Collated, Expression
+from shardforge.sql.bind.tables import new_row, open_stored
+from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import Table, Trigger
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
-from shardforge.sql.parse import Node, parse_expression
-from shardforge.sql.parse.deparse import deparse_expression
-from shardforge.sql.stored.ruleutils import expression_text
+from shardforge.sql.parse import Node
 
 _EVENTS: Final = (("i", "INSERT", 4), ("d", "DELETE", 8), ("u", "UPDATE", 16), ("t", "TRUNCATE", 32))
 _TIMINGS: Final = {"a": ("AFTER", 0), "b": ("BEFORE", 2), "i": ("INSTEAD OF", 64)}
@@ -29,7 +27,8 @@ def bind_condition(
 ) -> tuple[Expression, dict[int, tuple[str, str]]]:
     """A WHEN over the rows `old` and `new`, and what its columns are called: (row, name in `named`)."""
     shared = Shared(environment)
-    shared.silent = definition_of(*node.values()) is EXPRESSION
+    definition = definition_of(*node.values())
+    shared.silent = definition.is_fixed or definition.is_spelled
     scope = Scope(shared)
     shown: dict[int, tuple[str, str]] = {}
     names = {column.id: column.name for column in named.columns}
@@ -40,24 +39,26 @@ def bind_condition(
     return coerce_boolean(scope, bind_in(scope, node, "trigger"), "WHEN", None), shown
 
 
-def with_virtual_columns(environment: BindEnvironment, table: Table, condition: str) -> str:
-    """A stored WHEN that computes the virtual columns which it names. The rows of a trigger have NULL there."""
+def with_virtual_columns(table: Table, condition: str) -> Node:
+    """The tree of a WHEN that computes the virtual columns which it names. The rows of a trigger have NULL there."""
     virtual = {column.name: column for column in table.columns if column.virtual}
 
-    def computed(node: Any) -> Any:
+    def computed(node: Any, row: str = "") -> Any:
         match node:
-            case {"ColumnRef": {"fields": [{"String": {"sval": row}}, {"String": {"sval": name}}]}} if name in virtual:
-                names = {column.id: (row, column.name) for column in table.columns}
-                value, collation = bind_generated(virtual[name], table, environment), virtual[name].collation
-                value = Collated(value, collation, value.type) if collation else value
-                return parse_expression(expression_text(value, names))
+            case {"ColumnRef": {"fields": [name]} as inner} if row:
+                return {"ColumnRef": {**inner, "fields": [{"String": {"sval": row}}, name]}}
+            case {"ColumnRef": {"fields": [{"String": {"sval": side}}, {"String": {"sval": name}}]}} if name in virtual:
+                column = virtual[name]
+                value = computed(stored_expression(column.generated or ""), side)
+                return assigned(value, column.type_oid, column.typmod, column.collation)
             case dict():
-                return {key: computed(value) for key, value in node.items()}
+                return {key: computed(value, row) for key, value in node.items()}
             case list():
-                return [computed(item) for item in node]
+                return [computed(item, row) for item in node]
         return node
 
-    return deparse_expression(computed(parse_expression(condition))) if virtual else condition
+    made: Node = computed(stored_expression(condition))
+    return made
 
 
 def type_bits(trigger: Trigger) -> int:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.replication.publishing import identity_index
 from shardforge.sql.stored.definitions import Definitions
-from shardforge.sql.stored.expressions import bind_stored, columns_of
+from shardforge.sql.stored.expressions import columns_read
 from shardforge.sql.stored.shown import Reader
 
 
@@ -51,7 +51,7 @@ def lookups(reader: Reader, table: Table, sent: Sequence[int]) -> list[Lookup]:
 
 def _lookups(shown: Definitions, table: Table, sent: Sequence[int]) -> Iterator[Lookup]:
     def is_known(expression: str) -> bool:
-        return set(columns_of(bind_stored(table, expression))) <= set(sent)
+        return columns_read(table, expression) <= set(sent)
 
     types = {column.id: column.type_oid for column in table.columns}
     for index in filter(_can_find_rows, table.indexes):

@@ -10,6 +10,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.indexes import NEAREST, vector_option
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.expressions import compile_expression, layout_of
 from shardforge.sql.execute.row_reader import RowReader
@@ -55,14 +56,14 @@ def vector_indexes(table: Table) -> dict[Definition, Index]:
 class VectorReader:
     """Stored rows -> their vectors in an index."""
 
-    def __init__(self, table: Table, definition: Definition, context: Any) -> None:
-        """`context` is that of expressions. Raises: 0A000 for one that needs the catalog."""
+    def __init__(self, table: Table, definition: Definition, context: Any, catalog: CatalogSnapshot) -> None:
+        """`context` is that of expressions. Raises: 0A000 for one that does not bind."""
         if definition.expression is not None:
-            vector = _bound(table, definition.expression)
+            vector = _bound(table, definition.expression, catalog)
         else:
             column = next(one for one in table.columns if one.id == definition.column)
             vector = tree.ColumnRef(ColumnId(column.id), column.type_oid)
-        predicate = None if definition.predicate is None else _bound(table, definition.predicate)
+        predicate = None if definition.predicate is None else _bound(table, definition.predicate, catalog)
         columns = tuple(sorted(walk.references((vector, predicate))))
         self.table = table
         self._context = context
@@ -77,8 +78,8 @@ class VectorReader:
         return [vector(row, context) if predicate is None or predicate(row, context) else None for row in rows]
 
 
-def _bound(table: Table, text: str) -> Expression:
-    expression = stored(table, text)
+def _bound(table: Table, text: str, catalog: CatalogSnapshot) -> Expression:
+    expression = stored(table, text, catalog)
     if expression is None:
         raise unsupported("a vector index over functions or types that users have defined")
     return expression

@@ -271,11 +271,15 @@ class VectorIndex:
             # The entries get no row before its commit is known: older snapshots have to be told of it.
             await self._changes.pull(await transaction.read_timestamp())
             await catalog.catch_up()  # the snapshot may have rows of a definition that is about to be installed
-            table = next((t for t in catalog.tables_by(self._table_id) if self.definition in vector_indexes(t)), None)
-            if table is None:
+            snapshots = (catalog.current(database.name) for database in catalog.databases())
+            tables = ((one, own) for one in snapshots if (own := one.table_by_id(self._table_id)) is not None)
+            snapshot, table = next(
+                (pair for pair in tables if self.definition in vector_indexes(pair[1])), (None, None)
+            )
+            if snapshot is None or table is None:
                 raise QueryError(f'index "{self.name}" does not exist', "42704")  # it is about to be closed
             if self._reader is None or self._reader.table is not table:
-                self._reader = VectorReader(table, self.definition, self._around.context)
+                self._reader = VectorReader(table, self.definition, self._around.context, snapshot)
             yield transaction, self._reader
         finally:
             await transaction.rollback()

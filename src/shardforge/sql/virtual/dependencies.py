@@ -19,6 +19,8 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
+from shardforge.sql.catalog.expressions.places import expressions_of
+from shardforge.sql.catalog.expressions.uses import oids_named, operators_named, relations_named
 from shardforge.sql.catalog.grants import AccessList
 from shardforge.sql.catalog.named_objects import (
     ExtendedStatistics,
@@ -35,16 +37,10 @@ from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routine_parts import Uses
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
-from shardforge.sql.catalog.typenames import (
-    expressions_of,
-    oids_named,
-    operators_named,
-    relations_named,
-    type_below,
-)
+from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.extensions.built_in import PLPGSQL_OID
 from shardforge.sql.extensions.members import objects_by_oid
-from shardforge.sql.stored.definitions import columns_in
+from shardforge.sql.stored.expressions import columns_in
 from shardforge.sql.stored.holders import rewrite_oid
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.stored.rules import ruled
@@ -241,11 +237,14 @@ def _uses(
             yield _depends(classid, oid, table, used, "n")
 
 
-def _calls(ctx: VirtualContext, classid: int, oid: int, text: str | None) -> Iterator[Record]:
-    """The objects that a stored expression names, which have to be there before it."""
-    named = sorted(oids_named(text or "") - relations_named(text or "") - {oid})
-    yield from _uses(ctx, classid, oid, Uses(tuple(sorted(relations_named(text or ""))), (), tuple(named)))
-    for operator in sorted(operators_named(text or "")):
+def _calls(ctx: VirtualContext, classid: int, oid: int, *texts: str | None) -> Iterator[Record]:
+    """The objects that stored expressions name, which have to be there before them."""
+    named, relations, operators = (
+        {used for text in texts if text for used in find(text)}
+        for find in (oids_named, relations_named, operators_named)
+    )
+    yield from _uses(ctx, classid, oid, Uses(tuple(sorted(relations)), (), tuple(sorted(named - relations - {oid}))))
+    for operator in sorted(operators):
         yield _depends(classid, oid, OPERATOR, operator, "n")
 
 
@@ -297,7 +296,7 @@ def _routine_depends(ctx: VirtualContext, routine: Routine) -> Iterator[Record]:
         yield from _uses(ctx, PROC, routine.id, Uses((), (), tuple(oid for oid in parts if oid >= FIRST_USER_OID)))
     if routine.uses is not None:
         yield from _uses(ctx, PROC, routine.id, routine.uses, routine.bindings)
-    yield from _calls(ctx, PROC, routine.id, " ".join(expressions_of(routine)))
+    yield from _calls(ctx, PROC, routine.id, *expressions_of(routine))
     domains = {parameter.domain & ~1 for parameter in routine.parameters} | {routine.result_domain & ~1}
     for domain in sorted(domains - {0}):
         yield _depends(PROC, routine.id, TYPE, domain, "n")
@@ -349,7 +348,7 @@ def _table_depends(ctx: VirtualContext, table: Table) -> Iterator[Record]:
         for part in index.columns:
             if own_oid(part.collation):
                 yield _depends(owner_class, owner, COLLATION, own_oid(part.collation), "n")
-        yield from _calls(ctx, owner_class, owner, " ".join(texts))
+        yield from _calls(ctx, owner_class, owner, *texts)
     for oid, not_null in listed_not_nulls(ctx.snapshot, table).items():
         yield _depends(CONSTRAINT, oid, CLASS, table.id, "a", refsub=not_null.column.id)
     for check in table.checks:

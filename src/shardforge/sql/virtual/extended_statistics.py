@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from shardforge.sql.catalog.expressions.form import packed_list
 from shardforge.sql.catalog.named_objects import ExtendedStatistics, NamedObject
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.types.values import Array
@@ -25,5 +26,5 @@ def pg_statistic_ext(ctx: VirtualContext, found: NamedObject) -> Iterator[Record
             "stxstattarget": found.target,
             "stxkeys": vector(list(found.columns)),
             "stxkind": Array(tuple(found.kinds)),
-            "stxexprs": ", ".join(found.expressions) or None,
+            "stxexprs": packed_list(found.expressions),
         }

@@ -8,6 +8,7 @@ from typing import Final
 
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, SUPERUSER
+from shardforge.sql.catalog.expressions.form import packed_list
 from shardforge.sql.catalog.privileges import list_text
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routines import Known, inputs, operator_row, row_of
@@ -85,7 +86,7 @@ def _proc(p: pgdata.ProcRow, languages: dict[str, int]) -> Record:
         "proallargtypes": Array(p.proallargtypes) if p.proallargtypes else None,
         "proargmodes": Array(p.proargmodes) if p.proargmodes else None,
         "proargnames": Array(p.proargnames) if p.proargnames else None,
-        "proargdefaults": ", ".join(p.defaults) if p.defaults else None,
+        "proargdefaults": packed_list(p.defaults),
         "prosrc": p.prosrc,
     }
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from shardforge.sql.catalog.collations import collation_oid
 from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.expressions.form import packed_list
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, OF_EXTENSIONS, class_of
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -80,7 +81,7 @@ def _index(table: Table, index: Index) -> Record:
         "indcollation": vector([_collation(table, p) for p in index.columns]),
         "indclass": vector([_class(index, p) for p in index.columns]),
         "indoption": vector([int(p.descending) | (2 if p.nulls_first else 0) for p in index.columns]),
-        "indexprs": ", ".join(expressions) if expressions else None,
+        "indexprs": packed_list(expressions),
         "indpred": index.predicate,
     }
 

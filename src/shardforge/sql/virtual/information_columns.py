@@ -20,7 +20,9 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.privileges import COLUMN_RIGHTS
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.stored.definitions import Definitions, columns_in
+from shardforge.sql.stored.definitions import Definitions
+from shardforge.sql.stored.expressions import columns_in
+from shardforge.sql.stored.printer import expression_text
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.virtual.audience import (
     AUDIENCE,
@@ -62,7 +64,7 @@ def columns(ctx: VirtualContext, relation: Listed) -> Iterator[Record]:
             record.update(_expressions(relation, column))
         elif isinstance(relation, View):
             record["is_updatable"] = yes_no({"u", "d"} <= writable_events(ctx.snapshot, relation, [column.name]))
-            record["column_default"] = column.default and Printed(Reader.visible, column.default)
+            record["column_default"] = column.default and Printed(expression_text, column.default)
         if column.identity and (sequence := ctx.snapshot.identity_sequence(relation.id, column.id)) is not None:
             record.update(_identity(column, sequence))
         yield record

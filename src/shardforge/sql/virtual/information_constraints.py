@@ -176,8 +176,8 @@ def check_constraints(ctx: VirtualContext, found: Listed | UserType) -> Iterator
 
 
 def _clause(reader: Reader, table: Table | None, check: Check) -> str:
-    text = check.expression
-    text = reader.visible(text) if table is None else Definitions(reader).expression(table, text)
+    shown = Definitions(reader)
+    text = shown.expression_alone(check.expression) if table is None else shown.expression(table, check.expression)
     return f"({text}){' NO INHERIT' * check.no_inherit}{' NOT VALID' * (not check.validated)}"
 
 

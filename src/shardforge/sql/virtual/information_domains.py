@@ -11,6 +11,7 @@ from typing import TypeVar
 from shardforge.sql.catalog.descriptors import CompositeType, Domain
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
+from shardforge.sql.stored.printer import expression_text
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 from shardforge.sql.virtual.audience import (
@@ -45,7 +46,7 @@ def domains(ctx: VirtualContext) -> Iterator[Record]:
             "domain_name": domain.name,
             **facts,
             **collation_facts(ctx, domain.collation or ("C" if domain.type_oid == oids.NAME else "")),
-            "domain_default": None if domain.default is None else reader_of(ctx).visible(domain.default),
+            "domain_default": None if domain.default is None else expression_text(reader_of(ctx), domain.default),
             "dtd_identifier": "1",
             AUDIENCE: holders(domain, "U"),
         }

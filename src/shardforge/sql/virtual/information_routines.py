@@ -5,7 +5,7 @@ Source: PostgreSQL 15, src/backend/catalog/information_schema.sql.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
 from typing import Final
 
@@ -17,11 +17,13 @@ from shardforge.sql.catalog.descriptors import (
     Table,
     View,
 )
+from shardforge.sql.catalog.expressions.places import expressions_of
+from shardforge.sql.catalog.expressions.uses import relations_named, routines_named
 from shardforge.sql.catalog.guarded_functions import may_call
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.roles import MONITOR
 from shardforge.sql.catalog.routines import INPUT_MODES, extension_function, row_of
-from shardforge.sql.catalog.typenames import relations_named, routines_named
+from shardforge.sql.stored.printer import Style, expression_text
 from shardforge.sql.virtual.audience import (
     AUDIENCE,
     Audience,
@@ -116,7 +118,7 @@ def routines(ctx: VirtualContext) -> Iterator[Record]:
 def parameters(ctx: VirtualContext) -> Iterator[Record]:
     """The parameters of every routine, and the columns of RETURNS TABLE."""
     type_of = cache(partial(type_names, ctx))
-    visible = reader_of(ctx).visible
+    visible = partial(expression_text, reader_of(ctx), style=Style(lines=False))
     for schema, row, own in procs(ctx):
         specific = named(ctx, "specific", schema, specific_name(row.proname, row.oid))
         specific[AUDIENCE] = callers(ctx, row, own)
@@ -148,12 +150,12 @@ def _own(ctx: VirtualContext) -> Iterator[tuple[Routine, Record]]:
         yield routine, routine_names(ctx, schema_name(ctx, routine.schema_id), routine.name, routine.id)
 
 
-def _defaults(routine: Routine) -> str:
-    return " ".join(parameter.default or "" for parameter in routine.parameters)
+def _in_defaults(routine: Routine, named: Callable[[str], frozenset[int]]) -> set[int]:
+    return {oid for text in expressions_of(routine) for oid in named(text)}
 
 
 def _relations_used(ctx: VirtualContext, routine: Routine) -> Iterator[Table | View | Sequence]:
-    for oid in sorted(relations_named(_defaults(routine)).union(routine.uses.relations if routine.uses else ())):
+    for oid in sorted(_in_defaults(routine, relations_named).union(routine.uses.relations if routine.uses else ())):
         found = ctx.snapshot.relation_by_id(oid)
         if isinstance(found, Table | View | Sequence):
             yield found
@@ -163,7 +165,7 @@ def _relations_used(ctx: VirtualContext, routine: Routine) -> Iterator[Table | V
 def routine_routine_usage(ctx: VirtualContext) -> Iterator[Record]:
     """The functions that a routine calls in its defaults, or in a body of SQL's standard."""
     for routine, identity in _own(ctx):
-        for oid in sorted(routines_named(_defaults(routine)).union(routine.uses.others if routine.uses else ())):
+        for oid in sorted(_in_defaults(routine, routines_named).union(routine.uses.others if routine.uses else ())):
             known = ctx.snapshot.routines.get(oid)
             if known is not None and known.routine.kind in _KINDS:
                 schema = schema_name(ctx, known.routine.schema_id)

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from shardforge.sql.catalog.descriptors import SUPERUSER, Domain, Table, UserType, View
+from shardforge.sql.catalog.expressions.uses import routines_named
 from shardforge.sql.catalog.relations import VirtualContext
-from shardforge.sql.catalog.typenames import routines_named
 from shardforge.sql.virtual.audience import AUDIENCE, Audience, owners
 from shardforge.sql.virtual.base import INFORMATION, Record, kept_rows_of
 from shardforge.sql.virtual.information_objects import (

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from shardforge.sql.catalog.collations import collation_oid
 from shardforge.sql.catalog.descriptors import IndexColumn, Table
+from shardforge.sql.catalog.expressions.form import packed_list
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.partitioning import HASH, PartitionColumn
 from shardforge.sql.catalog.relations import VirtualContext
@@ -35,7 +36,7 @@ def pg_partitioned_table(ctx: VirtualContext) -> Iterator[Record]:
             "partcollation": vector(
                 [_collation(table, column, part) for column, part in zip(columns, parts, strict=True)]
             ),
-            "partexprs": ", ".join(expressions) or None,
+            "partexprs": packed_list(expressions),
         }
 
 

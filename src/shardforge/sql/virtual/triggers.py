@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from shardforge.sql.catalog.descriptors import Trigger
+from shardforge.sql.catalog.descriptors import Table, Trigger
+from shardforge.sql.catalog.expressions.places import Place
 from shardforge.sql.catalog.quoting import quote_literal
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.trigger_functions import function_name
 from shardforge.sql.catalog.typenames import extension_name, routine_name
+from shardforge.sql.stored.printer import expression_text
 from shardforge.sql.stored.triggers import type_bits
 from shardforge.sql.virtual.audience import (
     AUDIENCE,
@@ -60,13 +62,14 @@ def pg_trigger(ctx: VirtualContext) -> Iterator[Record]:
 def triggers(ctx: VirtualContext) -> Iterator[Record]:
     """One row for each trigger and event."""
     name = ctx.snapshot.database.name
-    visible = reader_of(ctx).visible
+    reader = reader_of(ctx)
     for table in ctx.snapshot.triggered():
         schema = schema_name(ctx, table.schema_id)
         alike: Counter[tuple[str, bool, str]] = Counter()
         for trigger in sorted(table.triggers, key=lambda t: t.name):
             arguments = ", ".join(map(quote_literal, trigger.arguments))
             condition = trigger.condition if acts_as(ctx, table.owner) else None
+            place = Place(table if isinstance(table, Table) else table.as_table(), of_trigger=True)
             for event in trigger.events:
                 if event in _EVENTS:
                     kind = (event, trigger.row, trigger.timing)
@@ -80,7 +83,7 @@ def triggers(ctx: VirtualContext) -> Iterator[Record]:
                         "event_object_schema": schema,
                         "event_object_table": table.name,
                         "action_order": alike[kind],
-                        "action_condition": None if condition is None else visible(condition),
+                        "action_condition": None if condition is None else expression_text(reader, condition, place),
                         "action_statement": f"EXECUTE FUNCTION {_function(ctx, trigger)}({arguments})",
                         "action_orientation": "ROW" if trigger.row else "STATEMENT",
                         "action_timing": _TIMINGS[trigger.timing],

@@ -18,7 +18,7 @@ from shardforge.sql.catalog.privileges import list_text
 from shardforge.sql.catalog.relations import VirtualContext, VirtualTable
 from shardforge.sql.catalog.snapshot import PG_CATALOG, SYSTEM_SCHEMAS
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
-from shardforge.sql.stored.shown import Reader
+from shardforge.sql.stored.printer import expression_text
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.base import Record, all_tables, kept_rows_of, kept_rows_of_each, rows_of
@@ -201,7 +201,7 @@ def _domain_type(ctx: VirtualContext, domain: Domain) -> Iterator[Record]:
         "typbasetype": domain.parent or domain.type_oid,
         "typtypmod": -1 if domain.parent else domain.typmod,
         "typdefaultbin": domain.default,
-        "typdefault": None if domain.default is None else Printed(Reader.visible, domain.default),
+        "typdefault": None if domain.default is None else Printed(expression_text, domain.default),
     }
     yield {**common, **_array_over(ctx, domain), "typalign": "d" if below["typalign"] == "d" else "i"}
 

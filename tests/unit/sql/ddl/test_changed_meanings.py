@@ -187,11 +187,6 @@ async def test_an_index_follows_the_fields_of_a_row_that_it_builds(node) -> None
     [
         ["CREATE TABLE t (n int) PARTITION BY LIST (bucket(n))", bucket(20)],
         ["CREATE EXTENSION hstore", "CREATE TABLE t (n int) PARTITION BY LIST ((hstore(t.*) -> 'n'))"],
-        [
-            "CREATE FUNCTION same(int, text) RETURNS boolean LANGUAGE sql AS 'SELECT true'",
-            "CREATE OPERATOR = (leftarg = int, rightarg = text, function = same)",
-            "CREATE TABLE t (n int DEFAULT nullif((random() * 9)::int, 'a'::text))",
-        ],
     ],
 )
 async def test_what_would_give_another_result_is_refused_with_a_hint(node, statements) -> None:

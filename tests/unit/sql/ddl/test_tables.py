@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from shardforge.sql.catalog.descriptors import Sequence, Table
+from shardforge.sql.catalog.expressions.uses import relations_named
 from shardforge.sql.session.session import Session
 from tests.asynchronous import async_fixture
 from tests.ddl_bench import Bench, fresh_bench
@@ -38,7 +39,7 @@ async def test_a_table_has_its_columns_keys_and_sequence(bench: Bench):
     assert isinstance(sequence, Sequence)
     assert sequence.owned_by == (table.id, 3)
     assert sequence.maximum == 2**31 - 1
-    assert table.columns[2].default == f"nextval('{sequence.id}'::regclass)"
+    assert relations_named(table.columns[2].default) == {sequence.id}
     assert table.layouts == (((1, 23), (2, 1043), (3, 23), (4, 1700)),)
 
 

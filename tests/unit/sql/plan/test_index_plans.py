@@ -68,7 +68,7 @@ async def test_constants_of_indexes_are_not_lifted_out_of_a_text(session: Sessio
         environment = BindEnvironment(
             catalog=session.catalog, search_path=("public",), settings=session.settings, parameter_types=[]
         )
-        assert needed_literals(bind_statement(parse(text)[0].node, environment)) == constants
+        assert needed_literals(bind_statement(parse(text)[0].node, environment), environment.catalog) == constants
     await run(session, "INSERT INTO t SELECT i, jsonb_build_object('kind', 'k' || i) FROM generate_series(1, 50) i")
     for number in (7, 8, 7):
         assert await run(session, f"SELECT id FROM t WHERE doc ->> 'kind' = 'k{number}'") == [(number,)]

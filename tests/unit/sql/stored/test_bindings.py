@@ -169,7 +169,7 @@ async def test_definitions_that_release_0_6_has_printed_at_version_0_5_keep_thei
 
 
 async def test_ddl_converts_the_definitions_that_the_job_has_not_reached(upgraded, monkeypatch):
-    monkeypatch.setattr(Conversions, "_waiting", lambda _self: [])
+    monkeypatch.setattr(Conversions, "_waiting", lambda _self, _version: [])
     async with running_node(upgraded) as node:
         session = session_of(node)
         questions = ("TABLE inn.paid ORDER BY id", "SELECT * FROM inn.stays_of(3) ORDER BY 1", "TABLE inn.named")

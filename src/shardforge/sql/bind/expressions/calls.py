@@ -6,7 +6,7 @@ Source: PostgreSQL 15, src/backend/parser/parse_func.c (ParseFuncOrColumn).
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any
 
 from shardforge.errors import QueryError
@@ -31,13 +31,12 @@ from shardforge.sql.bind.expressions.declared_domains import heeding_domain
 from shardforge.sql.bind.expressions.domains import converted_to_domain, has_domains
 from shardforge.sql.bind.expressions.range_calls import range_constructor
 from shardforge.sql.bind.expressions.resolution import Ambiguous, FunctionCandidate, Missing, has_exact_function
-from shardforge.sql.bind.expressions.rows import known_fields, relation_fields
+from shardforge.sql.bind.expressions.rows import known_fields
 from shardforge.sql.bind.placement import check_set_returning
 from shardforge.sql.bind.query.sorting import require_order
-from shardforge.sql.bind.routines import record_call, resolve, stored_parameters
+from shardforge.sql.bind.routines import record_call, resolve
 from shardforge.sql.bind.scope import Node, Scope
-from shardforge.sql.bind.tree import ArrayExpr, Call, Expression, Param, RowExpr
-from shardforge.sql.bind.tree.expressions import Written
+from shardforge.sql.bind.tree import ArrayExpr, Call, Expression, Param
 from shardforge.sql.bind.typenames import lookup_type, record_type, strings, type_below_domain
 from shardforge.sql.catalog.bindings import Sort
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID
@@ -229,26 +228,6 @@ def _as_field(scope: Scope, name: Sequence[str], arguments: Arguments) -> Expres
     return None
 
 
-def _fit_whole_rows(scope: Scope, name: Sequence[str], arguments: Arguments) -> None:
-    """Let a stored call take a whole row for that of another table, by the names of its columns.
-
-    A CHECK goes on calling its function in a table that LIKE has made, and in a partition that was detached.
-    """
-    for place, wanted in enumerate(
-        stored_parameters(scope.shared, name)[: len(arguments.values) - len(arguments.names)]
-    ):
-        row = arguments.values[place]
-        if isinstance(row, RowExpr) and row.whole and row.type != wanted:
-            fields = relation_fields(scope.shared, wanted)
-            if fields is not None and all(field[0] in row.names for field in fields):
-                names = tuple([field[0] for field in fields])
-                values = tuple([row.args[row.names.index(one)] for one in names])
-                fitted = coerce_type(scope, RowExpr(values, names), wanted, -1, IMPLICIT)
-                assert isinstance(fitted, RowExpr), "a row is converted field by field"
-                arguments.values[place] = replace(fitted, whole=True)
-                arguments.types = tuple([value.type for value in arguments.values])
-
-
 @binds("FuncCall")
 def _bind_call(scope: Scope, node: Node) -> Expression:
     from shardforge.sql.bind.expressions.aggregates import bind_ordered_set
@@ -270,8 +249,6 @@ def _call_with(scope: Scope, node: Node, name: Sequence[str], arguments: Argumen
     from shardforge.sql.bind.expressions.windows import bind_window_call
 
     over, location = node.get("over"), node.get("location", 0)
-    if len(name) > 1:
-        _fit_whole_rows(scope, name, arguments)
     plain = not ("over" in node or "agg_star" in node or "agg_distinct" in node)
     if plain and not node.get("agg_order") and not node.get("agg_filter"):
         other = _as_cast(scope, name, arguments, location) or _as_field(scope, name, arguments)
@@ -347,17 +324,8 @@ def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, loca
         spread=arguments.variadic and row.provariadic == oids.ANY,
         variadic=row.oid >= FIRST_USER_OID and (arguments.variadic or row.provariadic != 0),
         variant=variant_of(scope.shared, row),
-        written=_written(found, arguments) if scope.shared.env.keep_conversions else None,
         effects=scope.shared.effects_of(row.oid),
     )
-
-
-def _written(found: FunctionCandidate, arguments: Arguments) -> Written | None:
-    """The arguments of a call that names some or omits some. CREATE OR REPLACE may change the defaults."""
-    if found.row.oid < FIRST_USER_OID or not (found.defaults or arguments.names):
-        return None
-    labels = [""] * (len(arguments.values) - len(arguments.names)) + list(arguments.names)
-    return Written(tuple([(found.order.index(given), label) for given, label in enumerate(labels)]))
 
 
 def complete_arguments(

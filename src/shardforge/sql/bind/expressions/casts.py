@@ -14,7 +14,6 @@ from typing import Any, TypeVar
 from shardforge.encoding.storedtypes import RANGE_OIDS, ROW_OIDS
 from shardforge.errors import DatabaseError
 from shardforge.sql import pgdata
-from shardforge.sql.bind.definitions import EXPRESSION
 from shardforge.sql.bind.expressions import coercion as pathways
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.expressions.coercion import (
@@ -49,7 +48,7 @@ from shardforge.sql.bind.tree import (
 )
 from shardforge.sql.catalog.bindings import Binding, Sort
 from shardforge.sql.catalog.collations import collatable
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, fields_of
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, fields_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.functions import registry as functions
 from shardforge.sql.pgdata.ctypes import classifies
@@ -159,8 +158,8 @@ def _coerced(
         return Relabel(expression, target)
     if source == oids.RECORD and is_row_type(target):
         return _record_to_row(scope, expression, target, context, location)
-    if target in ancestor_types(scope.shared.catalog, source):
-        return _as_ancestor_row(scope.shared, expression, target)
+    if _stands_for(scope.shared, expression, target):
+        return _as_other_row(scope, expression, target)
     way = pathway(target, source, context)
     return _convert(scope, expression, target, typmod, way, context, location)
 
@@ -203,13 +202,37 @@ def _type_parameter(shared: Shared, param: Param, target: int, location: int | N
     return Param(param.index, target)
 
 
-def _as_ancestor_row(shared: Shared, row: Expression, target: int) -> Expression:
-    """A child table's row as its parent's: the columns of the same names."""
+def _stands_for(shared: Shared, value: Expression, target: int) -> bool:
+    """Whether a table's row may stand for one of another type. A child's may for its parent's.
+
+    A stored CHECK also goes on calling its function in a table that LIKE has made, and in a detached partition.
+    """
+    is_own = shared.definition.is_expression and isinstance(value, RowExpr) and value.whole
+    return (is_own and shared.is_stored and is_row_type(target)) or target in ancestor_types(shared.catalog, value.type)
+
+
+def _as_other_row(scope: Scope, row: Expression, target: int) -> Expression:
+    """Such a row as one of that type: the columns of the same names. Raises: 42846."""
+    shared = scope.shared
     own, wanted = (shared.catalog.row_type(oid) for oid in (row.type, target))
-    assert own is not None, "a table's row type"
     assert wanted is not None, "a table's row type"
-    places = {column.name: place for place, column in enumerate(fields_of(own))}
-    args = tuple(field_of(shared, row, places[c.name], c.type_oid, c.typmod) for c in fields_of(wanted))
+    if isinstance(row, RowExpr):
+        parts = {
+            name: (place, arg.type, arg.typmod)
+            for place, (name, arg) in enumerate(zip(row.names, row.args, strict=True))
+        }
+    else:
+        assert own is not None, "a table's row type"
+        parts = {c.name: (place, c.type_oid, c.typmod) for place, c in enumerate(fields_of(own))}
+
+    def field(column: Column) -> Expression:
+        value = field_of(shared, row, *parts[column.name]) if column.name in parts else None
+        made = None if value is None else coerce_to_target(scope, value, column.type_oid, -1, IMPLICIT)
+        if made is None:
+            raise shared.error(f"cannot cast type {type_name(scope, row.type)} to {type_name(scope, target)}", "42846")
+        return made
+
+    args = tuple(map(field, fields_of(wanted)))
     stays_whole = shared.env.keep_conversions and isinstance(row, RowExpr) and row.whole
     made = RowExpr(args, tuple(column.name for column in fields_of(wanted)), target, whole=stays_whole)
     return made if isinstance(row, RowExpr) else Case(((NullTest(row, negated=True), made),), None, target)
@@ -218,10 +241,7 @@ def _as_ancestor_row(shared: Shared, row: Expression, target: int) -> Expression
 def _record_to_row(
     scope: Scope, expression: Expression, target: int, context: Coercion, location: int | None
 ) -> Expression:
-    catalog: Any = scope.shared.catalog  # stored text is also read without one; its fields have their types
-    if catalog is None and isinstance(expression, RowExpr):
-        return replace(expression, type=target)
-    relation = catalog.row_type(target)
+    relation = scope.shared.catalog.row_type(target)
     if not isinstance(expression, RowExpr) or relation is None:
         raise scope.shared.unsupported("a cast of an anonymous record to a row type", location)
     given, count = expression.args, len(scope.shared.definition.columns(relation))
@@ -348,7 +368,7 @@ def _own_cast(shared: Shared, ends: tuple[int, int], context: Coercion) -> Bindi
     found = None if known is not None or catalog is None else catalog.routines.casts.get(ends)
     if found is None or context < pathways.CONTEXTS[found[1].context]:
         return known
-    if (shared.definition.is_fixed or shared.definition is EXPRESSION) and can_coerce(*ends, context):
+    if (shared.definition.is_fixed or shared.definition.is_spelled) and can_coerce(*ends, context):
         return None  # the cast is newer than the text
     known = Binding(Sort.CAST, (), ends, details, found[0].row.oid if found[1].method == "f" else 0, found[1].method)
     shared.definition.record(known)
@@ -364,6 +384,8 @@ def _by_own_cast(scope: Scope, expression: Expression, target: int, context: Coe
         return IoCast(expression, target) if found.value == "i" else Relabel(expression, target)
     row = proc_row(scope.shared, found.oid)
     assert row is not None, "a function is not dropped without its casts and their users"
+    if _stands_for(scope.shared, expression, row.proargtypes[0]):
+        expression = coerce_type(scope, expression, row.proargtypes[0], -1, IMPLICIT)
     args = (expression, Const(-1, oids.INT4), Const(context == EXPLICIT, oids.BOOL))[: len(row.proargtypes)]
     if row.oid < FIRST_USER_OID:
         return call_function(scope.shared, row.oid, args)
@@ -396,7 +418,7 @@ def coerce_to_target(
         return coerce_typmod(expression, typmod, context, scope)
     own = _by_own_cast(scope, expression, target, context)
     is_possible = can_coerce(expression.type, target, context)
-    if own is None and not is_possible and target not in ancestor_types(scope.shared.catalog, expression.type):
+    if own is None and not is_possible and not _stands_for(scope.shared, expression, target):
         fits = target in polymorphic.TYPES and polymorphic.consistent((expression.type,), (target,))
         return expression if fits else None
     made = own or coerce_type(scope, expression, target, typmod, context, location)
@@ -515,7 +537,7 @@ def field_of(shared: Shared, expression: Expression, offset: int, type_oid: int,
 
 def named_field(shared: Shared, row: Expression, offset: int, type_oid: int, typmod: int) -> Expression:
     """A field that the text names, and that a new definition so depends on."""
-    found = shared.catalog.row_type(row.type) if shared.definition.has_bindings else None
+    found = shared.recorded_row(row)
     if found is not None:
         shared.definition.record_use(found.id, fields_of(found)[offset].id)
         if (lost := shared.lost_fields.get((shared.definition, row.type, offset))) is not None:

@@ -13,7 +13,7 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.definitions import NewDefinition, definition_of
 from shardforge.sql.bind.dispatch import bind, binds, location_of
 from shardforge.sql.bind.expressions.calls import call_on_row
-from shardforge.sql.bind.expressions.casts import field_of, named_field, type_name
+from shardforge.sql.bind.expressions.casts import named_field, type_name
 from shardforge.sql.bind.expressions.rows import known_fields, relation_fields
 from shardforge.sql.bind.expressions.subscripts import subscript
 from shardforge.sql.bind.meanings import Meanings, Referent
@@ -31,9 +31,8 @@ from shardforge.sql.bind.tree import (
     RowExpr,
     RowFact,
 )
+from shardforge.sql.catalog.expressions.former import STORED_FIELD, stored_field
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.catalog.typenames import STORED_FIELD, stored_field
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
 from shardforge.sql.types.tid import Tid
@@ -131,7 +130,7 @@ def _or_variable(scope: Scope, names: list[str], column: Expression | None, loca
     variables = scope.shared.variables
     if variables is None or (column is not None and variables.preferred == "column"):
         return column
-    if scope.shared.definition.has_bindings and len(names) > 1:
+    if scope.shared.definition.routine and len(names) > 1:
         is_parameter = len(names) == 2 and variables.is_labelled_input(names)
         row = None if is_parameter else _or_variable(scope, names[:-1], None, location)
         if row is not None and is_row_type(row.type):
@@ -336,9 +335,6 @@ def resolve_qualifier(scope: Scope, names: list[str], location: int) -> tuple[tu
 def select_field(scope: Scope, base: Expression, name: str, location: int | None) -> Expression:
     """(base).name"""
     stored = STORED_FIELD.fullmatch(name)
-    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text is also read without one
-    if stored is not None and catalog is None:
-        return field_of(scope.shared, base, int(stored[2]), int(stored[3]), int(stored[4]))
     shape = known_fields(scope.shared, base)
     if shape is not None:
         for offset, (own, type_oid, typmod) in enumerate(shape):

@@ -13,7 +13,7 @@ from shardforge.sql.bind.expressions.casts import (
     common_typmod,
     resolve_unknown,
 )
-from shardforge.sql.bind.expressions.operators import check_repeatable, make_operator
+from shardforge.sql.bind.expressions.operators import make_operator
 from shardforge.sql.bind.query.sorting import require_order
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import Call, Case, Coalesce, Const, Expression, MinMax
@@ -45,8 +45,6 @@ def _bind_case(scope: Scope, node: Node) -> Expression:
         else:
             at = when.get("location", 0)
             condition = make_operator(scope, ("=",), subject, bind(scope, when["expr"]), at)
-            if condition.written is not None:
-                check_repeatable(scope, (subject,), "CASE", at)
         conditions.append(coerce_boolean(scope, condition, "CASE/WHEN", at))
         results.append(bind(scope, when["result"]))
         locations.append(location_of(when["result"]))

@@ -89,13 +89,14 @@ def _may_change(target: int) -> bool:
 
 
 def _object(shared: Shared, text: str, target: int, *, is_part: bool) -> int:
-    """The oid of a literal of a reg* type. A role stays a name, because nothing keeps it from being dropped."""
+    """The oid of a literal of a reg* type. A role makes no dependency, and stays a name in a query."""
     known = shared.definition.recall(Sort.CONSTANT, (text,), (target,))
-    if known is not None and written_oid(text) is None:  # a restore replaces the oids in a text
+    if known is not None and (shared.definition.is_expression or written_oid(text) is None):  # see `references`
         return known.oid
     with shared.within({}):  # the types in a signature are no names of the definition
         oid = lookup_reg_literal(shared, target, text)
-    if target != oids.REGROLE:
+    is_part = is_part or target == oids.REGROLE
+    if target != oids.REGROLE or shared.definition.is_expression:
         shared.definition.record_object(Binding(Sort.CONSTANT, (text,), (target,), oid=oid), is_part=is_part)
     return oid
 

@@ -6,7 +6,7 @@ Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (coerce_to_domain), uti
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.scheduler.yielding import yield_point
@@ -26,19 +26,11 @@ from shardforge.sql.bind.tree import (
     Placeholder,
 )
 from shardforge.sql.bind.walk import rewrite
-from shardforge.sql.catalog.descriptors import Column, Sharding, Table, fields_of
+from shardforge.sql.catalog.descriptors import Table, fields_of
+from shardforge.sql.catalog.expressions.places import VALUE, value_table
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import chain_of, user_type_name
 from shardforge.sql.types.registry import type_by_oid
-
-VALUE: Final = 1
-"""The column that stands for VALUE while a rule is bound."""
-
-
-def value_table(type_oid: int, typmod: int) -> Table:
-    """A table whose only column is the value that a domain's rules speak of."""
-    column = Column(VALUE, "value", type_oid, typmod)
-    return Table(0, "", 0, (column,), (), Sharding("hash"), ())  # type: ignore[arg-type]
 
 
 def over_value(condition: Expression, collation: str = "") -> Expression:

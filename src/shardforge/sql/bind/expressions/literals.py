@@ -115,8 +115,8 @@ def _bind_cast(scope: Scope, node: Node) -> Expression:
 
 
 def _is_stored_array(scope: Scope, node: Node) -> bool:
-    """Whether an array's elements have their types already, as in stored text, and keep them."""
-    return bool(scope.shared.env.keep_conversions and scope.shared.silent and node.get("elements"))
+    """Whether an array's elements have their types already, because all casts are written out, and keep them."""
+    return bool(scope.shared.env.keep_conversions and scope.shared.definition.has_all_casts and node.get("elements"))
 
 
 def _stored_enum(scope: Scope, name: Node, expression: Expression, target: int) -> Const | None:
@@ -195,7 +195,8 @@ def _bind_collate(scope: Scope, node: Node) -> Expression:
 def collation_of(shared: Shared, node: Node, location: int | None) -> str:
     """The stored reference to the collation that a COLLATE clause names. Raises: 42704."""
     names = strings(node["collname"])
-    known = None if own_oid(names[-1]) else shared.definition.recall(Sort.COLLATION, names)
+    is_by_oid = own_oid(names[-1]) and not shared.definition.is_expression  # a restore renumbers the text of a query
+    known = None if is_by_oid else shared.definition.recall(Sort.COLLATION, names)
     if known is not None:
         return renumbered(known.value, known.oid) if known.oid else known.value
     try:

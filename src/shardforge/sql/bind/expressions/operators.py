@@ -7,12 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import parts
 from shardforge.sql import pgdata
-from shardforge.sql.bind.definitions import EXPRESSION
 from shardforge.sql.bind.dispatch import bind, binds, location_of
 from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.expressions.arrays import bind_row_items
@@ -30,14 +28,13 @@ from shardforge.sql.bind.expressions.coercion import array_type_of, can_coerce, 
 from shardforge.sql.bind.expressions.literal_rows import member_array
 from shardforge.sql.bind.expressions.resolution import MISSING, Ambiguous, Missing, resolve_among, resolve_operator
 from shardforge.sql.bind.extensions import sources
-from shardforge.sql.bind.routines import operator_by_oid, operator_siblings, own_operators, proc_row, stored_operator
+from shardforge.sql.bind.routines import operator_by_oid, own_operators, proc_row
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import (
     ArrayExpr,
     BooleanTest,
     BoolOp,
     Call,
-    Case,
     ColumnRef,
     Const,
     DistinctTest,
@@ -48,9 +45,8 @@ from shardforge.sql.bind.tree import (
     RowCompare,
     ScalarArrayOp,
 )
-from shardforge.sql.bind.tree.expressions import Written
 from shardforge.sql.bind.typenames import strings
-from shardforge.sql.bind.walk import is_volatile, nodes
+from shardforge.sql.bind.walk import nodes
 from shardforge.sql.catalog.bindings import Binding, Sort
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.extensions import STORED
@@ -73,18 +69,10 @@ def _resolve(
         rows = (operator_by_oid(shared.catalog, name, oid) for oid in shared.definition.overloads(Sort.OPERATOR, names))
         own = [row for row in rows if row is not None and pgdata.operator_by_oid(row.oid) is None]
         return resolve_among(name, own, left, right, STORED)
-    if (stored := stored_operator(names)) is not None:
-        function, result, oid = stored
-        own = operator_siblings(shared.catalog, name, oid)
-        if not own:  # a DROP may remove an operator before it asks which columns its users read
-            kind = "l" if left is None else "b"
-            return pgdata.OperatorRow(oid, name, kind, False, False, left or 0, right, result, 0, 0, function)
-        exact = [row for row in own if (row.oid, row.oprleft, row.oprright) == (oid, left or 0, right)]
-        return exact[0] if exact else resolve_among(name, own, left, right, STORED)
     among, own = sources(shared, names), own_operators(scope, names)
     built_in = resolve_operator(name, left, right, among)
-    # The expression of a table names a user's operator by its oid. Only 0.5.0 has left an implied one as it was.
-    if not own or (shared.definition is EXPRESSION and not is_implied and built_in is not MISSING):
+    # The former spelling calls the function of a user's operator, unless SQL only implies that operator.
+    if not own or (shared.definition.is_spelled and not is_implied and built_in is not MISSING):
         return built_in
     in_own_schema = len(names) > 1 and names[-2] != "pg_catalog"
     return resolve_among(name, own, left, right, among - pgdata.CORE if in_own_schema else among)
@@ -101,7 +89,7 @@ def find_operator(
     if isinstance(found, pgdata.OperatorRow):
         scope.shared.definition.record(Binding(Sort.OPERATOR, tuple(names), (left or 0, right), oid=found.oid))
         return found
-    shown = f"{names[-1] if stored_operator(names) else '.'.join(names)} {type_name(scope, right)}"
+    shown = f"{'.'.join(names)} {type_name(scope, right)}"
     if left is not None:
         shown = f"{type_name(scope, left)} {shown}"
     plural = left is not None
@@ -130,9 +118,6 @@ def make_operator(
     is_implied: bool = False,
 ) -> Call:
     """left op right, or op right."""
-    catalog: Any = scope.shared.catalog  # stored text is also read without one; its operands have their types
-    if catalog is None and (stored := stored_operator(names)) is not None:
-        return Call(stored[0], (right,) if left is None else (left, right), stored[1])
     if left is not None and (left.type == oids.XID or right.type == oids.XID):
         left, right = _transaction(left), _transaction(right)
 
@@ -189,21 +174,8 @@ def _apply(
         result = polymorphic.enforce(types, declared, result)[1]
     if proc.proretset:
         raise scope.shared.unsupported("a set-returning operator", location)
-    is_kept = scope.shared.env.keep_conversions and pgdata.operator_by_oid(row.oid) is None
-    written = Written((), row.oid, row.oprname) if is_kept else None
     effects = scope.shared.effects_of(proc.oid)
-    return Call(
-        proc.oid,
-        args,
-        result,
-        -1,
-        False,
-        proc.provolatile,
-        proc.proisstrict,
-        proc.proname,
-        written=written,
-        effects=effects,
-    )
+    return Call(proc.oid, args, result, -1, False, proc.provolatile, proc.proisstrict, proc.proname, effects=effects)
 
 
 def _distinct_test(
@@ -212,24 +184,7 @@ def _distinct_test(
     call = make_operator(scope, ("=",), left, right, location, is_implied=True)
     if call.type != oids.BOOL:
         raise scope.shared.error("IS DISTINCT FROM requires = operator to yield boolean", "42804", location)
-    if call.written is None:
-        return DistinctTest(call.proc, call.args[0], call.args[1], negated=negated)
-    equal = _not_distinct(scope, call, "IS DISTINCT FROM", location)
-    return equal if negated else BoolOp("not", (equal,))
-
-
-def _not_distinct(scope: Scope, call: Call, construct: str, location: int | None) -> Expression:
-    """IS NOT DISTINCT FROM as stored text has it for a user's `=`, because the construct has no place to name it."""
-    check_repeatable(scope, call.args, construct, location)
-    left, right = NullTest(call.args[0], negated=False), NullTest(call.args[1], negated=False)
-    return Case(((left, right), (right, Const(False, oids.BOOL))), call, oids.BOOL)
-
-
-def check_repeatable(scope: Scope, operands: Sequence[Expression], construct: str, location: int | None) -> None:
-    """Raises: 0A000 if a new stored expression would evaluate a volatile operand of a user's `=` twice."""
-    if not scope.shared.is_stored and is_volatile(tuple(operands)):
-        message = f"{construct} with a user-defined operator and a volatile operand is not supported in this place"
-        raise scope.shared.error(message, "0A000", location, hint="Move the expression into a function.")
+    return DistinctTest(call.proc, call.args[0], call.args[1], negated=negated)
 
 
 # ---------------------------------------------------------------- A_Expr
@@ -305,9 +260,6 @@ def compare_rows(
         return calls[0]
     if name in ("=", "<>"):
         return BoolOp("and" if name == "=" else "or", tuple(calls))
-    if not scope.shared.is_stored and any(call.written is not None for call in calls):
-        message = "a row comparison with a user-defined operator is not supported in this place"
-        raise scope.shared.error(message, "0A000", location, hint="Compare the fields one by one.")
     procs = []
     for call in calls:
         types = call.args[0].type, call.args[1].type
@@ -371,7 +323,13 @@ def _any_or_all(use_or: bool) -> Callable[[Scope, Node], Expression]:
 
 def _has_own_column(scope: Scope, expression: Expression) -> bool:
     outer = scope.outer if scope.depth else ()  # a rule's `old` and `new` count as the statement's own
-    return any(isinstance(node, ColumnRef) and node.column not in outer for node in nodes(expression))
+    has_rows = scope.shared.definition.is_expression  # those of a trigger's WHEN are parameters when it runs
+    if type(expression) is Param and not has_rows:
+        return False
+    return any(
+        node.column not in outer if isinstance(node, ColumnRef) else has_rows and isinstance(node, Param)
+        for node in nodes(expression)
+    )
 
 
 def _in_list(scope: Scope, node: Node) -> Expression:
@@ -410,7 +368,7 @@ def _in_list(scope: Scope, node: Node) -> Expression:
     others: list[Expression] = []
     for part in parts(bound):
         for e, at in part:
-            if type(e) not in (Const, Param) and _has_own_column(scope, e):
+            if type(e) is not Const and _has_own_column(scope, e):
                 others.append(e)
             else:
                 constants.append((e, at))
@@ -487,9 +445,6 @@ def _nullif(scope: Scope, node: Node) -> Expression:
     if call.type != oids.BOOL:
         raise scope.shared.error("NULLIF requires = operator to yield boolean", "42804", location)
     compared, other = call.args
-    if call.written is not None:
-        equal = _not_distinct(scope, call, "NULLIF", location)
-        return Case(((equal, Const(None, compared.type)),), compared, compared.type)
     return NullIf(call.proc, compared, other, compared.type, compared.typmod)
 
 

@@ -81,7 +81,7 @@ def fields_of(shared: Shared, expression: Expression) -> Fields | None:
 def known_fields(shared: Shared, expression: Expression) -> Fields | None:
     """The same by the names that the text knows. A field that is newer than its definition has an empty one."""
     fields = fields_of(shared, expression)
-    row = shared.catalog.row_type(expression.type) if fields and shared.definition.has_bindings else None
+    row = shared.recorded_row(expression) if fields else None
     if fields is None or row is None:
         return fields
     return tuple((name, *field[1:]) for name, field in zip(shared.definition.names_of(row), fields, strict=True))

@@ -27,7 +27,8 @@ def binds_unless_own(kind: str) -> Callable[[Handler], Handler]:
     def register(handler: Handler) -> Handler:
         @binds(kind)
         def either(scope: Scope, node: Node) -> Expression:
-            is_spelled = scope.shared.is_stored and not scope.shared.definition.has_bindings
+            definition = scope.shared.definition
+            is_spelled = definition.is_spelled or (scope.shared.is_stored and not definition.has_bindings)
             args, name = None if is_spelled else _plain_arguments(kind, node), column_name({kind: node})
             if args is None or resolve(scope, (name,), (oids.UNKNOWN,) * len(args), (), expand=True) is MISSING:
                 return handler(scope, node)

@@ -6,7 +6,7 @@ Source: PostgreSQL 15, src/include/nodes/primnodes.h.
 from __future__ import annotations
 
 from dataclasses import field
-from typing import TYPE_CHECKING, Any, NamedTuple, NewType, TypeAlias
+from typing import TYPE_CHECKING, Any, NewType, TypeAlias
 
 from shardforge.sql.bind.tree.node import KeepsFacts, tree_node
 from shardforge.sql.bind.tree.sqljson import JsonExpression
@@ -49,16 +49,6 @@ class ColumnRef:
     typmod: int = -1
 
 
-class Written(NamedTuple):
-    """How a call was written, where its function and its arguments do not tell."""
-
-    arguments: tuple[tuple[int, str], ...] = ()
-    """The place in `Call.args` and the name of each argument that was given. The other places hold defaults."""
-    operator: int = 0
-    """The user's operator that calls the function."""
-    symbol: str = ""
-
-
 @tree_node
 class Call(KeepsFacts):
     """A function, operator or function-cast: `proc` is its pg_proc oid. VARIADIC arguments are one array.
@@ -75,7 +65,7 @@ class Call(KeepsFacts):
     volatile: str = "i"
     strict: bool = field(default=True, compare=False)
     name: str = field(default="", compare=False)
-    """Both follow from `proc`. An index's call of a user's function lacks them, and has to equal a query's."""
+    """Both follow from `proc`."""
     columns: tuple[tuple[str, int, int], ...] = ()
     """The column definition list of a function returning record: (name, type, typmod)."""
     spread: bool = False
@@ -87,8 +77,6 @@ class Call(KeepsFacts):
     variant: int = field(default=0, compare=False)
     """The function that runs instead, for the version that the database reports. An index's expression is bound
     without a database, and still has to equal a query's."""
-    written: Written | None = field(default=None, compare=False, repr=False)
-    """Set only in an expression that is bound to be stored (`keep_conversions`)."""
     effects: int | None = field(default=None, compare=False)
     """The summary of a user's function (`bind/effects.py`). None: only its declaration is known."""
 

@@ -12,7 +12,7 @@ from typing import Any, TypeVar, cast, get_args
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import FieldInfo, fields, replace
 
-from shardforge.sql.catalog.typenames import needs_version_0_7
+from shardforge.sql.catalog.expressions.places import needs_version_0_7
 from shardforge.versions import OLDEST, ClusterVersion, Declared, too_early
 
 S = TypeVar("S", bound=Struct)
@@ -24,7 +24,7 @@ def checked_version(descriptor: Struct, allowed: ClusterVersion) -> ClusterVersi
     used: list[tuple[Declared, str]] = []
     _with_defaults(descriptor, _is_new, used)
     if needs_version_0_7(descriptor):
-        used.append((Declared(ClusterVersion.V0_7, copied=True), "this form of a stored expression"))
+        used.append((Declared(ClusterVersion.V0_7, copied=True), "an expression with bindings"))
     since, name = max(((declared.since, name) for declared, name in used), default=(OLDEST, ""))
     if since > allowed:
         raise too_early(name, since)

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 from shardforge.sql.catalog.collations import former_order_of
 from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.expressions.form import sql_of
 from shardforge.sql.catalog.indexes import NEAREST
-from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.types.collation.orders import is_available, is_current, lacks_digest, was_of_system
 
 
@@ -32,8 +32,8 @@ def has_unchecked_expressions(table: Table, index: Index) -> bool:
         return False
     if was_of_system(table.text_order or ""):
         return True
-    names = [quote_identifier(one.name) for one in table.columns if was_of_system(former_order_of(one.collation))]
-    return any(word in text for text in texts for word in (" COLLATE ", *names))
+    names = [one.name.replace('"', '""') for one in table.columns if was_of_system(former_order_of(one.collation))]
+    return any(word in sql_of(text) for text in texts for word in (" COLLATE ", *names))
 
 
 def has_unchecked_keys(index: Index) -> bool:

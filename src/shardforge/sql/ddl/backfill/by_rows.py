@@ -39,7 +39,7 @@ from shardforge.sql.execute.constraints.referenced_keys import ReferencedKeys
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter, picker, row_codec, stored_positions
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.plan.changes import referenced
-from shardforge.sql.stored.expressions import bind_stored, columns_of
+from shardforge.sql.stored.expressions import columns_read
 from shardforge.txn.coordinator import Transaction
 
 Row = tuple[Any, ...]
@@ -302,13 +302,13 @@ async def verify_check(ddl: Ddl, table: Table, check: Check) -> None:
 def checks_over(table: Table, attnums: Collection[int]) -> list[Check]:
     """The valid CHECKs that read one of these columns."""
     valid = [check for check in table.checks if check.validated] if attnums else []
-    return [check for check in valid if not columns_of(bind_stored(table, check.expression)).isdisjoint(attnums)]
+    return [check for check in valid if not columns_read(table, check.expression).isdisjoint(attnums)]
 
 
 def columns_of_index(table: Table, index: Index) -> set[int]:
     """The columns that decide which entries a row has in an index."""
     texts = filter(None, (*(part.expression for part in index.columns), index.predicate))
-    computed = [columns_of(bind_stored(table, text)) for text in texts]
+    computed = [columns_read(table, text) for text in texts]
     return {part.column_id for part in index.columns}.union(*computed)
 
 

@@ -33,6 +33,7 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
+from shardforge.sql.catalog.expressions.uses import oids_named, types_of, types_of_domain
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.object_names import dictionaries_of, object_by_id
 from shardforge.sql.catalog.operator_classes import class_of
@@ -40,14 +41,7 @@ from shardforge.sql.catalog.routine_parts import Operator
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
 from shardforge.sql.catalog.trigger_functions import trigger_function
-from shardforge.sql.catalog.typenames import (
-    cast_name,
-    extension_name,
-    oids_named,
-    type_below,
-    types_of,
-    types_of_domain,
-)
+from shardforge.sql.catalog.typenames import cast_name, extension_name, type_below
 from shardforge.sql.catalog.usertypes import base_of, named_types
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
@@ -55,8 +49,7 @@ from shardforge.sql.ddl.drop.descriptions import describe, describe_operator, vi
 from shardforge.sql.ddl.drop.plan import DropPlan
 from shardforge.sql.ddl.drop.reverse_index import Mentions, used_by
 from shardforge.sql.ddl.tables.partition_keys import is_in_key
-from shardforge.sql.parse import parse_expression
-from shardforge.sql.stored.expressions import index_uses, named_columns
+from shardforge.sql.stored.expressions import columns_in, index_uses, refers_to
 from shardforge.sql.types.registry import find_type, format_type, type_by_oid
 from shardforge.sql.types.textsearch_names import UNACCENT
 
@@ -491,7 +484,7 @@ class Dependents:
                 self._column(table, column, because)
 
         def stays(text: str) -> bool:
-            return named(text) and gone.isdisjoint(named_columns(expressions.bind(self._ddl, table, text)))
+            return named(text) and gone.isdisjoint(columns_in(table, text))
 
         for check in table.checks:
             if check.oid not in self._plan.checks and stays(check.expression):
@@ -565,16 +558,4 @@ class Dependents:
 
 def names_column(trigger: Trigger, column: Column) -> bool:
     """Whether a trigger names a column in UPDATE OF or in WHEN; `old.*` is whatever the row has."""
-    if column.id in trigger.columns:
-        return True
-    waiting: list[Any] = [] if trigger.condition is None else [parse_expression(trigger.condition)]
-    while waiting:
-        node = waiting.pop()
-        if isinstance(node, dict):
-            fields = node.get("ColumnRef", {}).get("fields", [])
-            if len(fields) == 2 and fields[1].get("String", {}).get("sval") == column.name:
-                return True
-            waiting += node.values()
-        elif isinstance(node, list):
-            waiting += node
-    return False
+    return column.id in trigger.columns or (trigger.condition is not None and refers_to(trigger.condition, column))

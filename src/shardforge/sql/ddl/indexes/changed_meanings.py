@@ -6,22 +6,22 @@ PostgreSQL keeps the old entries then, and its index is corrupt.
 
 from __future__ import annotations
 
-from msgspec.structs import replace
+import dataclasses
 
 from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
-from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind import bind_table_expression, tree, walk
+from shardforge.sql.bind.sameness import same
 from shardforge.sql.catalog.descriptors import Index, Routine, RowType, Table, fields_of
-from shardforge.sql.catalog.routines import STORED_AS_WRITTEN
+from shardforge.sql.catalog.expressions.form import has_whole_row
+from shardforge.sql.catalog.expressions.uses import routines_named, types_named
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.catalog.typenames import has_whole_row, routines_named, types_named
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.drop.reverse_index import Mentions
 from shardforge.sql.ddl.indexes.concurrently import IndexId
 from shardforge.sql.ddl.indexes.reindex import rebuild
-from shardforge.sql.ddl.tables.table_builder import replace_index
 
 
 async def refresh_indexes(ddl: Ddl) -> None:
@@ -31,7 +31,7 @@ async def refresh_indexes(ddl: Ddl) -> None:
     row_types: set[int] = set()
     for change in each(list(ddl.changes)):
         old, new = ddl.current(change, ddl.before), ddl.current(change)
-        if isinstance(new, Table):
+        if isinstance(old, Table) and isinstance(new, Table) and _fields(old) != _fields(new):
             tables.add(new.id)
         if isinstance(old, Routine) and isinstance(new, Routine) and _defaults(old) != _defaults(new):
             routines.add(new.id)
@@ -46,7 +46,7 @@ async def refresh_indexes(ddl: Ddl) -> None:
         if (table := ddl.catalog.table_by_id(oid)) is not None:
             _check_partition_key(ddl, table, routines, row_types)
             for index in table.indexes:
-                await _refresh(ddl, table, index, row_types)
+                await _refresh(ddl, table, index, routines, row_types)
 
 
 def _defaults(routine: Routine) -> list[str | None]:
@@ -75,23 +75,27 @@ async def _callers(ddl: Ddl, routines: set[int]) -> set[int]:
 
 def _builds_row(ddl: Ddl, table: Table, text: str, row_types: set[int]) -> bool:
     """Whether an expression builds a row of one of these types, other than to take a field of it."""
-    if "ROW(" not in text or row_types.isdisjoint(types_named(text)):
+    if row_types.isdisjoint(types_named(text)):
         return False
     parts = list(walk.nodes(expressions.bind(ddl, table, text)))
     taken = {id(part.arg) for part in parts if isinstance(part, tree.FieldSelect)}
-    return any(isinstance(part, tree.RowExpr) and part.type in row_types and id(part) not in taken for part in parts)
+    made = (part for part in parts if isinstance(part, tree.RowExpr | tree.Const) and id(part) not in taken)
+    return any(part.type & ~1 in row_types for part in made)
+
+
+def _has_other_defaults(ddl: Ddl, table: Table, text: str, routines: set[int]) -> bool:
+    """Whether a call omits an argument for which one of these routines has got another default."""
+    if not routines or not routines_named(text):
+        return False
+    before = dataclasses.replace(expressions.environment(ddl), catalog=ddl.before)
+    return not same(bind_table_expression(text, table, before), expressions.bind(ddl, table, text))
 
 
 def _check_partition_key(ddl: Ddl, table: Table, routines: set[int], row_types: set[int]) -> None:
     """Rows cannot move to other partitions."""
     for part in () if table.partitioning is None else table.partitioning.columns:
         text = part.expression or ""
-        has_other_defaults = (
-            routines
-            and routines_named(text)
-            and expressions.with_defaults(ddl, table, text) != expressions.with_defaults(ddl, table, text, ddl.before)
-        )
-        if has_other_defaults or _builds_row(ddl, table, text, row_types):
+        if _has_other_defaults(ddl, table, text, routines) or _builds_row(ddl, table, text, row_types):
             raise QueryError(
                 f'cannot change the meaning of the partition key of table "{table.name}"',
                 "0A000",
@@ -99,17 +103,13 @@ def _check_partition_key(ddl: Ddl, table: Table, routines: set[int], row_types: 
             )
 
 
-async def _refresh(ddl: Ddl, table: Table, index: Index, row_types: set[int]) -> None:
-    written = [text for text in index.texts if STORED_AS_WRITTEN.search(text)]
-    with_defaults = tuple((text, expressions.with_defaults(ddl, table, text)) for text in written)
-    before = dict(index.with_defaults)
-    is_stale = any(before.get(text, now) != now for text, now in with_defaults) or any(
-        _builds_row(ddl, table, text, row_types) or (table.type_oid in row_types and has_whole_row(text))
+async def _refresh(ddl: Ddl, table: Table, index: Index, routines: set[int], row_types: set[int]) -> None:
+    is_stale = any(
+        _has_other_defaults(ddl, table, text, routines)
+        or _builds_row(ddl, table, text, row_types)
+        or (table.type_oid in row_types and has_whole_row(text))
         for text in index.texts
     )
-    if with_defaults != index.with_defaults:
-        with ddl.permitted():  # the table may be another role's
-            await ddl.revise(replace_index(ddl.existing_table(table.id), replace(index, with_defaults=with_defaults)))
     if not is_stale:
         return
     if index.state != "public":

@@ -109,7 +109,8 @@ def _parts(ddl: Ddl, table: Table, items: list[Node]) -> tuple[list[int], list[s
             message = "expression cannot be used in multivariate statistics because its type"
             raise QueryError(f"{message} {shown} has no default btree operator class", "0A000")
         texts.append(text)
-    for some, what in ((columns, "column name"), (texts, "expression")):
+    firsts = [next(one for one in texts if expressions.are_alike(ddl, table, one, text)) for text in texts]
+    for some, what in ((columns, "column name"), (firsts, "expression")):
         if len(set(some)) < len(some):
             raise QueryError(f"duplicate {what} in statistics definition", "42701")
     return columns, texts
@@ -174,7 +175,8 @@ def statistics_of(catalog: CatalogSnapshot, tables: Collection[int]) -> Iterator
 async def retext_statistics(ddl: Ddl, old: Table, new: Table) -> None:
     """Write expressions over `old`'s columns as they are over `new`'s."""
     for found in statistics_of(ddl.catalog, (new.id,)):
-        texts = tuple(expressions.rewritten(ddl, old, new, text) for text in found.expressions)
+        renamed = (expressions.rewritten(ddl, old, new, text) for text in found.expressions)
+        texts = tuple(expressions.counted(ddl, new, expressions.retyped(ddl, old, new, text))[0] for text in renamed)
         if texts != found.expressions:
             await ddl.revise(found, expressions=texts)
 

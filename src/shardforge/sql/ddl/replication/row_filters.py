@@ -11,8 +11,8 @@ from typing import Any
 from shardforge.errors import QueryError
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.object_names import objects_named
-from shardforge.sql.catalog.typenames import routines_named, type_below
+from shardforge.sql.catalog.expressions.uses import objects_named, routines_named
+from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.tables.table_builder import SYSTEM_COLUMNS

@@ -20,11 +20,12 @@ from shardforge.sql.bind.expressions.polymorphic import TYPES as POLYMORPHIC
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.typenames import WrittenType
 from shardforge.sql.catalog.descriptors import Routine
+from shardforge.sql.catalog.expressions.places import Place
 from shardforge.sql.catalog.routine_parts import Parameter
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, inputs, outputs
 from shardforge.sql.catalog.snapshot import real_schema_name
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.expressions import environment, require_schemas, text_of
+from shardforge.sql.ddl.expressions import environment, require_schemas, stores_bindings
 from shardforge.sql.ddl.extensions.guards import check_reusable
 from shardforge.sql.ddl.names import (
     checked_name,
@@ -40,6 +41,8 @@ from shardforge.sql.routines.compilation import Types
 from shardforge.sql.routines.python import PYTHON, switched_off
 from shardforge.sql.routines.symbols import OF_SYMBOLS, call_of, symbol_named
 from shardforge.sql.routines.validation import validate
+from shardforge.sql.stored.expressions import NewExpression
+from shardforge.sql.stored.former.writer import former_text
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
@@ -86,8 +89,10 @@ def written_type(ddl: Ddl, node: Node) -> WrittenType:
 def _default(ddl: Ddl, node: Node, type_oid: int) -> str:
     """The text of a parameter's default. Raises: 42P10, 42804."""
     scope = Scope(Shared(environment(ddl, keep_conversions=True)))
-    bound = bind_in(scope, node, "default")
-    made = coerce_to_target(scope, bound, type_oid, -1, ASSIGNMENT, location_of(node))
+    new = NewExpression(node, Place(None, type_oid if stores_bindings(ddl) else 0))
+    bound = bind_in(scope, new.node, "default")
+    with scope.shared.within(*new.node.values()):
+        made = coerce_to_target(scope, bound, type_oid, -1, ASSIGNMENT, location_of(node))
     if made is None:
         raise QueryError(
             f"argument of DEFAULT must be type {format_type(type_oid)}, not type {format_type(bound.type)}", "42804"
@@ -95,7 +100,11 @@ def _default(ddl: Ddl, node: Node, type_oid: int) -> str:
     # A call applies a built-in cast, as to any argument. PostgreSQL does not show that cast.
     is_built_in = (bound.type, type_oid) not in ddl.catalog.routines.casts
     is_implicit = bound.type != oids.UNKNOWN and coerce_to_target(scope, bound, type_oid, -1, IMPLICIT) is not None
-    return text_of(ddl, bound if is_built_in and is_implicit else made, {})
+    if not stores_bindings(ddl):
+        return former_text(bound if is_built_in and is_implicit else made, {})
+    if not (is_built_in and is_implicit):
+        new.assign(type_oid)
+    return new.stored(ddl.catalog, made)
 
 
 def parameters_of(ddl: Ddl, items: list[Node], *, procedure: bool) -> tuple[Parameter, ...]:

@@ -11,12 +11,12 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.definitions import stored_expression
 from shardforge.sql.bind.expressions.columns import SYSTEM_COLUMNS
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.bind.tree import ColumnRef
-from shardforge.sql.bind.walk import nodes, rewrite
+from shardforge.sql.bind.walk import nodes
 from shardforge.sql.catalog.descriptors import Routine, Table, Trigger, View
+from shardforge.sql.catalog.expressions.places import Place
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import inputs
@@ -24,12 +24,14 @@ from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.catalog.trigger_functions import trigger_function
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.expressions import Change, environment, text_of
+from shardforge.sql.ddl.expressions import environment, stores_bindings
 from shardforge.sql.ddl.names import checked_name, find, missing, split_name, strings, system_catalog
 from shardforge.sql.ddl.routines.functions import candidates
 from shardforge.sql.ddl.tables.alter_constraints import switch_foreign_keys
 from shardforge.sql.ddl.tables.partitions import pass_on
 from shardforge.sql.pgdata import extension_of
+from shardforge.sql.stored.expressions import NewExpression
+from shardforge.sql.stored.former.writer import former_text
 from shardforge.sql.stored.triggers import bind_condition
 from shardforge.sql.types import oids
 
@@ -89,24 +91,15 @@ def _columns(table: Table, names: list[str]) -> tuple[int, ...]:
 
 def condition_text(ddl: Ddl, table: Table, node: Node, *, row: bool, events: str) -> str:
     """The text of a WHEN, over the rows `old` and `new`. Raises: 42P17 for a row that there is not."""
-    bound, shown = bind_condition(environment(ddl, keep_conversions=True), table, node, table)
+    new = NewExpression(node, Place(table, oids.BOOL, of_trigger=True))
+    bound, shown = bind_condition(environment(ddl, keep_conversions=True), table, new.node, table)
     used = {shown[part.column][0] for part in nodes(bound) if isinstance(part, ColumnRef)}
     if used and not row:
         raise QueryError("statement trigger's WHEN condition cannot reference column values", "42P17")
     for event, alias, word in (("i", "old", "INSERT"), ("d", "new", "DELETE")):
         if event in events and alias in used:
             raise QueryError(f"{word} trigger's WHEN condition cannot reference {alias.upper()} values", "42P17")
-    return text_of(ddl, bound, shown, whole_rows=bool(shown))
-
-
-def renamed_conditions(ddl: Ddl, old: Table, new: Table, change: Change | None = None) -> tuple[Trigger, ...]:
-    """The triggers of a table whose columns have got other names, with the nodes that `change` gives."""
-
-    def text(condition: str) -> str:
-        bound, shown = bind_condition(environment(ddl, keep_conversions=True), old, stored_expression(condition), new)
-        return text_of(ddl, bound if change is None else rewrite(bound, change), shown, whole_rows=bool(shown))
-
-    return tuple(one if one.condition is None else replace(one, condition=text(one.condition)) for one in new.triggers)
+    return new.stored(ddl.catalog, bound) if stores_bindings(ddl) else former_text(bound, shown, whole_rows=bool(shown))
 
 
 def _check_kind(relation: Table | View, *, timing: str, row: bool, events: str) -> None:

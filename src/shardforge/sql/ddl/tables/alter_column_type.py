@@ -36,6 +36,7 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.dependencies import names_column
 from shardforge.sql.ddl.drop.descriptions import describe
 from shardforge.sql.ddl.drop.reverse_index import Mentions
+from shardforge.sql.ddl.expressions import retyped
 from shardforge.sql.ddl.indexes.create_index import require_class
 from shardforge.sql.ddl.indexes.exclusions import operators_again
 from shardforge.sql.ddl.indexes.statistics import retext_statistics
@@ -99,7 +100,7 @@ async def alter_types(ddl: Ddl, table: Table, commands: list[Node]) -> Table:
             await ddl.lock_exclusively(table)  # a row's new place could not be found again
         values = {i: _evaluator(ddl, table, column) for i, column in written.items()}
         new = await rewrite_columns(ddl, table, new, values)
-    await retext_statistics(ddl, new, new)
+    await retext_statistics(ddl, table, new)
     for column in columns.values():
         _check_unused(ddl, table, column.old)  # none was made before the table was locked exclusively
         if column.new.virtual:
@@ -263,14 +264,19 @@ def _rebound(ddl: Ddl, old: Table, new: Table, changed: set[int]) -> Table:
         index if changed.isdisjoint(columns_of_index(old, index)) else _rebound_index(ddl, old, new, index)
         for index in new.indexes
     )
-    checks = tuple(replace(check, expression=expressions.check(ddl, new, check.expression)[0]) for check in new.checks)
+    checks = tuple(
+        replace(check, expression=expressions.check(ddl, new, retyped(ddl, old, new, check.expression))[0])
+        for check in new.checks
+    )
     return replace(new, indexes=indexes, checks=checks)
 
 
 def _rebound_index(ddl: Ddl, old: Table, new: Table, before: Index) -> Index:
     index = replace(
         before,
-        predicate=None if before.predicate is None else expressions.predicate(ddl, new, before.predicate),
+        predicate=None
+        if before.predicate is None
+        else expressions.predicate(ddl, new, retyped(ddl, old, new, before.predicate)),
         columns=tuple(_rebound_part(ddl, old, new, before.method, part) for part in before.columns),
     )
     return replace(index, exclusion=operators_again(ddl, index))
@@ -280,9 +286,9 @@ def _rebound_part(ddl: Ddl, old: Table, new: Table, method: str, before: IndexCo
     if before.expression is None:
         after = replace(before, type_oid=column_of(new, before.column_id).type_oid)
     else:
-        column_id, text, type_oid = expressions.index_key(ddl, new, before.expression)
+        column_id, text, type_oid = expressions.index_key(ddl, new, retyped(ddl, old, new, before.expression))
         if column_id:  # a cast has become needless, but the stored entries are those of an expression
-            text = quote_identifier(column_of(new, column_id).name)
+            text, _ = expressions.counted(ddl, new, parse_expression(quote_identifier(column_of(new, column_id).name)))
         after = replace(before, expression=text, type_oid=type_oid)
     if after.type_oid != before.type_oid:
         build.require_order(after.type_oid, method)

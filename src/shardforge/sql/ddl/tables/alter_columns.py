@@ -45,7 +45,7 @@ from shardforge.sql.ddl.tables.inheritance import column_descent
 from shardforge.sql.ddl.tables.not_null import with_not_nulls
 from shardforge.sql.ddl.tables.partition_keys import check_not_in_key
 from shardforge.sql.ddl.usertypes.attribute_changes import check_not_member, refuse_stored, values_follow, with_own_rows
-from shardforge.sql.stored.expressions import is_volatile
+from shardforge.sql.stored.expressions import is_volatile, next_value_of
 from shardforge.sql.stored.not_nulls import parents_of
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import is_row_type, output_function
@@ -129,7 +129,7 @@ def _new_value(ddl: Ddl, old: Table, new: Table, column: Column) -> _NewValue | 
         return _NewValue(generator(ddl, old, column), constant=False)
     if (identity := identity_of(ddl.catalog, new, column)) is not None:
         sequence = ddl.catalog.parts.owned_sequences[identity[0].id, identity[1].id]
-        text = build.next_value_of(sequence)
+        text = next_value_of(sequence)
     else:
         text = column_default(column, ddl.catalog) or ("NULL" if column.domain else "")
         if not text:

@@ -16,7 +16,7 @@ from shardforge.sql.ddl.replication.dependents import naming_column, unpublish
 from shardforge.sql.ddl.tables import table_builder as build
 from shardforge.sql.ddl.tables.alter_constraints import drop_key, remove_foreign_key, without_check
 from shardforge.sql.ddl.usertypes.attribute_changes import values_follow, with_own_rows
-from shardforge.sql.stored.expressions import bind_stored, index_uses, named_columns
+from shardforge.sql.stored.expressions import columns_in, index_uses
 
 
 async def remove_uses(ddl: Ddl, table: Table, column: Column) -> Table:
@@ -32,8 +32,7 @@ async def remove_uses(ddl: Ddl, table: Table, column: Column) -> Table:
             else:
                 table = await remove_index(ddl, table, index)
     for check in table.checks:
-        used = named_columns(bind_stored(table, check.expression))
-        if column.id in used:
+        if column.id in columns_in(table, check.expression):
             table = replace(without_check(table, check), version=table.version + 1)
             await ddl.put(table)
     return table

@@ -84,7 +84,7 @@ def merge(ddl: Ddl, parents: list[Table], into: Definition) -> Heritage:
                 columns[column.name] = ColumnDefinition.inherited(column)
                 found.columns[column.name] = Descent(1, local=False)
             else:
-                _merge_inherited(ddl, known, column, conflicts)
+                _merge_inherited(ddl, known, column, conflicts, parent)
                 found.columns[column.name] = Descent(found.columns[column.name].parents + 1, local=False)
     _merge_own(ddl, columns, into.columns, found, conflicts)
     for name, message in conflicts.items():
@@ -114,7 +114,9 @@ def _check_alike(ddl: Ddl, known: ColumnDefinition, other: Column | ColumnDefini
         raise QueryError(message, "42P21", detail=f"{names[0]} versus {names[1]}")
 
 
-def _merge_inherited(ddl: Ddl, known: ColumnDefinition, column: Column, conflicts: dict[str, str]) -> None:
+def _merge_inherited(
+    ddl: Ddl, known: ColumnDefinition, column: Column, conflicts: dict[str, str], parent: Table
+) -> None:
     """A column that two parents have. `conflicts`: what only the table's own definition can settle."""
     ddl.notice(f'merging multiple inherited definitions of column "{column.name}"')
     _check_alike(ddl, known, column, "inherited column")
@@ -123,9 +125,9 @@ def _merge_inherited(ddl: Ddl, known: ColumnDefinition, column: Column, conflict
     known.not_null = known.not_null or column.passes_not_null
     if known.default_text is None:
         known.default_text = column.default
-    elif column.default is not None and column.default != known.default_text:
+    elif column.default is not None and not are_alike(ddl, parent, column.default, known.default_text):
         conflicts[column.name] = f'column "{column.name}" inherits conflicting default values'
-    if column.generated != known.generated_text:
+    if not are_alike(ddl, parent, column.generated, known.generated_text):
         conflicts[column.name] = f'column "{column.name}" inherits conflicting generation expressions'
 
 

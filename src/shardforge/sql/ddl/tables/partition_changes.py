@@ -32,7 +32,6 @@ from shardforge.sql.ddl.tables.partitions import (
     read_bound,
     same_definition,
 )
-from shardforge.sql.parse import parse_expression
 
 _PASSED: Final = frozenset(
     {
@@ -85,7 +84,7 @@ def as_stored(table: Table, node: Node) -> Node:
     column = build.existing_column(table, node["colname"])
     constraints = [item for item in node.get("constraints", []) if item["Constraint"]["contype"] == "CONSTR_GENERATED"]
     if column.default is not None:
-        default = {"contype": "CONSTR_DEFAULT", "raw_expr": parse_expression(column.default)}
+        default = {"contype": "CONSTR_DEFAULT", "raw_expr": {"StoredExpr": {"text": column.default}}}
         constraints.append({"Constraint": default})
     if column.passes_not_null:
         constraints.append({"Constraint": {"contype": "CONSTR_NOTNULL"}})

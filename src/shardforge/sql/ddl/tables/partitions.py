@@ -22,6 +22,7 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bulk.formulas import Belongs, Level, Row
 from shardforge.sql.catalog.collations import is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, IndexColumn, Table, Trigger
+from shardforge.sql.catalog.expressions.form import sql_of
 from shardforge.sql.catalog.object_names import own_class
 from shardforge.sql.catalog.partitioning import (
     ABOVE_ALL,
@@ -237,7 +238,7 @@ def _special(datum: Node) -> str:
 async def _value(ddl: Ddl, parent: Table, part: PartitionColumn, datum: Node) -> Any:
     column = next((column for column in parent.columns if column.id == part.column_id), None)
     if column is None:
-        column = Column(0, part.expression or "", part.type_oid)
+        column = Column(0, sql_of(part.expression or ""), part.type_oid)
     bound = bind_default(datum, replace(column, typmod=-1), environment(ddl))
     return evaluator(ddl, parent, bound)(())
 

@@ -54,6 +54,7 @@ from shardforge.sql.ddl.tables.text_orders import (
 from shardforge.sql.execute.constraints.key_types import check_comparable
 from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.stored.chosen_names import object_names
+from shardforge.sql.stored.expressions import next_value_of
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.virtual.indexes import is_valid
 
@@ -144,7 +145,7 @@ async def add_column(ddl: Ddl, table: Table, wanted: ColumnDefinition, extras: E
         sequence = await owned_sequence(ddl, table, wanted, column_id, extras)
         extras.sequences.append(sequence)
         if wanted.serial:
-            default = next_value_of(sequence)
+            default = _serial_default(ddl, sequence)
     column = Column(
         id=column_id,
         name=wanted.name,
@@ -196,9 +197,8 @@ def replace_column(table: Table, column: Column) -> Table:
 SYSTEM_COLUMNS = frozenset({"ctid", "xmin", "cmin", "xmax", "cmax", "tableoid"})
 
 
-def next_value_of(sequence: Sequence) -> str:
-    """The default of a serial column: the sequence by oid, so that a rename does not matter."""
-    return f"nextval('{sequence.id}'::regclass)"
+def _serial_default(ddl: Ddl, sequence: Sequence) -> str:
+    return next_value_of(sequence) if expressions.stores_bindings(ddl) else f"nextval('{sequence.id}'::regclass)"
 
 
 async def owned_sequence(ddl: Ddl, table: Table, wanted: ColumnDefinition, column_id: int, extras: Extras) -> Sequence:
@@ -401,7 +401,7 @@ async def new_check(ddl: Ddl, table: Table, wanted: CheckDefinition) -> Check:
         text, used = expressions.check(ddl, table, wanted.expression)
     else:
         assert wanted.text is not None, "a check has an expression"
-        text, used = wanted.text, set()
+        text, used = wanted.text, frozenset()
     name = wanted.name
     if name is None:
         column = next(c.name for c in table.columns if c.id in used) if len(used) == 1 else None

@@ -11,6 +11,7 @@ from shardforge.errors import unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.collations import column_order, is_nondeterministic, order_of
 from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table, fields_of
+from shardforge.sql.catalog.expressions.form import sql_of
 from shardforge.sql.catalog.keyspace import equal_places, has_older_row_keys, is_misplaced
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.partitioning import Partitioning
@@ -187,4 +188,4 @@ def _collated(table: Table) -> list[str]:
         *(part.expression for part in (table.partitioning.columns if table.partitioning else ())),
     ]
     has_collation = any(column.collation for column in table.columns)
-    return [text for text in texts if text and (has_collation or " COLLATE " in text)]
+    return [text for text in texts if text and (has_collation or " COLLATE " in sql_of(text))]

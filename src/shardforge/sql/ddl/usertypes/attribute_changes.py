@@ -1,7 +1,7 @@
 """The consequences of new fields of a row type that is in use: a composite type, or that of a table or view.
 
 A stored value says which fields it has. So the tables with such values are written again, under their exclusive locks.
-Their defaults, checks and index expressions are kept as text, and get the new fields too.
+Their defaults, checks and index expressions follow the new fields, unless they name one that goes.
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (find_composite_type_dependencies).
 """
 
@@ -18,9 +18,11 @@ from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import Column, CompositeType, Index, Routine, RowType, Table, View, fields_of
+from shardforge.sql.catalog.expressions.form import has_bindings, unpacked
+from shardforge.sql.catalog.expressions.places import expressions_of
+from shardforge.sql.catalog.expressions.uses import row_types_of, types_named, types_of, types_of_domain
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.catalog.typenames import row_types_of, types_named, types_of, types_of_domain
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import Evaluate, Row, evaluator
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
@@ -131,7 +133,7 @@ async def values_follow(ddl: Ddl, found: RowType, columns: tuple[Column, ...]) -
     routines = [
         await _with_defaults(ddl, routine, attributes)
         for routine in mentions.signatures(*using)
-        if any("ROW(" in (parameter.default or "") for parameter in routine.parameters)
+        if any(map(_may_have_rows, expressions_of(routine)))
     ]
     yield
     with ddl.permitted():  # the tables and routines may be others'
@@ -179,8 +181,13 @@ def _with_expressions(ddl: Ddl, old: Table, new: Table, attributes: _Attributes)
     return replace(new, columns=tuple(_with_default(ddl, column, attributes) for column in new.columns))
 
 
+def _may_have_rows(text: str) -> bool:
+    stored = unpacked(text)
+    return "ROW(" in text if stored is None else bool(stored.bindings.rows)
+
+
 def _with_default(ddl: Ddl, column: Column, attributes: _Attributes) -> Column:
-    if column.dropped or column.default is None or "ROW(" not in column.default:
+    if column.dropped or column.default is None or not _may_have_rows(column.default):
         return column
     return replace(column, default=expressions.changed_default(ddl, column, attributes.node))
 
@@ -202,7 +209,9 @@ def _unchangeable(ddl: Ddl, found: RowType, using: set[int], tables: list[Table]
         return is_named and query.bindings is None
 
     def names(text: str | None) -> bool:
-        return text is not None and ("ROW(" in text or not using.isdisjoint(types_named(text)))
+        return text is not None and (
+            (not has_bindings(text) and "ROW(" in text) or not using.isdisjoint(types_named(text))
+        )
 
     mentions, named = Mentions(ddl.catalog), [*using, *(table.id for table in tables)]
     if isinstance(found, CompositeType):  # a query of 0.5.0 does not tell which attributes it reads

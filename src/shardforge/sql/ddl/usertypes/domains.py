@@ -16,9 +16,9 @@ from msgspec.structs import replace
 from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import tree
-from shardforge.sql.bind.expressions.domains import VALUE, over_value, value_table
 from shardforge.sql.bind.walk import rewrite
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, Check, Column, Domain, Table
+from shardforge.sql.catalog.expressions.places import VALUE, value_table
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import verify_condition
@@ -116,8 +116,7 @@ async def _with_check(ddl: Ddl, domain: Domain, node: Node) -> Domain:
         name = next(n for n in object_names(domain.name, None, "check") if n not in names)
     elif name in names:
         raise QueryError(f'constraint "{name}" for domain "{domain.name}" already exists', "42710")
-    bound = expressions.rule(ddl, value_table(domain.type_oid, domain.typmod), node["raw_expr"])
-    text = expressions.text_of(ddl, over_value(bound), {})
+    text, _ = expressions.check(ddl, value_table(domain.type_oid, domain.typmod), node["raw_expr"])
     check = Check(await ddl.new_oid(), name, text, not node.get("skip_validation"))
     return replace(domain, checks=(*domain.checks, check))
 

@@ -78,7 +78,7 @@ class Viewer:
         if self._reads(table, [None if expression else attnum for attnum, expression, _ in parts]):
             for (attnum, expression, type_oid), value in zip(parts, values, strict=True):
                 if expression:
-                    names.append(self.context.catalog.visible(expression))
+                    names.append(self.context.catalog.get_expr(expression, table.id) or "")
                     texts.append(self._text(type_oid, value))
                 else:
                     column = column_of(table, attnum)

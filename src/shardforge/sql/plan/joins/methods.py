@@ -182,7 +182,7 @@ class Step:
         if self._table is None or self._look_up is not None or not isinstance(whole, nodes.TableScan) or whole.advice:
             return whole
         scan, own = self._table.scan, self._table.own
-        places = self._context.paths.places(scan)
+        places = self._context.paths.places(scan, self._context.catalog)
         advice = advice_for(self._context, places, [*self._conditions, *own], ALL, whole.rows, left.rows)
         return replace(whole, advice=advice)
 

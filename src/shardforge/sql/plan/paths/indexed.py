@@ -9,13 +9,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import fields, is_dataclass
 from functools import lru_cache
+from operator import is_
 from typing import Any
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.bind import BindEnvironment, bind_table_expression, tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.routines import STORED_AS_WRITTEN
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table
+from shardforge.sql.catalog.expressions.uses import needs_catalog
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.comparisons import EQUAL, strategy_of
 from shardforge.sql.plan.logical import substitute
 from shardforge.sql.stored.staleness import as_recorded
@@ -40,24 +42,42 @@ class _Table:
         return isinstance(other, _Table)
 
 
-@lru_cache(maxsize=1024)
-def _bound(text: str, shape: _Shape, order: str | None, known: _Table) -> Expression | None:
-    catalog: Any = None
-    environment = BindEnvironment(catalog=catalog, search_path=())
+def _bind(text: str, table: Table, catalog: Any) -> Expression | None:
     try:
-        return bind_table_expression(text, known.table, environment)
-    except DatabaseError:  # it needs the catalog: queries do not find such an index
+        bound = bind_table_expression(text, table, BindEnvironment(catalog=catalog, search_path=()))
+    except DatabaseError:  # queries do not find such an index
         return None
+    calls = (part for part in walk.nodes(bound) if isinstance(part, tree.Call) and part.proc >= FIRST_USER_OID)
+    return bound if all(call.volatile == "i" for call in calls) else None
 
 
-def stored(table: Table, text: str) -> Expression | None:
-    """Stored text over the table's columns, which are named by their numbers."""
-    if STORED_AS_WRITTEN.search(text):  # there is no catalog here to complete the call
-        text = next((full for index in table.indexes for own, full in index.with_defaults if own == text), "")
-        if not text:
-            return None
-    shape = tuple((c.id, c.name, c.type_oid, c.typmod, c.collation) for c in table.columns)
-    bound = _bound(text, shape, table.text_order, _Table(table))
+@lru_cache(maxsize=1024)
+def _bound_alone(text: str, shape: _Shape, order: str | None, known: _Table) -> Expression | None:
+    return _bind(text, known.table, None)
+
+
+def _bound_in(catalog: CatalogSnapshot, table: Table, text: str) -> Expression | None:
+    """A plan does not depend on what this reads: the index is rebuilt if its expression gets another meaning."""
+    catalog = catalog.unrecorded()
+    inputs = (catalog.routines, catalog.user_types, catalog.relations_by_id)
+    known = catalog.derived.get(_bound_in)
+    if known is None or not all(map(is_, known[0], inputs)):
+        known = catalog.derived[_bound_in] = inputs, {}
+    trees: dict[tuple[int, str], Expression | None] = known[1]
+    if (table.id, text) not in trees:
+        trees[table.id, text] = _bind(text, table, catalog)
+    return trees[table.id, text]
+
+
+def stored(table: Table, text: str, catalog: CatalogSnapshot | None) -> Expression | None:
+    """A stored expression over the table's column numbers. Users' functions, rows and domains need the catalog."""
+    if needs_catalog(text):
+        bound = (
+            None if catalog is None else _bound_in(catalog, catalog.unrecorded().table_by_id(table.id) or table, text)
+        )
+    else:
+        shape = tuple((c.id, c.name, c.type_oid, c.typmod, c.collation) for c in table.columns)
+        bound = _bound_alone(text, shape, table.text_order, _Table(table))
     index = next((one for one in table.indexes if one.state == "public" and text in one.texts), None)
     return bound if index is None else as_recorded(bound, index.semantics)
 
@@ -79,9 +99,9 @@ def numbered(columns: Sequence[tuple[ColumnId, int]], expression: Expression) ->
     return walk.rewrite(expression, change)  # type: ignore[no-any-return]
 
 
-def over_scan(scan: tree.Scan, text: str) -> Expression | None:
+def over_scan(scan: tree.Scan, text: str, catalog: CatalogSnapshot | None) -> Expression | None:
     """Stored text over a scan's columns. One that the scan does not read gets a negative id."""
-    expression = stored(scan.table, text)
+    expression = stored(scan.table, text, catalog)
     if expression is None:
         return None
     ids = {attnum: column for column, attnum in scan.columns}
@@ -94,7 +114,7 @@ def texts_of(table: Table) -> list[str]:
     return [text for index in table.indexes for text in index.texts]
 
 
-def needed_literals(bound: tree.BoundStatement) -> set[int]:
+def needed_literals(bound: tree.BoundStatement, catalog: CatalogSnapshot) -> set[int]:
     """The parameters where an index has a constant: with their values in the text, the statement can use the index."""
     found: set[int] = set()
     parts = list(walk.nodes(bound))
@@ -102,7 +122,7 @@ def needed_literals(bound: tree.BoundStatement) -> set[int]:
         if not isinstance(scan, tree.Scan):
             continue
         for text in texts_of(scan.table):
-            known = stored(scan.table, text)
+            known = stored(scan.table, text, catalog)
             for wanted in [] if known is None else filter(_is_no_range, walk.conjuncts(known)):
                 for part in parts:
                     if type(part) is type(wanted) and getattr(part, "proc", 0) == getattr(wanted, "proc", 0):

@@ -83,19 +83,19 @@ class KnownPaths:
         self._places: dict[tuple[int, int], Places] = {}
         self._paths: dict[tuple[int, ...], tuple[Sequence[Path], float, tuple[Expression, ...]]] = {}
 
-    def places(self, scan: tree.Scan) -> Places:
+    def places(self, scan: tree.Scan, catalog: CatalogSnapshot) -> Places:
         """The places of a scan."""
         key = id(scan.table), id(scan.columns)
         known = self._places.get(key)
         if known is None:
-            known = self._places[key] = Places(scan)
+            known = self._places[key] = Places(scan, catalog)
         return known
 
     def of(
         self, context: PlanContext, scan: tree.Scan, conditions: Sequence[Expression]
     ) -> tuple[Sequence[Path], float]:
         """The paths to the rows of a scan that pass the conditions, and the estimated number of those rows."""
-        places = self.places(scan)
+        places = self.places(scan, context.catalog)
         key = id(places), *map(id, conditions)
         known = self._paths.get(key)
         if known is None:
@@ -155,7 +155,7 @@ def _index_paths(context: PlanContext, places: Places, conditions: Sequence[Expr
             continue
         if not index.is_usable or is_stale(context.catalog, scan.table, index):
             continue
-        predicate = TRUE if index.predicate is None else over_scan(scan, index.predicate)
+        predicate = TRUE if index.predicate is None else over_scan(scan, index.predicate, context.catalog)
         guard = TRUE if predicate is TRUE else FALSE if predicate is None else guard_for(places, predicate, conditions)
         if predicate is None or guard is FALSE:
             continue
@@ -196,7 +196,7 @@ class _IndexPaths:
 
     def searched(self, conditions: Sequence[Expression]) -> Iterator[Path]:
         """The paths through an inverted index."""
-        for access in inverted_accesses(self._places.scan, self._index, conditions):
+        for access in inverted_accesses(self._places, self._index, conditions):
             share = self._estimates.share(access.asked) if is_bound(access.searches[0]) else SEARCH_SHARE
             used = frozenset(map(id, (*access.asked, *self._narrowing)))
             yield Path(access, max(self._rows * share, 1.0), access.spans, used, self._guard)

@@ -25,6 +25,7 @@ from shardforge.sql.plan.comparisons import (
     without_relabel,
 )
 from shardforge.sql.plan.paths.indexed import over_scan
+from shardforge.sql.plan.paths.terms import Places
 
 SEEKS: Final = 3
 """The seeks that a question takes."""
@@ -32,14 +33,17 @@ _BOUNDS: Final = {LESS: "<", LESS_EQUAL: "<=", GREATER_EQUAL: ">=", GREATER: ">"
 _SIGNS: Final = {EQUAL: "=", **_BOUNDS}
 
 
-def inverted_accesses(scan: tree.Scan, index: Index, conditions: Sequence[Expression]) -> Iterator[Access]:
+def inverted_accesses(places: Places, index: Index, conditions: Sequence[Expression]) -> Iterator[Access]:
     """The access by the terms that the conditions ask for, and one by the bounds of each column.
 
     Bounds may let most rows pass. Beside another question, all their entries would be read for little gain.
     """
+    scan = places.scan
     by_terms: list[Search] = []
     for number, (part, (name, type_oid)) in enumerate(zip(index.columns, term_classes(index), strict=True)):
-        searches = [one for condition in conditions for one in _searches(scan, part, number, name, type_oid, condition)]
+        searches = [
+            one for condition in conditions for one in _searches(places, part, number, name, type_oid, condition)
+        ]
         by_terms += [search for search in searches if not is_bound(search)]
         if bounds := [search for search in searches if is_bound(search) and not search.many]:
             yield _access(index, bounds, BUCKETS if scan.table.sharding.kind != "range" else 1)
@@ -57,7 +61,7 @@ def _access(index: Index, searches: Sequence[Search], seeks: int) -> Access:
 
 
 def _searches(
-    scan: tree.Scan, part: IndexColumn, number: int, name: str, type_oid: int, condition: Expression
+    places: Places, part: IndexColumn, number: int, name: str, type_oid: int, condition: Expression
 ) -> Iterator[Search]:
     match condition:
         case tree.Call(proc=proc, args=(left, right)):
@@ -75,8 +79,8 @@ def _searches(
         value = args[1 - place]
         if (
             (function, place) in asks
-            and _is_indexed(scan, part, args[place])
-            and not walk.references(value) & {column for column, _ in scan.columns}
+            and _is_indexed(places, part, args[place])
+            and not walk.references(value) & places.own
             and not walk.is_volatile(value)
         ):
             yield Search(number, name, type_oid, function, place, value, condition, many)
@@ -89,9 +93,9 @@ def _sign(proc: int, types: Sequence[int], type_oid: int) -> str:
     return _SIGNS[strategy] if strategy and all(same_key(type_oid, oid) for oid in types) else ""
 
 
-def _is_indexed(scan: tree.Scan, part: IndexColumn, expression: Expression) -> bool:
+def _is_indexed(places: Places, part: IndexColumn, expression: Expression) -> bool:
     plain = without_relabel(expression)
     if part.expression is None:
-        return isinstance(plain, tree.ColumnRef) and dict(scan.columns).get(plain.column) == part.column_id
-    wanted = over_scan(scan, part.expression)
+        return isinstance(plain, tree.ColumnRef) and dict(places.scan.columns).get(plain.column) == part.column_id
+    wanted = over_scan(places.scan, part.expression, places.catalog)
     return wanted is not None and without_relabel(wanted) == plain

@@ -105,11 +105,13 @@ def _places_of(catalog: CatalogSnapshot, scan: nodes.TableScan, operand: Express
         else:
             places = [0] if index.columns and index.columns[0].type_oid == operand.type == oids.POINT else []
         if places and readable(catalog, scan.table, index) and IndexSpace(scan.table, index).kind != "colocated":
-            yield from ((index, place) for place in places if _is_part(scan.table, index.columns[place], wanted))
+            yield from (
+                (index, place) for place in places if _is_part(catalog, scan.table, index.columns[place], wanted)
+            )
 
 
-def _is_part(table: Table, part: IndexColumn, wanted: Expression) -> bool:
+def _is_part(catalog: CatalogSnapshot, table: Table, part: IndexColumn, wanted: Expression) -> bool:
     if part.expression is None:
         return isinstance(wanted, tree.ColumnRef) and wanted.column == part.column_id
-    indexed = stored(table, part.expression)
+    indexed = stored(table, part.expression, catalog)
     return indexed is not None and without_relabel(indexed) == wanted

@@ -206,8 +206,8 @@ class _IndexSearch:
             and index.state == "public"
             and not is_stale(self._catalog, scan.table, index)
             and distance_of_class(index.columns[0].operator_class) == distance
-            and _is_over(scan, index, wanted)
-            and (guard := _guard(scan, index, known)) is not FALSE
+            and _is_over(self._catalog, scan, index, wanted)
+            and (guard := _guard(self._catalog, scan, index, known)) is not FALSE
         ]
         if not fitting:
             return None
@@ -255,23 +255,25 @@ def _over_input(project: nodes.Project, expression: Expression) -> Expression:
     return changed
 
 
-def _is_over(scan: nodes.TableScan, index: Index, vector: Expression) -> bool:
+def _is_over(catalog: CatalogSnapshot, scan: nodes.TableScan, index: Index, vector: Expression) -> bool:
     (part,) = index.columns
     if part.expression is not None:
-        return stored(scan.table, part.expression) == vector
+        return stored(scan.table, part.expression, catalog) == vector
     while isinstance(vector, tree.Relabel):
         vector = vector.arg
     return isinstance(vector, tree.ColumnRef) and vector.column == part.column_id
 
 
-def _guard(scan: nodes.TableScan, index: Index, conditions: Sequence[Expression]) -> Expression:
+def _guard(
+    catalog: CatalogSnapshot, scan: nodes.TableScan, index: Index, conditions: Sequence[Expression]
+) -> Expression:
     """The condition under which an index has all rows that pass: TRUE, FALSE, or an expression without a row."""
     if index.predicate is None:
         return TRUE
     columns = tuple(zip(scan.columns, scan.attnums, strict=True))
     relation = tree.Scan(table=scan.table, alias=scan.alias, columns=columns)
-    predicate = over_scan(relation, index.predicate)
-    return FALSE if predicate is None else guard_for(Places(relation), predicate, conditions)
+    predicate = over_scan(relation, index.predicate, catalog)
+    return FALSE if predicate is None else guard_for(Places(relation, catalog), predicate, conditions)
 
 
 def _bounds(

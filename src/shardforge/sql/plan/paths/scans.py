@@ -132,7 +132,7 @@ class _Reader:
 
     def __init__(self, context: PlanContext, scan: tree.Scan, conditions: list[Expression]) -> None:
         self._context, self.scan, self.conditions = context, scan, conditions
-        self.places = context.paths.places(scan)
+        self.places = context.paths.places(scan, context.catalog)
         self.paths, self._rows = context.paths.of(context, scan, conditions)
 
     def columns(self, conditions: Sequence[Expression]) -> tuple[ColumnId, ...]:

@@ -27,6 +27,7 @@ from shardforge.sql.bind.tree import Expression
 from shardforge.sql.bind.tree.node import tree_node
 from shardforge.sql.catalog.descriptors import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.functions.datetime.counterparts import are_mixed, is_later
 from shardforge.sql.plan.comparisons import (
     EQUAL,
@@ -103,8 +104,9 @@ class IndexKeys(NamedTuple):
 class Places:
     """The places of one scan. It keeps the terms of the conditions, and the keys of the indexes, once they are made."""
 
-    def __init__(self, scan: tree.Scan) -> None:
-        self.scan = scan
+    def __init__(self, scan: tree.Scan, catalog: CatalogSnapshot | None = None) -> None:
+        """Whoever asks only for the terms of columns needs no catalog."""
+        self.scan, self.catalog = scan, catalog
         self.own = frozenset(column for column, _ in scan.columns)
         self.never_null = {column.id for column in scan.table.columns if column.never_stores_null}
         types = {column.id: column.type_oid for column in scan.table.columns}
@@ -121,7 +123,7 @@ class Places:
 
     def add(self, part: IndexColumn) -> Place:
         """Give a place to what a column of an index computes."""
-        expression = None if part.expression is None else over_scan(self.scan, part.expression)
+        expression = None if part.expression is None else over_scan(self.scan, part.expression, self.catalog)
         if part.sort_keys:
             column = next((column for column, attnum in self.scan.columns if attnum == part.column_id), None)
             order = part.recorded_sort_keys  # a query names only an older library (`sharing.libraries.older_orders`)

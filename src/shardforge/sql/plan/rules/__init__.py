@@ -53,7 +53,7 @@ class Rule(NamedTuple):
 _SIMPLIFY: Final = Rule(
     "simplify",
     "Conditions lose the COALESCE, CASE and booleans that hide a comparison, so that an index can answer it.",
-    lambda relation, _: simplify_conditions(relation),
+    lambda relation, scope: simplify_conditions(relation, scope.catalog),
 )
 
 RULES: Final = (

@@ -24,6 +24,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.comparisons import (
     GREATER,
     LESS,
@@ -64,11 +65,11 @@ class _Choice(NamedTuple):
         return _Choice(self.test, around(self.then), around(self.otherwise))
 
 
-def simplify_conditions(relation: Relation) -> Relation:
+def simplify_conditions(relation: Relation, catalog: CatalogSnapshot) -> Relation:
     """The rule."""
     if not any(map(_may_hide, walk.nodes(relation))):
         return relation
-    indexed, changed = _Indexed(relation), {}
+    indexed, changed = _Indexed(relation, catalog), {}
     for node in walk.nodes(relation):
         if (type(node) is tree.Filter or type(node) is tree.Join) and node.condition is not None:
             condition = _simplified(node.condition, indexed)
@@ -341,8 +342,8 @@ def _is_true(condition: Expression) -> bool:
 class _Indexed:
     """The keys and predicates of a relation's indexes that the rule would change. They are found only as they are."""
 
-    def __init__(self, relation: Relation) -> None:
-        self._relation = relation
+    def __init__(self, relation: Relation, catalog: CatalogSnapshot) -> None:
+        self._relation, self._catalog = relation, catalog
 
     def has_part_of(self, condition: Expression) -> bool:
         """Whether a part of a condition may be one of them."""
@@ -355,7 +356,7 @@ class _Indexed:
         for table in tables.values():
             predicates = {index.predicate for index in table.indexes}
             for text in texts_of(table):
-                for part in walk.conjuncts(stored(table, text)):
+                for part in walk.conjuncts(stored(table, text, self._catalog)):
                     is_chosen = walk.has(part, tree.Case, tree.Coalesce)
                     is_flag = text not in predicates and part.type == oids.BOOL
                     if is_flag or is_chosen or _plain(part) is not part:

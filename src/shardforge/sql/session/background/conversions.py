@@ -18,6 +18,7 @@ from shardforge.sql.session.background.upkeep import may_change_catalog, upkeep_
 from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
+from shardforge.versions import NEWEST, ClusterVersion
 
 POLL_SECONDS: Final = 1.0
 """How often it asks whether the cluster's version has risen, or a standby was promoted, while there is work."""
@@ -34,8 +35,8 @@ class Conversions:
         self._instance = instance
         self._store = instance.catalog
         self._due = asyncio.Event()
-        self._examined: dict[int, int] = {}
-        """The version of each object that stays as it is. So the log names it once."""
+        self._examined: dict[int, tuple[int, ClusterVersion]] = {}
+        """The version of each object that stays as it is, and the cluster's. So the log names it once."""
 
     def job(self) -> Job:
         """Begin to watch the catalog, and declare the job."""
@@ -46,37 +47,44 @@ class Conversions:
         if any(may_need_conversion(change.descriptor) for change in revision.changes):
             self._due.set()
 
-    def _waiting(self) -> list[tuple[CatalogSnapshot, Holder]]:
+    def _waiting(self, version: ClusterVersion) -> list[tuple[CatalogSnapshot, Holder]]:
         catalogs = [self._store.current(database.name) for database in self._store.databases()]
         return [
             (catalog, holder)
             for catalog in catalogs
-            for holder in unconverted(catalog)
-            if self._examined.get(holder.id) != holder.version and not getattr(holder, "temporary_session", 0)
+            for holder in unconverted(catalog, version)
+            if self._examined.get(holder.id) != (holder.version, version)
+            and not getattr(holder, "temporary_session", 0)
         ]
 
     async def _round(self) -> None:
         self._due.clear()
-        if not self._waiting():
-            return
+        version = self._store.coordinator.cluster_version
+        if self._waiting(version):
+            await self._convert_all(version)
+        if version < NEWEST:  # expressions wait for the raise
+            await self._instance.clock.sleep(POLL_SECONDS)
+            self._due.set()
+
+    async def _convert_all(self, version: ClusterVersion) -> None:
         failures = []
         while not may_change_catalog(self._instance):
             await self._instance.clock.sleep(POLL_SECONDS)
-        for catalog, holder in each(self._waiting()):
+        for catalog, holder in each(self._waiting(version)):
             try:
                 session = upkeep_session(self._instance, catalog, lock_timeout=_LOCK_TIMEOUT)
-                await followed_by(self._convert(session, holder), session.close)
+                await followed_by(self._convert(session, holder, version), session.close)
             except DatabaseError as error:  # one locked object must not hold the others up
                 failures.append(error)
         if failures:
             raise failures[0]
 
-    async def _convert(self, session: Session, holder: Holder) -> None:
+    async def _convert(self, session: Session, holder: Holder, version: ClusterVersion) -> None:
         session.begin_statement("")
         await self._store.catch_up()
         ddl = Ddl(begin_ddl(session))
         unbound = await convert(ddl, holder)
         await session.commit()
-        self._examined[holder.id] = holder.version + ddl.has_applied
+        self._examined[holder.id] = holder.version + ddl.has_applied, version
         for what in unbound:
             log.warning('in database "%s", %s no longer binds: replace it or drop it', session.database, what)

@@ -22,12 +22,12 @@ from shardforge.scheduler.jobs import FAILING_SECONDS, Job, Lifetime
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import each, preemptible
 from shardforge.sql.catalog.descriptors import Column, Database, Index, Routine, Table
+from shardforge.sql.catalog.expressions.uses import routines_named
 from shardforge.sql.catalog.keyspace import has_older_row_keys
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.sharing.libraries import stored_indexes
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.catalog.typenames import routines_named
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes import concurrently, reindex, stale
 from shardforge.sql.ddl.indexes.bounds import has_stale_key, renew_bounds

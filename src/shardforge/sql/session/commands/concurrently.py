@@ -17,7 +17,6 @@ from shardforge.sql.ddl import execute_ddl, maintenance
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.statements import drop_users_of_index, dropped_indexes
 from shardforge.sql.ddl.indexes import concurrently, reindex
-from shardforge.sql.ddl.indexes.changed_meanings import refresh_indexes
 from shardforge.sql.ddl.indexes.concurrently import IndexId
 from shardforge.sql.ddl.names import find
 from shardforge.sql.ddl.privileges import statement_rights
@@ -49,7 +48,6 @@ async def _step(session: SessionState, work: Callable[[Ddl], Awaitable[T]], *, m
     with session.transaction().as_of_now():
         ddl = Ddl(begin_ddl(session))
         result = await work(ddl)
-        await refresh_indexes(ddl)
     await session.runner.commit(midway=midway)
     return result
 

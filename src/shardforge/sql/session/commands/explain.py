@@ -8,7 +8,7 @@ from typing import Any
 
 from shardforge.errors import QueryError, serialization_failure
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
-from shardforge.sql.catalog.typenames import visible_types
+from shardforge.sql.catalog.expressions.former import visible_names
 from shardforge.sql.ddl.tables.storage_options import option_text
 from shardforge.sql.parse.options import flag
 from shardforge.sql.parse.without_effect import ignored_options
@@ -90,7 +90,7 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
         context = session.context()
         context.transaction = session.transaction()
         lines = inner.executable.explain() + inner.executable.explain_columnar(context, values)
-    lines = [visible_types(line, session.catalog, session.search_path) for line in lines]
+    lines = [visible_names(line, session.catalog, session.search_path) for line in lines]
     form = options["format"]
     if form != "text":
         return Outcome("EXPLAIN", columns, rows=[(FORMATS[form][1](lines),)])

@@ -29,6 +29,8 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.descriptors import (
     Sequence as SequenceDescriptor,
 )
+from shardforge.sql.catalog.expressions.form import unpacked_list
+from shardforge.sql.catalog.expressions.places import Place
 from shardforge.sql.catalog.policies import limited_by, queries_of
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
@@ -60,8 +62,8 @@ from shardforge.sql.stored.partition_constraints import partition_constraint
 from shardforge.sql.stored.printer import (
     Style,
     body_text,
+    expression_text,
     policy_text,
-    pretty_text,
     rule_text,
     view_rule_text,
     view_text,
@@ -304,8 +306,8 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         return None if known is None else row_of(known.routine, declared=True)
 
     def visible(self, text: str) -> str:
-        """Stored text as people read it."""
-        return self._reader.visible(text)
+        """A parameter's default as people read it."""
+        return expression_text(self._reader, text, style=Style(lines=False))
 
     def functiondef(self, proc: pgdata.ProcRow) -> tuple[str, str]:
         """CREATE OR REPLACE up to the parameters, and what follows the result type."""
@@ -365,11 +367,7 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         function = function or self.regprocedure_out(trigger.routine).partition("(")[0]
         referenced = self._reader.name_by_id(trigger.constraint_table) or ""
         if trigger.condition is not None:
-            text = (
-                pretty_text(self._reader, table, trigger.condition, of_trigger=True)
-                if pretty
-                else self.visible(trigger.condition)
-            )
+            text = expression_text(self._reader, trigger.condition, Place(table, of_trigger=True), Style(pretty))
             trigger = replace(trigger, condition=text)
         return plain_strings(trigger_text(table, trigger, on, function, referenced))
 
@@ -415,12 +413,14 @@ class CatalogFunctions(SearchObjects, PublishedTables):
         found = self.snapshot.relation_by_id(relation)
         if isinstance(found, IndexRelation):
             found = found.table
-        if not isinstance(found, Table) or (found.bound is not None and found.bound.text == text):
+        if not isinstance(found, Table):
+            return ", ".join(map(self._definitions.expression_alone, unpacked_list(text)))
+        if found.bound is not None and found.bound.text == text:
             return self._reader.visible(text)
         for policy, place in queries_of(found):
             if getattr(policy, place).query == text:
                 return policy_text(self._reader, getattr(policy, place), Style(pretty))
-        return self._definitions.expression(found, text, pretty=pretty)
+        return ", ".join(self._definitions.expression(found, one, pretty=pretty) for one in unpacked_list(text))
 
     def row_security_active(self, relation: int) -> bool:
         """Whether the policies of a table hold for the current user."""

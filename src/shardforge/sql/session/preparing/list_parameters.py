@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.types import oids
@@ -15,7 +16,7 @@ _WIDENINGS: Final = {("int4", oids.INT2), ("int8", oids.INT2), ("int8", oids.INT
 """Casts that leave each value as it is, by their function and the type of its argument."""
 
 
-def with_arrays(bound: Any, lifted: Lifted) -> Any:
+def with_arrays(bound: Any, lifted: Lifted, catalog: CatalogSnapshot) -> Any:
     """Return the tree with one array parameter in place of each list, or None if a list must stay as it is."""
     if not lifted.lists:
         return bound
@@ -31,7 +32,7 @@ def with_arrays(bound: Any, lifted: Lifted) -> Any:
         if not isinstance(array, tree.ArrayExpr) or array.nested or len(array.elements) != 2:
             continue
         first, second = map(_parameter_in, array.elements)
-        if first in lengths and second == first + 1 and not _may_match_index(part.left, parts):
+        if first in lengths and second == first + 1 and not _may_match_index(part.left, parts, catalog):
             arrays[id(array)] = tree.Param(first, array.type, array.typmod, lengths[first])
     general = walk.replaced(bound, arrays)
     places = {place + offset for place in lengths for offset in (0, 1)}
@@ -51,15 +52,15 @@ def _parameter_in(element: tree.Expression) -> int:
     return -1
 
 
-def _may_match_index(left: tree.Expression, parts: Sequence[Any]) -> bool:
+def _may_match_index(left: tree.Expression, parts: Sequence[Any], catalog: CatalogSnapshot) -> bool:
     """Whether the single values of a list over `left` could be needed to find a partial or computed index."""
     scans = [part for part in parts if isinstance(part, tree.Scan)]
     named: set[tree.ColumnId] = set()
     for scan in scans:
         for index in scan.table.indexes:
             if index.predicate is not None:
-                named |= walk.references(over_scan(scan, index.predicate))
-            keys = [over_scan(scan, key.expression) for key in index.columns if key.expression is not None]
+                named |= walk.references(over_scan(scan, index.predicate, catalog))
+            keys = [over_scan(scan, key.expression, catalog) for key in index.columns if key.expression is not None]
             named |= walk.references([key for key in keys if walk.has(key, tree.ScalarArrayOp)])
     columns = walk.references(left)
     is_stored = columns <= {column for scan in scans for column, _ in scan.columns}

@@ -136,7 +136,7 @@ class Parameterization:
         if any(oid in DOMAIN_OIDS for oid in types):
             return None
         environment = self._environment([None if oid in UNKNOWN_TYPES else oid for oid in types], None)
-        bound = with_arrays(bind_statement(self.statement.node, environment), self.lifted)
+        bound = with_arrays(bind_statement(self.statement.node, environment), self.lifted, environment.catalog)
         # ON CONFLICT keeps parameters where no walk finds them.
         if bound is None or environment.parameter_domains or walk.has(bound, tree.Insert):
             return None
@@ -164,7 +164,11 @@ class Parameterization:
                 bound = bind_statement(node, environment)
             except DatabaseError:
                 return None
-            wrong = (environment.kept_literals or set()) | needed_literals(bound) | deciding_literals(bound)
+            wrong = (
+                (environment.kept_literals or set())
+                | needed_literals(bound, environment.catalog)
+                | deciding_literals(bound)
+            )
             if wrong:
                 kept |= wrong
                 continue
@@ -219,7 +223,7 @@ class Parameterization:
         listed = {place + offset for place, _ in self.lifted.lists for offset in (0, 1)}
         if listed:
             derived = tuple([one for one in derived if listed.isdisjoint(_parameters_in(one))])
-        general = with_arrays(folded(bound, derived, len(self.values), limits), self.lifted)
+        general = with_arrays(folded(bound, derived, len(self.values), limits), self.lifted, environment.catalog)
         if general is None:
             return None
         try:

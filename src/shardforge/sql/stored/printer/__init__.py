@@ -1,4 +1,4 @@
-"""Prints views, rules, policies and routine bodies as PostgreSQL does, for pg_get_viewdef and similar functions.
+"""Prints all stored definitions as PostgreSQL does, for pg_get_viewdef, pg_get_expr and similar functions.
 
 The stored text is parsed and bound. The printer follows the parse tree, and takes each node's meaning from the binder
 (`bind.meanings`): types, implicit casts, functions, and the FROM item of each column. So the printed text means the
@@ -13,7 +13,15 @@ from collections.abc import Callable, Iterable, Sequence
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment
-from shardforge.sql.bind.definitions import BY_PATH, Definition, definition_of, is_unbound, parsed, stored_definition
+from shardforge.sql.bind.definitions import (
+    Definition,
+    definition_of,
+    expression_tree,
+    is_unbound,
+    parsed,
+    parsed_expression,
+    stored_definition,
+)
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.expressions.casts import resolve_unknown
 from shardforge.sql.bind.known_columns import known_row
@@ -23,10 +31,13 @@ from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.bind.statements import bind_change
 from shardforge.sql.bind.tables import new_row, open_row
 from shardforge.sql.catalog.descriptors import Routine, Table, View
+from shardforge.sql.catalog.expressions.form import STORED_ROW, has_bindings, sql_of
+from shardforge.sql.catalog.expressions.former import visible_row
+from shardforge.sql.catalog.expressions.places import Place
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.rules import EVENTS, Rule
-from shardforge.sql.parse import deparse_expression, parse
+from shardforge.sql.parse import deparse_expression
 from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.stored.printer import comparisons
 from shardforge.sql.stored.printer.selects import outputs_of, query_text
@@ -34,11 +45,12 @@ from shardforge.sql.stored.printer.state import STEP, Printer, Style, finished
 from shardforge.sql.stored.routines import has_block, standard_body
 from shardforge.sql.stored.shown import Reader
 
-__all__ = ["Style", "body_text", "policy_text", "pretty_text", "rule_text", "view_rule_text", "view_text"]
+__all__ = ["Style", "body_text", "expression_text", "policy_text", "rule_text", "view_rule_text", "view_text"]
 
 _REGISTERED = (comparisons,)
 """Modules that register their printers when they are imported. The query modules import the others."""
 _SIDES = ("old", "new")
+_ALONE, _PLAIN = Place(), Style()
 BoundNode = tuple[Node, BindEnvironment]
 """A statement, and the environment in which it has been bound."""
 
@@ -92,32 +104,49 @@ def policy_text(reader: Reader, query: View, style: Style) -> str:
         return finished(p.hidden(select["whereClause"]).text)
 
 
-def _scope_with_rows(
-    env: BindEnvironment, table: Table, rows: Sequence[str], definition: Definition = BY_PATH
-) -> Scope:
-    """A scope inside one that has rows of a table under these names. Bare columns are those of a single row."""
+def _scope_with_rows(env: BindEnvironment, table: Table, rows: Sequence[str], definition: Definition) -> Scope:
+    """A scope inside one that has rows of a table under these names."""
     outer = Scope(Shared(env))
     for name in rows:
         outer.namespace.append(known_row(definition, table, open_row(outer, table, name, new_row(outer.shared, table))))
-        outer.namespace[-1].unqualified = len(rows) == 1
+        outer.namespace[-1].unqualified = False
     return Scope(outer.shared, outer)
 
 
-def pretty_text(reader: Reader, table: Table, stored: str, *, of_trigger: bool = False) -> str:
-    """Stored expressions over a table's columns, or over `old` and `new`, with as few parentheses as they need."""
-    env, rows = _printing_environment(reader), _SIDES if of_trigger else (table.name,)
-    scope, p = _scope_with_rows(env, table, rows), Printer(reader, env, Style(pretty=True), stored=True)
-    scope.shared.silent, env.keep_conversions = 1, True  # so a cast of ARRAY[...] does not move to the elements
-    p.in_domain = not table.id
+def expression_text(reader: Reader, stored: str, place: Place = _ALONE, style: Style = _PLAIN) -> str:
+    """An expression of a table, a domain or a parameter."""
+    if has_bindings(stored):
+        node, row = expression_tree(stored), STORED_ROW
+    else:
+        stored = stored if place.table is None else visible_row(stored, place.table)
+        if not style.pretty:  # the former spelling has the plain form
+            return reader.with_names(stored) if style.exact else reader.visible(stored)
+        node, row = None, "" if place.table is None else place.table.name
     try:
-        targets = parse(f"SELECT {reader.with_names(stored)}")[0].node["SelectStmt"]["targetList"]
-        nodes = [item["ResTarget"]["val"] for item in targets]
-        for node in nodes:
-            resolve_unknown(scope, bind_in(scope, node, "check"), None)
-        with p.ranges.query([], [(row, row) for row in rows]), p.qualifying(of_trigger):
-            return finished(", ".join(p.hidden(node).text for node in nodes))
+        return _printed_expression(reader, node or _by_names(reader, stored), place, row, style)
     except QueryError as error:
-        return _as_stored(reader, stored, error)
+        return _as_stored(reader, sql_of(stored), error)
+
+
+def _by_names(reader: Reader, stored: str) -> Node:
+    definition = Definition()
+    definition.has_all_casts = True
+    return parsed_expression(reader.with_names(stored), definition)
+
+
+def _printed_expression(reader: Reader, node: Node, place: Place, row: str, style: Style) -> str:
+    """`row` is the name that the tree has for its table."""
+    env, table = _printing_environment(reader), place.table
+    env.keep_conversions = True
+    scope, p = Scope(Shared(env)), Printer(reader, env, style, definition_of(*node.values()), stored=True)
+    scope.shared.silent, rows = 1, []
+    if table is not None:
+        p.in_domain = not table.id
+        rows = [(side, side) for side in _SIDES] if place.of_trigger else [(row, table.name)]
+        scope.namespace += [open_row(scope, table, name, new_row(scope.shared, table)) for name, _ in rows]
+    resolve_unknown(scope, bind_in(scope, node, "trigger" if place.of_trigger else "check"), None)
+    with p.ranges.query([], rows), p.qualifying(place.of_trigger), p.indented(STEP * place.of_trigger):
+        return finished(p.hidden(node).text)
 
 
 def _rule_head(reader: Reader, relation: Table | View, name: str, event: str, style: Style) -> str:

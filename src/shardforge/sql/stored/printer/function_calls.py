@@ -24,13 +24,14 @@ from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.stored.printer.state import Printer, prints
 from shardforge.sql.stored.printer.terms import Kind, Term
-from shardforge.sql.stored.ruleutils import STANDALONE
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import is_row_type
 from shardforge.sql.types.xml import xml_name
 
 _BETWEEN: Final = 0x10
 """The bit of a frame's options that says that both ends are written."""
+STANDALONE: Final = (", STANDALONE YES", ", STANDALONE NO", ", STANDALONE NO VALUE", "")
+"""The ends of XMLROOT, by the number that the grammar gives each."""
 _TAKES_DOMAINS: Final = (polymorphic.TYPES - {oids.ANYARRAY, oids.ANYCOMPATIBLEARRAY}) | {oids.ANY}
 _TRIMS: Final = {"btrim": "BOTH", "ltrim": "LEADING", "rtrim": "TRAILING"}
 

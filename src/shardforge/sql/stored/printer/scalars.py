@@ -33,6 +33,11 @@ def _constant(p: Printer, node: Node) -> Term:
     return p.literal(node, p.value({"A_Const": node}))
 
 
+@prints("AssignedExpr")
+def _assigned(p: Printer, node: Node) -> Term:
+    return p.hidden(node["arg"])
+
+
 @prints("SetToDefault")
 def _default(p: Printer, node: Node) -> Term:
     return Term("DEFAULT", Kind.CLOSED)
@@ -155,7 +160,8 @@ def _selected(p: Printer, arg: Node, steps: Sequence[Node]) -> tuple[Term, tree.
             continue
         pending.append(step["A_Indices"])
         if place + 1 == len(steps) or "A_Indices" not in steps[place + 1]:
-            text = term.text if term.kind in (Kind.COLUMN, Kind.FIELD) else f"({term.text})"
+            is_name = term.kind is Kind.FIELD or (term.kind is Kind.COLUMN and not p.in_domain)
+            text = term.text if is_name else f"({term.text})"
             term = Term(text + subscripts(p, pending), Kind.SUBSCRIPT)
             value = subscript(p.writer_scope, value, [_typed_bounds(p, one) for one in pending], None)
             pending = []
@@ -272,6 +278,10 @@ def _alternatives(p: Printer, nodes: Sequence[Node]) -> list[str]:
 
 @prints("CoalesceExpr")
 def _coalesce(p: Printer, node: Node) -> Term:
+    if len(node["args"]) == 1 and p.writer_scope.shared.definition.is_expression:
+        only = p.term(node["args"][0])
+        if only.kind is Kind.WHOLE_ROW:  # it only keeps a ROW from expanding it
+            return only
     return Term(f"COALESCE({', '.join(_alternatives(p, node['args']))})", Kind.CLOSED)
 
 

@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from shardforge.encoding.storedtypes import ENUM_OIDS
+from shardforge.sql.catalog.bindings import Sort
 from shardforge.sql.catalog.descriptors import (
     FIRST_USER_OID,
     Database,
@@ -32,6 +33,8 @@ from shardforge.sql.catalog.descriptors import (
     Table,
     View,
 )
+from shardforge.sql.catalog.expressions.form import unpacked
+from shardforge.sql.catalog.expressions.places import all_expressions_of
 from shardforge.sql.catalog.named_objects import NamedObjects
 from shardforge.sql.catalog.policies import limited_by, policies_for
 from shardforge.sql.catalog.replication.publishing import publications, published, refusals
@@ -149,8 +152,16 @@ class Pattern:
                 raise NotRebindableError  # its body may be a part of the plan
             if isinstance(descriptor, Table | View | Routine):
                 fixed += [oid for kind, oid in references(descriptor) if kind in (Kind.NAMED, Kind.MENTIONED)]
+            expressions = {text: stored for text in all_expressions_of(descriptor) if (stored := unpacked(text))}
+            for name in (name for stored in expressions.values() for name in stored.bindings.names):
+                if name.sort is Sort.CONSTANT and name.oid and name.types != (oids.REGCLASS,):
+                    raise NotRebindableError
+                fixed += [name.oid] if name.sort is Sort.CONSTANT and name.oid else []
+                fixed += [oid & ~1 for oid in (name.oid, *name.types) if oid in ENUM_OIDS]
             for value in _values_in(msgspec.to_builtins(descriptor)):
                 if isinstance(value, str):
+                    if value in expressions:
+                        value = expressions[value].text
                     if mentions(value, self._name) or "::reg" in value.replace("'::regclass)", ""):
                         raise NotRebindableError
                     fixed += map(int, _QUOTED_NUMBER.findall(value))

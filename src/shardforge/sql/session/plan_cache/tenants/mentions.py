@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from shardforge.sql.catalog.quoting import quote_identifier
@@ -14,7 +14,7 @@ _NAME: Final = re.compile(r"[\w-]+", re.ASCII)
 _QUALIFIER: Final = re.compile(r'(?<![\w$".])(?:([a-z_][a-z0-9_]*+)|"([\w-]++)")\.')
 _ENUM: Final = re.compile(rf"{re.escape(STORED_ENUM)}(\d+)\b")
 _STORED_TOKEN: Final = re.compile(
-    rf"""nextval\('(\d+)'::regclass\)|'[^']*'|"([^"]*)"(\.?)|(?:{_ENUM.pattern})|([\w$]+)(\.?)"""
+    rf"""nextval\('([^']*)'(?:::regclass)?\)|'[^']*'|"([^"]*)"(\.?)|(?:{_ENUM.pattern})|([\w$]+)(\.?)"""
 )
 _ESCAPES: Final = re.compile(r"""(?<![\w$'])(?:u&['"]|e')""", re.IGNORECASE)
 _BY_NUMBER: Final = frozenset(
@@ -90,16 +90,19 @@ def enums_in(text: str) -> list[int]:
     return [int(oid) for oid in _ENUM.findall(text)]
 
 
-def stored_pieces(text: str, schema: str) -> Iterator[str | int | None]:
+def stored_pieces(text: str, schema: str, sequences: Mapping[str, int] | None = None) -> Iterator[str | int | None]:
     """A stored text, cut where its own schema qualifies a name, and with the oids of sequences and enums as numbers.
 
-    None stands for a part whose meaning could change with the schema.
+    None stands for a part whose meaning could change with the schema. `sequences` has the bindings of their names.
     """
     if _ESCAPES.search(text):
         yield None
     start = 0
     for found in _STORED_TOKEN.finditer(text):
-        word, oid = found[2] or (found[5] or "").lower(), found[1] or found[4]
+        word, oid = found[2] or (found[5] or "").lower(), found[4]
+        if (name := found[1]) is not None:
+            oid = sequences.get(name) if sequences is not None else name if name.isdecimal() else None
+            word = "nextval"
         if oid or (word == schema and (found[3] or found[6])):
             yield text[start : found.start()]
             yield int(oid) if oid else 0

@@ -15,9 +15,11 @@ from msgspec.structs import replace
 from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.sql.catalog.bindings import Bindings, Sort
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Sequence, Table, View
+from shardforge.sql.catalog.expressions.form import unpacked
 from shardforge.sql.catalog.sharing.libraries import is_unchecked
 from shardforge.sql.catalog.snapshot import StoredRelation
 from shardforge.sql.session.plan_cache.tenants.mentions import stored_pieces
+from shardforge.sql.types import oids
 
 _READ_WHEN_RUN: Final = ("acl", "comment", "version")
 _OF_TABLES: Final = (
@@ -67,7 +69,7 @@ class _Blanks:
             columns=self._columns(table),
             layouts=[[(attnum, self._type(oid)) for attnum, oid in layout] for layout in table.layouts],
             indexes=[self._index(index) for index in table.indexes],
-            checks=[self._without(one, ("oid",), expression=self._text(one.expression)) for one in table.checks],
+            checks=[self._without(one, ("oid",), expression=self._expression(one.expression)) for one in table.checks],
             foreign_keys=[self._without(key, ("oid", "target")) for key in table.foreign_keys],
             triggers=self._triggers(table),
             policies=[self._policy(policy) for policy in table.policies],
@@ -113,21 +115,21 @@ class _Blanks:
                 column,
                 (),
                 type_oid=self._type(column.type_oid),
-                default=self._text(column.default),
-                generated=self._text(column.generated),
+                default=self._expression(column.default),
+                generated=self._expression(column.generated),
             )
             for column in relation.columns
         ]
 
     def _index(self, index: Any) -> Any:
-        parts = [self._without(part, (), expression=self._text(part.expression)) for part in index.columns]
-        predicate = self._text(index.predicate)
+        parts = [self._without(part, (), expression=self._expression(part.expression)) for part in index.columns]
+        predicate = self._expression(index.predicate)
         return self._without(index, ("id", "constraint_oid"), ("number", "comment"), columns=parts, predicate=predicate)
 
     def _triggers(self, relation: Table | View) -> list[Any]:
         """A trigger's function and its arguments are taken from the table's own descriptor when it fires."""
         return [
-            self._without(one, ("oid",), ("routine", "arguments", "comment"), condition=self._text(one.condition))
+            self._without(one, ("oid",), ("routine", "arguments", "comment"), condition=self._expression(one.condition))
             for one in relation.triggers
         ]
 
@@ -154,9 +156,26 @@ class _Blanks:
         self.oids.append(oid)
         return None
 
-    def _text(self, text: str | None) -> list[object] | None:
+    def _expression(self, text: str | None) -> object:
+        """A sequence has a partner if the expression only draws from it."""
+        stored = None if text is None else unpacked(text)
+        if stored is None:
+            return self._text(text)
+        drawn = {
+            name.written[0]: name.oid
+            for name in stored.bindings.names
+            if name.sort is Sort.CONSTANT
+            and name.types == (oids.REGCLASS,)
+            and 0 < stored.text.count(f"nextval('{name.written[0]}'") == stored.text.count(f"'{name.written[0]}'")
+        }
+        others = [
+            name for name in stored.bindings.names if name.sort is not Sort.CONSTANT or name.written[0] not in drawn
+        ]
+        return self._text(stored.text, drawn), self._bindings(replace(stored.bindings, names=tuple(others)))
+
+    def _text(self, text: str | None, sequences: dict[str, int] | None = None) -> list[object] | None:
         if text is None:
             return None
-        pieces = list(stored_pieces(text, self._schema))
+        pieces = list(stored_pieces(text, self._schema, sequences))
         self.is_known &= None not in pieces
         return [self._oid(piece) if isinstance(piece, int) else piece for piece in pieces]

@@ -1,10 +1,7 @@
-"""Expressions as the SQL text that descriptors store. It has PostgreSQL's plain form, so pg_get_expr can show it.
+"""Writes a bound expression exactly as release 0.6.0 does, whose nodes print and compare the stored text itself.
 
-`expression_text` prints a bound expression: every implicit cast is written out, so binding the text again gives the
-same meaning whatever the search path. Each operator has parentheses around it.
-A regclass constant is printed as its oid, so that stored text survives a rename; `shown` turns it into a
-name for people.
-Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_rule_expr, get_const_expr).
+It has PostgreSQL's plain form, with every implicit cast written out, and with oids in the place of users' names.
+Source: PostgreSQL 15, src/backend/utils/adt/ruleutils.c (get_rule_expr).
 """
 
 from __future__ import annotations
@@ -15,50 +12,33 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final
 
-from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, ROW_OIDS, is_composite
+from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ROW_OIDS, is_composite
 from shardforge.errors import unsupported
 from shardforge.sql import pgdata
-from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind import BindEnvironment, tree, walk
+from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target
 from shardforge.sql.bind.expressions.coercion import REG_TYPES, element_of
 from shardforge.sql.bind.expressions.range_calls import is_constructor
-from shardforge.sql.bind.tree.expressions import Written
+from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.bind.tree.sqljson import JsonExpression
 from shardforge.sql.catalog.collations import own_oid
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column
+from shardforge.sql.catalog.expressions.form import STORED_ROW
+from shardforge.sql.catalog.expressions.former import stored_field
 from shardforge.sql.catalog.extensions import EVERY, STORED_EXTENSION, STORED_NEWER
-from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
+from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.routines import STORED_ROUTINE
-from shardforge.sql.catalog.typenames import STORED_DOMAIN, STORED_ROW, stored_cast, stored_field
+from shardforge.sql.stored.constants import constant_text, format_type, quoted_value, type_or_domain
 from shardforge.sql.stored.json_syntax import JsonSyntax
-from shardforge.sql.types.base import STORED_TEXT
-from shardforge.sql.types.registry import STORED_RANGE, is_array, output_function, type_by_oid
-from shardforge.sql.types.registry import format_type as plain_format
+from shardforge.sql.stored.printer.function_calls import STANDALONE
+from shardforge.sql.types.oids import ANY, RECORD
+from shardforge.sql.types.registry import STORED_RANGE
 from shardforge.sql.types.values import Array, Record
 from shardforge.sql.types.xml import sql_name
-from shardforge.versions import NEWEST, ClusterVersion
 
-UNKNOWN, BOOL, INT4, NUMERIC, REGCLASS, RECORD, ANY = 705, 16, 23, 1700, 2205, 2249, 2276
 _CASTS: Final = (tree.Relabel, tree.IoCast, tree.ArrayCast, tree.LengthCoercion)
-STANDALONE: Final = (", STANDALONE YES", ", STANDALONE NO", ", STANDALONE NO VALUE", "")
-"""The ends of XMLROOT, by the number that the grammar gives each."""
 _BEFORE_CASE: Final = re.compile(" *\0")
 """Matches the mark before a CASE, where PostgreSQL begins a line."""
-
-
-def format_type(oid: int, typmod: int = -1) -> str:
-    """The type as stored text spells it: those of extensions by their oids."""
-    if oid in pgdata.EXTENSION_OIDS:
-        element = type_by_oid(oid).element
-        dimensions = f"({typmod})" if typmod >= 0 else ""  # of these types only vector has a modifier
-        return f"{STORED_EXTENSION}{element or oid}{dimensions}{'[]' if element else ''}"
-    return plain_format(oid, typmod)
-
-
-def type_or_domain(oid: int, typmod: int, domain: int) -> str:
-    """The same for a type that may be a domain."""
-    if domain % 2:  # the array over a domain has the next oid
-        return f"{STORED_DOMAIN}{domain - 1}_{type_by_oid(oid).element}[]"
-    return f"{STORED_DOMAIN}{domain}_{oid}" if domain else format_type(oid, typmod)
 
 
 def _operator_of(proc: int) -> str | None:
@@ -84,7 +64,7 @@ def is_cast(expression: tree.Expression) -> bool:
     """Whether the expression is a cast by function, by relabelling, by text, or to a length."""
     if isinstance(expression, _CASTS):
         return True
-    if not isinstance(expression, tree.Call) or not expression.args or expression.written is not None:
+    if not isinstance(expression, tree.Call) or not expression.args:
         return False
     if expression.proc in (pgdata.TO_OID, pgdata.FROM_OID):
         return True
@@ -100,22 +80,42 @@ def cast_argument(expression: tree.Expression) -> tree.Expression:
     return expression.arg
 
 
-def expression_text(
+def former_text(
     expression: tree.Expression,
     columns: Mapping[int, str] | Mapping[int, tuple[str, str]],
     *,
     whole_rows: bool = False,
-    version: ClusterVersion = NEWEST,
 ) -> str:
     """The expression as SQL; `columns` maps column ids to names, or to (row, name).
 
     With `whole_rows`, a whole row follows the columns of its table. Otherwise it is a ROW of today's columns.
-    `version` is the oldest whose nodes have to read the text.
     Raises: 0A000 for a subquery.
     """
-    if version < ClusterVersion.V0_7:
-        expression = walk.rewrite(expression, _as_in_0_6)
+    expression = walk.rewrite(expression, _as_in_0_6)
     return _BEFORE_CASE.sub("\n", _Printer(columns, whole_rows).show(expression))
+
+
+def value_function(node: Node) -> str:
+    """CURRENT_DATE and its kin, as written."""
+    word = str(node["op"]).removeprefix("SVFOP_").removesuffix("_N")
+    return f"{word}({node.get('typmod', 0)})" if node["op"].endswith("_N") else word  # the parser leaves a 0 out
+
+
+def with_typed_fields(env: BindEnvironment, expression: tree.Expression, column: Column) -> tree.Expression:
+    """A ROW whose literals are read as the column's fields now. Later there is no session to read an enum's label."""
+    if not isinstance(expression, tree.RowExpr) or expression.type != RECORD:
+        return expression
+    scope = Scope(Shared(env))
+    row = coerce_to_target(scope, expression, column.type_oid, -1, ASSIGNMENT)
+    return tree.RowExpr(row.args, expression.names, RECORD) if isinstance(row, tree.RowExpr) else expression
+
+
+def without_implicit(expression: tree.Expression, node: Node) -> tree.Expression:
+    """Without a cast at the top that the user did not write: storing puts it back."""
+    if "TypeCast" not in node and "FuncCall" not in node and not isinstance(expression, tree.Const):
+        while is_cast(expression):
+            expression = cast_argument(expression)
+    return expression
 
 
 class _Printer:
@@ -214,8 +214,6 @@ class _Printer:
         return f"ROW({', '.join(texts)})"
 
     def _call(self, e: tree.Call) -> str:
-        if e.written is not None:
-            return self._as_written(e, e.written)
         if is_cast(e):
             return self._cast(e)
         operator = _operator_of(e.proc)
@@ -247,17 +245,6 @@ class _Printer:
             arguments[-1] = self._variadic(e, row)
         return f"{name}({', '.join(arguments)})"
 
-    def _as_written(self, e: tree.Call, written: Written) -> str:
-        name = f"{STORED_ROUTINE}{e.proc}_{e.type}_{written.operator}"
-        if written.operator:
-            *left, right = map(self.show, e.args)
-            return f"({' '.join([*left, f'OPERATOR({name}.{written.symbol})', right])})"
-        arguments = []
-        for place, label in written.arguments:
-            text = f"{quote_identifier(label)} => {self.show(e.args[place])}" if label else self.show(e.args[place])
-            arguments.append(f"VARIADIC {text}" if e.variadic and place == len(e.args) - 1 else text)
-        return f"{name}({', '.join(arguments)})"
-
     def _variadic(self, e: tree.Call, row: pgdata.ProcRow) -> str:
         last = e.args[-1]
         if len(e.args) == len(row.proargtypes) and isinstance(last, tree.ArrayExpr):
@@ -274,7 +261,7 @@ class _Printer:
             arg = cast_argument(arg)  # the cast and its length are one cast in SQL
         target = format_type(e.type, typmod)
         if isinstance(arg, tree.Const) and arg.type == e.type and arg.typmod < 0:
-            return f"{_quoted(arg.value, arg.type)}::{target}"
+            return f"{quoted_value(arg.value, arg.type)}::{target}"
         return f"({self.show(arg)})::{target}"
 
     def _field(self, e: tree.FieldSelect) -> str:
@@ -317,7 +304,7 @@ class _Printer:
         margin = "    " * self._depth
         self._depth += 1
         lines, tests = [f"\0{margin}CASE"], [test for test, _ in e.whens]
-        compared = [test.args[1] for test in tests if isinstance(test, tree.Call) and test.written is None]
+        compared = [test.args[1] for test in tests if isinstance(test, tree.Call) and test.proc < FIRST_USER_OID]
         if e.subject is not None and walk.is_volatile(e.subject) and len(compared) == len(tests):  # it runs once
             lines, tests = [f"{lines[0]} {self.show(e.subject)}"], compared
         pairs = zip(tests, e.whens, strict=True)
@@ -344,8 +331,6 @@ def _as_in_0_6(e: Any) -> tree.Expression | None:
     """The nearest expression that release 0.6.0 can store (docs/internals/definitions.md#earlier-releases)."""
     simpler: tree.Expression
     match e:
-        case tree.Call() if e.written is not None:
-            simpler = replace(e, written=None)
         case tree.FieldSelect(arg=tree.RowExpr(args=fields, whole=False)) if e.arg.type in ROW_OIDS:
             simpler = fields[e.offset]
         case tree.RowExpr(whole=False) if e.type in ROW_OIDS:
@@ -362,31 +347,6 @@ def _by_parts(value: Array | Record, oid: int) -> tree.Expression:
     if isinstance(value, Record):
         return tree.RowExpr(tuple(map(tree.Const, value, value.types)), value.names, oid)
     return tree.ArrayExpr(tuple(tree.Const(element, element_of(oid)) for element in value.elements), oid)
-
-
-def _quoted(value: Any, oid: int) -> str:
-    if value is None:
-        return "NULL"
-    if oid == REGCLASS:
-        return f"'{value}'"
-    text = output_function(oid, STORED_TEXT)(value)
-    return stored_cast(text, array=is_array(oid)) if oid in ENUM_OIDS else quote_literal(text)
-
-
-def constant_text(value: Any, oid: int, typmod: int) -> str:
-    """A constant as SQL, its type written out where the bare value would have another."""
-    if value is None:
-        return f"NULL::{format_type(oid, typmod)}" if oid != UNKNOWN else "NULL"
-    if oid == BOOL:
-        return "true" if value else "false"
-    if oid == INT4 and value >= 0:
-        return str(value)
-    if oid == NUMERIC and typmod < 0 and value.is_finite() and not value.is_signed():
-        text = output_function(oid, STORED_TEXT)(value)
-        if "." in text:
-            return text
-    text = _quoted(value, oid)
-    return text if oid == UNKNOWN else f"{text}::{format_type(oid, typmod)}"
 
 
 def _extract(printer: _Printer, e: tree.Call) -> str:

@@ -1,0 +1,117 @@
+"""The fields of descriptors that hold stored expressions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, cast
+
+from msgspec.structs import replace
+
+from shardforge.sql.catalog.descriptors import Column, Domain, Index, Routine, Sharding, Table, View
+from shardforge.sql.catalog.expressions.form import has_bindings
+from shardforge.sql.catalog.named_objects import ExtendedStatistics
+from shardforge.sql.catalog.replication.descriptors import Publication
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
+
+D = TypeVar("D")
+VALUE: Final = 1
+"""The column that stands for VALUE while a domain's check is bound."""
+
+
+def value_table(type_oid: int, typmod: int) -> Table:
+    """A table whose only column is the value that a domain's rules speak of."""
+    column = Column(VALUE, "value", type_oid, typmod)
+    return Table(0, "", 0, (column,), (), Sharding("hash"), ())  # type: ignore[arg-type]
+
+
+class Place(NamedTuple):
+    """What an expression can refer to, and what its value is for."""
+
+    table: Table | None = None
+    type: int = 0
+    """The type of the column, domain or parameter that gets its value."""
+    of_trigger: bool = False
+
+
+Changer: TypeAlias = Callable[[str, Place], str]
+
+
+def texts_of(relation: Table | View) -> set[str]:
+    """The stored expressions of a table's or view's columns, indexes and checks."""
+    columns = [column for column in relation.columns if not column.dropped]
+    texts = {column.default for column in columns} | {column.generated for column in columns}
+    if isinstance(relation, Table):
+        texts |= {part.expression for index in relation.indexes for part in index.columns}
+        texts |= {index.predicate for index in relation.indexes} | {check.expression for check in relation.checks}
+        texts |= {part.expression for part in relation.partitioning.columns} if relation.partitioning else set()
+    return {text for text in texts if text}
+
+
+def expressions_of(descriptor: Descriptor) -> set[str]:
+    """The stored expressions of a table, view or domain, and a routine's defaults. Other objects have none."""
+    if isinstance(descriptor, Routine):
+        return {parameter.default for parameter in descriptor.parameters if parameter.default}
+    if isinstance(descriptor, Domain):
+        return {descriptor.default or "", *(check.expression for check in descriptor.checks)} - {""}
+    return texts_of(descriptor) if isinstance(descriptor, Table | View) else set()
+
+
+def all_expressions_of(descriptor: object) -> set[str]:
+    """The same with the conditions of triggers and publications, and the expressions of statistics objects."""
+    texts = expressions_of(descriptor) if isinstance(descriptor, Routine | Domain | Table | View) else set()
+    if isinstance(descriptor, Table | View):
+        texts.update(trigger.condition for trigger in descriptor.triggers if trigger.condition)
+    elif isinstance(descriptor, ExtendedStatistics):
+        texts.update(descriptor.expressions)
+    elif isinstance(descriptor, Publication):
+        texts.update(entry.condition for entry in descriptor.tables if entry.condition)
+    return texts
+
+
+def needs_version_0_7(descriptor: object) -> bool:
+    """Whether an object has a stored expression that release 0.6.0 cannot read."""
+    return any(map(has_bindings, all_expressions_of(descriptor)))
+
+
+def with_expressions(descriptor: D, catalog: CatalogSnapshot, change: Changer) -> D:
+    """A descriptor with each of `all_expressions_of` it replaced."""
+
+    def changed(part: Any, field: str, place: Place) -> Any:
+        text = getattr(part, field)
+        return replace(part, **{field: change(text, place)}) if text else part
+
+    def each(parts: tuple[Any, ...], field: str, place: Place) -> tuple[Any, ...]:
+        return tuple(changed(part, field, place) for part in parts)
+
+    def column(old: Column, table: Table) -> Column:
+        new = changed(changed(old, "default", Place(None, old.type_oid)), "generated", Place(table, old.type_oid))
+        return old if old.dropped else cast("Column", new)
+
+    def index(old: Index, place: Place) -> Index:
+        return cast("Index", replace(changed(old, "predicate", place), columns=each(old.columns, "expression", place)))
+
+    new: Any = descriptor
+    if isinstance(new, Table | View):
+        table = new if isinstance(new, Table) else new.as_table()
+        triggers = each(new.triggers, "condition", Place(table, of_trigger=True))
+        new = replace(new, columns=tuple(column(one, table) for one in new.columns), triggers=triggers)
+    if isinstance(new, Table):
+        place, keys = Place(cast("Table", descriptor)), new.partitioning
+        new = replace(
+            new,
+            checks=each(new.checks, "expression", place),
+            indexes=tuple(index(one, place) for one in new.indexes),
+            partitioning=keys and replace(keys, columns=each(keys.columns, "expression", place)),
+        )
+    elif isinstance(new, Domain):
+        checks = each(new.checks, "expression", Place(value_table(new.type_oid, new.typmod)))
+        new = replace(changed(new, "default", Place(None, new.type_oid)), checks=checks)
+    elif isinstance(new, Routine):
+        new = replace(new, parameters=tuple(changed(p, "default", Place(None, p.type_oid)) for p in new.parameters))
+    elif isinstance(new, ExtendedStatistics):
+        place = Place(catalog.table_by_id(new.table))
+        new = replace(new, expressions=tuple(change(text, place) for text in new.expressions))
+    elif isinstance(new, Publication):
+        entries = (changed(one, "condition", Place(catalog.table_by_id(one.table))) for one in new.tables)
+        new = replace(new, tables=tuple(entries))
+    return cast("D", new)

@@ -1,0 +1,153 @@
+"""The objects that stored expressions use, by their bindings, and the types that descriptors depend on."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from shardforge.encoding.storedtypes import RECORD_OIDS, ROW_OIDS
+from shardforge.sql import pgdata
+from shardforge.sql.catalog.bindings import Sort
+from shardforge.sql.catalog.collations import own_oid
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, CompositeType, Domain, Table, UserType, View
+from shardforge.sql.catalog.expressions.form import PART, unpacked
+from shardforge.sql.catalog.expressions.former import spelled_names
+from shardforge.sql.catalog.expressions.places import texts_of
+from shardforge.sql.catalog.typenames import type_below
+from shardforge.sql.catalog.usertypes import base_of
+from shardforge.sql.types import oids
+
+_NAMED_OBJECTS: Final = (oids.REGCONFIG, oids.REGDICTIONARY, oids.REGCOLLATION)
+
+
+class _Used(NamedTuple):
+    relations: frozenset[int]
+    routines: frozenset[int]
+    operators: frozenset[int]
+    objects: frozenset[int]
+    types: frozenset[int]
+    constants: frozenset[int]
+
+
+@lru_cache(maxsize=1 << 16)  # DROP asks it of every default
+def _used(text: str) -> _Used:
+    stored = unpacked(text)
+    relations, routines, operators, objects, types, constants = (set[int]() for _ in _Used._fields)
+    for name in spelled_names(text) if stored is None else stored.bindings.names:
+        constant = name.types[0] if name.sort is Sort.CONSTANT else 0
+        types |= type_below(constant)
+        if constant and name.value == PART:
+            continue
+        if constant == oids.REGCLASS:
+            relations.add(name.oid)
+        if name.sort is Sort.TYPE:
+            types |= type_below(name.oid)
+        elif name.oid in pgdata.EXTENSION_OIDS:
+            operator = pgdata.operator_by_oid(name.oid) if name.sort is Sort.OPERATOR else None
+            types.add(name.oid if operator is None else operator.oprcode)
+        elif name.oid < FIRST_USER_OID:
+            continue
+        elif name.sort is Sort.COLLATION or constant in _NAMED_OBJECTS:
+            objects.add(name.oid)
+        elif constant:
+            constants |= type_below(name.oid) or {name.oid}
+        else:
+            (operators if name.sort is Sort.OPERATOR else routines).add(name.oid)
+    sets = (relations, routines, operators, objects, types | objects, constants)
+    return _Used._make(frozenset(some) if some else _NONE for some in sets)
+
+
+_NONE: Final[frozenset[int]] = frozenset()
+
+
+def routines_named(text: str) -> frozenset[int]:
+    """The users' functions that an expression calls, also through operators and casts."""
+    return _used(text).routines
+
+
+def operators_named(text: str) -> frozenset[int]:
+    """The users' operators in an expression."""
+    return _used(text).operators
+
+
+def functions_of_operators(text: str) -> set[int]:
+    """The functions that those operators call, which may be built in."""
+    stored = unpacked(text)
+    names = () if stored is None else stored.bindings.names
+    return {name.oid for name in names if name.sort is Sort.FUNCTION and not name.written}
+
+
+def relations_named(text: str) -> frozenset[int]:
+    """The relations that an expression names by regclass constants."""
+    return _used(text).relations
+
+
+def objects_named(text: str) -> frozenset[int]:
+    """The users' collations and objects of text search in an expression."""
+    return _used(text).objects
+
+
+def types_named(text: str) -> frozenset[int]:
+    """Those, the users' types, and the types and functions of extensions."""
+    return _used(text).types
+
+
+def oids_named(text: str) -> frozenset[int]:
+    """All objects of users and extensions that an expression depends on."""
+    used = _used(text)
+    return used.types | used.routines | used.operators | used.constants
+
+
+@lru_cache(maxsize=4096)
+def needs_catalog(text: str) -> bool:
+    """Whether an expression has a user's function, operator, row type or domain. Its bindings tell all else."""
+    used = _used(text)
+    return bool(used.routines or used.operators) or any(oid in RECORD_OIDS or oid in DOMAIN_OIDS for oid in used.types)
+
+
+def types_of_domain(domain: Domain) -> set[int]:
+    """The enums and domains that a domain is made of, or names in its rules."""
+    texts = [domain.default or "", *(check.expression for check in domain.checks)]
+    return (
+        type_below(domain.type_oid)
+        | type_below(domain.parent)
+        | _collation_below(domain.collation)
+        | set().union(*map(types_named, texts))
+    )
+
+
+def types_below(found: UserType) -> set[int]:
+    """The types of users and extensions that a type is made of."""
+    if isinstance(found, Domain):
+        return types_of_domain(found)
+    columns = found.columns if isinstance(found, CompositeType) else ()
+    return set().union(*(type_below(column.type_oid) | type_below(column.domain) for column in columns))
+
+
+def _collation_below(kept: str) -> set[int]:
+    """The collation that somebody has made, if it is one."""
+    return {own_oid(kept)} - {0}
+
+
+def types_of(relation: Table | View) -> set[int]:
+    """The enums, domains, collations and types of extensions that a table or view has columns of, or names."""
+    columns = [column for column in relation.columns if not column.dropped]
+    oids = {column.type_oid for column in columns} | {column.domain for column in columns}
+    collations = {column.collation for column in columns}
+    if isinstance(relation, Table):
+        parts = [part for index in relation.indexes for part in index.columns]
+        oids |= {relation.of_type, *(part.type_oid for part in parts)}
+        collations |= {part.collation for part in parts}
+    found = set(relation.depends_on_types if isinstance(relation, View) else ())
+    return found.union(
+        *map(type_below, oids), *map(_collation_below, collations), *map(types_named, texts_of(relation))
+    )
+
+
+def row_types_of(relation: Table | View) -> set[int]:
+    """The row types of tables and views among `types_of` a relation. This is quick for one that has none."""
+    found = {column.type_oid for column in relation.columns if not column.dropped}
+    query = relation.query if isinstance(relation, Table) else relation
+    found.update(() if query is None else query.depends_on_types)
+    found.update(*map(types_named, texts_of(relation)))
+    return {base_of(oid) for oid in found if oid in ROW_OIDS}

@@ -1,0 +1,33 @@
+"""Gives an expression of the former spelling its bindings."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from shardforge.errors import QueryError
+from shardforge.sql.bind import BindEnvironment
+from shardforge.sql.bind.sameness import same
+from shardforge.sql.catalog.expressions.former import ROUTINE, visible_names, visible_row
+from shardforge.sql.catalog.expressions.places import Place
+from shardforge.sql.parse import parse_expression
+from shardforge.sql.stored.expressions import NewExpression, bind_at
+
+
+def converted(env: BindEnvironment, place: Place, text: str) -> str:
+    """The same expression with bindings. Raises: what binding raises, and 0A000 unless both give the same tree."""
+    catalog, before = env.catalog, bind_at(place, text, env)
+    # A function is bound by its oid and gets its name afterwards, because a later namesake may fit the call too.
+    named = visible_names(text if place.table is None else visible_row(text, place.table), catalog, (), routines=False)
+    new = NewExpression(parse_expression(named), place, is_spelled=True)
+    bound = bind_at(place, new.node, env)
+    labels: dict[tuple[str, ...], tuple[str, ...]] = {}
+    for name in new.definition.bindings().names:
+        known = catalog.routines.get(name.oid) if ROUTINE.fullmatch(".".join(name.written)) else None
+        if known is not None and (schema := catalog.schema_by_id(known.routine.schema_id)) is not None:
+            labels[name.written] = schema.name, known.routine.name
+    if new.definition.bindings().rows:  # folding may have removed a row whose fields the text relies on
+        bound = bind_at(place, new.node, replace(env, keep_conversions=True))
+    stored = new.stored(catalog, bound, labels)
+    if not same(before, bind_at(place, stored, env)):
+        raise QueryError("the expression cannot be converted without a change of its meaning", "0A000")
+    return stored

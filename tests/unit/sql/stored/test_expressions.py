@@ -1,0 +1,184 @@
+"""Expressions of tables keep their meaning with bindings, also on their way from the spelling of release 0.6.0."""
+
+import re
+from unittest.mock import PropertyMock, patch
+
+import pytest
+from msgspec.structs import replace
+
+from shardforge.sql.catalog.expressions.form import has_bindings
+from shardforge.sql.catalog.expressions.places import all_expressions_of
+from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.conversion import unconverted
+from shardforge.sql.session.background import conversions
+from shardforge.sql.session.ddl.context import begin_ddl
+from shardforge.versions import OLDEST, VersionGate
+from tests.inprocess import answer, run, run_each, session_of
+from tests.three_nodes import until
+
+BEFORE_THE_RAISE = patch.object(VersionGate, "version", PropertyMock(return_value=OLDEST), create=True)
+MADE = (
+    "CREATE EXTENSION citext",
+    "CREATE TYPE mood AS ENUM ('sad', 'glad')",
+    "CREATE TYPE pair AS (x int, m mood)",
+    "CREATE TYPE span AS RANGE (subtype = float8)",
+    "CREATE COLLATION german (provider = icu, locale = 'de')",
+    "CREATE FUNCTION twice(n int, m mood DEFAULT 'sad') RETURNS int IMMUTABLE"
+    " LANGUAGE plpgsql AS 'BEGIN RETURN 2 * n; END'",
+    "CREATE DOMAIN small AS int DEFAULT twice(2) CHECK (twice(VALUE) < 100)",
+    "CREATE TABLE t (id serial, s small, v varchar(5) DEFAULT 'a' CHECK (v IN ('a', 'b')), m mood DEFAULT 'glad',"
+    " ms mood[] DEFAULT '{sad}', p pair DEFAULT ROW(1, 'sad') CHECK ((p).x > 0), c citext DEFAULT 'A' CHECK (c = 'a'),"
+    " r span DEFAULT span(1, 2), d date DEFAULT '2020-02-03', g int GENERATED ALWAYS AS (twice(id)) STORED,"
+    " CHECK (CASE WHEN m = 'sad' THEN v::text COLLATE german < 'b' ELSE true END))",
+    "CREATE UNIQUE INDEX ON t (twice(id)) WHERE m = 'glad'",
+    "CREATE FUNCTION fits(t) RETURNS boolean LANGUAGE sql AS 'SELECT substr($1::text, 2, 3) <> 13 || chr(44)'",
+    "ALTER TABLE t ADD CHECK (fits(t))",
+    "CREATE TABLE child (extra int) INHERITS (t)",
+    "CREATE TABLE alike (LIKE t INCLUDING ALL)",
+    "CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'",
+    "CREATE TRIGGER skip BEFORE INSERT ON t FOR EACH ROW WHEN (new.id = 7 AND new.m = 'glad') EXECUTE FUNCTION skip()",
+    "CREATE STATISTICS counted ON (id + 1), v FROM t",
+    "CREATE PUBLICATION sent FOR TABLE ONLY t WHERE (id > 1) WITH (publish = 'insert')",
+    "CREATE TABLE paired (n int, p pair GENERATED ALWAYS AS (ROW(n, 'sad')) STORED, r regrole DEFAULT 'pg_monitor')",
+    "CREATE TABLE split (n int) PARTITION BY LIST (twice(n))",
+    "CREATE TABLE four PARTITION OF split FOR VALUES IN (4)",
+)
+PRINTED = (
+    "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef ORDER BY adrelid, adnum",
+    "SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE contype = 'c' AND conrelid > 0 ORDER BY oid",
+    "SELECT pg_get_indexdef(indexrelid), pg_get_expr(indexprs, indrelid) FROM pg_index"
+    " WHERE indexprs IS NOT NULL ORDER BY 1",
+    "SELECT pg_get_triggerdef(oid) FROM pg_trigger",
+    "SELECT pg_get_function_arguments('twice'::regproc), pg_get_partkeydef('split'::regclass)",
+    "SELECT rowfilter FROM pg_publication_tables",
+    "SELECT pg_get_expr(conbin, 0) FROM pg_constraint WHERE conname = 'small_check'",
+)
+
+
+async def check_meanings(session):
+    await run_each(
+        session,
+        "CREATE FUNCTION twice(int, mood, int DEFAULT 0) RETURNS int RETURN 0",
+        "ALTER FUNCTION twice(int, mood) RENAME TO double",
+        "ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'",
+        "ALTER TYPE pair RENAME ATTRIBUTE x TO y",
+        "ALTER TYPE pair ADD ATTRIBUTE x int",
+        "ALTER TABLE t RENAME v TO w",
+        "ALTER TABLE alike RENAME v TO w",
+        "ALTER TABLE alike ALTER w TYPE text",
+        "SET search_path = ''",
+    )
+    row = "INSERT INTO public.t DEFAULT VALUES RETURNING t::text"
+    assert await run(session, row) == [('(1,4,a,glad,{blue},"(1,blue,)",A,"[1,2)",2020-02-03,2)',)]
+    assert await run(session, "INSERT INTO public.t (id) VALUES (7) RETURNING id") == []
+    assert await answer(session, "INSERT INTO public.t (id) VALUES (1)") == "23505"
+    for table in ("t", "child", "alike"):
+        for column, value in (("id", "13"), ("s", "50"), ("w", "'c'"), ("p", "'(0,blue,1)'"), ("c", "'b'")):
+            assert await answer(session, f"INSERT INTO public.{table} ({column}) VALUES ({value})") == "23514"
+        await run(session, f"INSERT INTO public.{table} (id) VALUES (20)")
+    await run(session, "INSERT INTO public.split VALUES (2)")
+    paired = "INSERT INTO public.paired VALUES (3) RETURNING paired::text"
+    assert await run(session, paired) == [('(3,"(3,blue,)",pg_monitor)',)]
+    assert await answer(session, "DROP FUNCTION public.double") == "2BP01"
+
+
+def former_objects(session):
+    return sorted(holder.name for holder in unconverted(session.instance.catalog.current(session.database)))
+
+
+async def test_new_expressions_have_bindings_which_a_copy_of_the_database_renumbers(node, session):
+    await run(session, "CREATE DATABASE model")
+    model = session_of(node, database="model")
+    await run_each(model, *MADE)
+    assert not former_objects(model)
+    await model.close()
+    await run_each(session, "CREATE DATABASE copied TEMPLATE model", "DROP DATABASE model")
+    await check_meanings(session_of(node, database="copied"))
+
+
+@pytest.fixture(autouse=True)
+def _quick_polls(monkeypatch):
+    monkeypatch.setattr(conversions, "POLL_SECONDS", 0.01)
+
+
+async def test_the_job_converts_them_after_the_raise_and_they_are_printed_as_before(session):
+    with BEFORE_THE_RAISE:
+        await run_each(session, *MADE)
+        before = [await run(session, sql) for sql in PRINTED]
+        assert not any(has_bindings(text) for table in session.catalog.tables() for text in all_expressions_of(table))
+    await until(lambda: not former_objects(session))
+    assert [await run(session, sql) for sql in PRINTED] == before
+    await check_meanings(session)
+
+
+async def test_ddl_does_not_depend_on_the_job(session, monkeypatch):
+    monkeypatch.setattr(conversions.Conversions, "_waiting", lambda _self, _version: [])
+    with BEFORE_THE_RAISE:
+        await run_each(session, *MADE)
+    await check_meanings(session)
+
+
+async def test_an_expression_that_no_longer_binds_stays_and_can_be_dropped(session):
+    with BEFORE_THE_RAISE:
+        await run(session, "CREATE TABLE t (a int DEFAULT 1 CONSTRAINT lost CHECK (a > 0))")
+        session.begin_statement("")
+        table = session.catalog.table(None, "t", ("public",))
+        lost = replace(table.checks[0], expression="(pg_catalog.routine_999999_23(a) > 0)")
+        await Ddl(begin_ddl(session)).revise(table, checks=(lost,))
+        await session.commit()
+    await until(lambda: has_bindings(session.instance.catalog.tables_by(table.id)[0].columns[0].default))
+    assert former_objects(session) == ["t"]
+    await run(session, "ALTER TABLE t DROP CONSTRAINT lost")
+    assert await run(session, "INSERT INTO t DEFAULT VALUES RETURNING a") == [(1,)]
+    assert not former_objects(session)
+
+
+async def test_every_reference_to_the_own_row_survives_renames_and_new_columns(session):
+    await run_each(
+        session,
+        "CREATE TABLE t (a int, b int)",
+        "CREATE FUNCTION total(t) RETURNS int LANGUAGE sql AS 'SELECT length($1::text)'",
+        "ALTER TABLE t ADD CHECK (t.total > 0 AND (t).a <> 1 AND a(t) <> 2 AND public.t.a <> 3 AND "
+        "ROW(t.*)::text <> '(4,4)' AND ROW(t)::text NOT LIKE '%5,5%' AND xmlforest(a)::text <> '<a>6</a>')",
+        "ALTER TABLE t RENAME a TO c",
+        "ALTER TABLE t ADD a int, ADD total int DEFAULT 0",
+        "ALTER TABLE t ADD g int GENERATED ALWAYS AS ((t).b) STORED",
+        "ALTER TABLE t DROP g",
+        "ALTER TABLE t RENAME TO u",
+    )
+    for n in range(1, 7):
+        assert await answer(session, f"INSERT INTO u VALUES ({n}, {n})") == "23514", n
+    await run(session, "INSERT INTO u VALUES (7, 7, 1)")
+
+
+async def test_implied_operators_of_users_and_casts_are_kept_and_printed_as_written(session):
+    await run_each(
+        session,
+        "CREATE FUNCTION same(int, text) RETURNS boolean LANGUAGE sql AS 'SELECT $1 = length($2)'",
+        "CREATE OPERATOR = (leftarg = int, rightarg = text, function = same)",
+        "CREATE SEQUENCE s",
+        "CREATE TABLE t (n int DEFAULT nullif(nextval('s')::int, 'a'::text), CHECK (CASE n WHEN 9 THEN false END))",
+    )
+    [(default,)] = await run(session, PRINTED[0])
+    assert default == "NULLIF((nextval('s'::regclass))::integer, 'a'::text)"
+    [(check,)] = await run(session, PRINTED[1])
+    assert re.sub(r"\s+", " ", check) == "CHECK ( CASE n WHEN 9 THEN false ELSE NULL::boolean END)"
+    await run(session, "SET search_path = ''")
+    assert await run(session, "INSERT INTO public.t VALUES (DEFAULT), (DEFAULT) RETURNING n") == [(None,), (2,)]
+
+
+async def test_a_when_finds_a_users_operator_for_the_columns_in_a_list(session):
+    await run_each(
+        session,
+        "CREATE FUNCTION same(int, text) RETURNS boolean LANGUAGE sql AS 'SELECT $1 = length($2)'",
+        "CREATE OPERATOR = (leftarg = int, rightarg = text, function = same)",
+        "CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'",
+        "CREATE TABLE t (a text, b text)",
+        "CREATE TRIGGER skip BEFORE INSERT ON t FOR EACH ROW WHEN (1 IN (new.a, new.b)) EXECUTE FUNCTION skip()",
+    )
+    assert await run(session, "INSERT INTO t VALUES ('aa', 'b'), ('aa', 'bb') RETURNING b") == [("bb",)]
+
+
+async def test_a_default_depends_on_the_dictionary_of_an_extension(session):
+    await run_each(session, "CREATE EXTENSION unaccent", "CREATE TABLE t (a text[] DEFAULT ts_lexize('unaccent', 'a'))")
+    assert await answer(session, "DROP EXTENSION unaccent") == "2BP01"
