@@ -139,7 +139,8 @@ class StaleReads:
             self._lull.end()
         self.closed.timeline = self._services.oracle.timeline
         self.closed.offer(closed, asked_us)
-        if not self._host.meta.group.alone:
+        meta = self._host.find_meta()  # it may have been removed meanwhile
+        if meta is not None and not meta.group.alone:
             self._point.offer(closed)
         if self._point.is_behind:
             self._lull.end()
