@@ -124,7 +124,7 @@ class Roles:
             raise QueryError(message, "22023", hint="To go on from there, leave out --to.")
         await self._leave_standby(ClusterRole.PRIMARY)
         self._check_still(ClusterRole.PRIMARY)
-        is_short = now and last.newest_us > last.applied_us
+        is_short = (now or last.promote_now) and last.newest_us > last.applied_us
         return last.applied_us, last.error or (f"it has a backup of {iso(last.newest_us)}" if is_short else "")
 
     async def lacking(self) -> list[str]:
