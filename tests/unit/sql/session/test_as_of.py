@@ -179,3 +179,38 @@ async def test_a_change_of_partitions_at_any_level_is_a_change_of_the_root(sessi
     await run(session, f"ALTER TABLE middle {change}")
     await run(session, f"SET shardforge.as_of_system_time = '{before}'")
     assert (await refusal(session, "SELECT * FROM root"))[0] == "0A000"
+
+
+@pytest.mark.parametrize(
+    "swap",
+    [
+        "ALTER TABLE live.t RENAME TO old; ALTER TABLE live.next RENAME TO t",
+        "DROP TABLE live.t; ALTER TABLE staging.t SET SCHEMA live",
+        "ALTER SCHEMA live RENAME TO old; ALTER SCHEMA staging RENAME TO live",
+        "DROP TABLE live.t; CREATE VIEW live.t AS TABLE staging.t",
+    ],
+)
+async def test_a_name_that_meant_another_table_is_refused(session: Session, swap: str) -> None:
+    await run(session, "CREATE SCHEMA live CREATE TABLE t (v int) CREATE TABLE next (v int)")
+    await run(session, "CREATE SCHEMA staging CREATE TABLE t (v int)")
+    await run(session, "INSERT INTO live.t VALUES (1)")
+    before = await now(session)
+    for sql in (*swap.split("; "), "ALTER TABLE public.t RENAME TO renamed"):
+        await run(session, sql)
+    await run(session, f"SET shardforge.as_of_system_time = '{before}'")
+    for sql in ("SELECT * FROM live.t", "DO $$ BEGIN PERFORM FROM live.t; END $$"):
+        assert await refusal(session, sql) == (
+            "0A000",
+            'reading "t" as of a time when that name meant another relation is not supported',
+        )
+    assert await run(session, "SELECT sum(v) FROM renamed") == [(30,)], "an unused name is not ambiguous"
+
+
+async def test_a_name_that_a_dropped_table_shadowed_is_refused(session: Session) -> None:
+    await run(session, "CREATE SCHEMA tenant CREATE TABLE t (id int)")
+    await run(session, "SET search_path = tenant, public")
+    before = await now(session)
+    await run(session, "DROP TABLE t")
+    await run(session, f"SET shardforge.as_of_system_time = '{before}'")
+    assert (await refusal(session, "SELECT * FROM t"))[0] == "0A000"
+    assert await run(session, "SELECT sum(v) FROM public.t") == [(30,)]

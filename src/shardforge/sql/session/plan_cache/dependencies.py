@@ -68,6 +68,10 @@ class Dependencies:
             return True
         return any(catalog.relation_in(temporary, name) is not None for name in self.names)
 
+    def relation_names(self) -> list[tuple[int, str]]:
+        """The schema and the name of each look-up of a relation, also of those that found none."""
+        return [key for name, key in self.entries if name == "_by_name"]
+
     def has_same_sets(self, catalog: CatalogSnapshot) -> bool:
         """Whether the parts of the catalog on which every plan depends are the same."""
         return all(getattr(catalog, name) is known for name, known in zip(_WHOLE, self._sets, strict=True))

@@ -3,8 +3,8 @@
 The setting is "" (off), a negative interval ('-10s') or a timestamp. A transaction that begins while it is set is read
 only and sees the database as it was then, at one timestamp of the oracle. PostgreSQL's grammar has no place for
 CockroachDB's AS OF SYSTEM TIME, so a setting stands for it.
-Invariant: a table is read only as of a time since which its definition has not changed, because statements are bound
-to the catalog of today.
+Invariant: a table is read only as of a time since which its definition has not changed, and never under a name
+that meant another table then, because statements are bound to the catalog of today.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.shard.timeline.timeline import Timeline
 from shardforge.sql.bind.partitions import with_partitions
+from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
@@ -62,3 +63,22 @@ def check_tables(store: CatalogStore, catalog: CatalogSnapshot, prepared: Prepar
         below = [] if table is None else [one.id for one in with_partitions(catalog, table) if one.partitioning]
         if any(store.redefined.get(one, 0) > timestamp for one in (oid, *below)):
             raise unsupported(f'reading table "{name}" as of a time before its definition changed')
+
+
+def check_names(catalog: CatalogSnapshot, past: CatalogSnapshot, prepared: Prepared) -> None:
+    """Raise 0A000 if a name of the statement meant another relation in the past, as after a swap by RENAME.
+
+    One view may replace another, since views always have their present definitions.
+    """
+    used = [catalog.relation_by_id(use.table) for use in prepared.locks]
+    names = [(one.schema_id, one.name) for one in used if isinstance(one, Table | View)]
+    for schema_id, name in (*names, *prepared.dependencies.relation_names()):
+        schema = catalog.schema_by_id(schema_id)
+        if schema is None or schema.temporary_session:
+            continue
+        found, former_schema = catalog.relation_in(schema, name), past.schema_by_name(schema.name)
+        former = None if former_schema is None else past.relation_in(former_schema, name)
+        if former is None or (isinstance(former, View) and isinstance(found, View)):
+            continue
+        if found is None or found.id != former.id:
+            raise unsupported(f'reading "{name}" as of a time when that name meant another relation')

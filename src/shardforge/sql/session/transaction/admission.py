@@ -138,11 +138,14 @@ async def _admitted_to_past(
     session: SessionState, prepared: Prepared, transaction: Transaction, params: Sequence[Any] | None
 ) -> Prepared:
     """Check a locked statement against the definitions and the rights of the time that it reads."""
-    past = None
+    store, past = session.instance.catalog, None
     while True:
         if transaction.as_of:
             timestamp = await transaction.past_timestamp()
-            as_of.check_tables(session.instance.catalog, session.catalog, prepared, timestamp)
+            as_of.check_tables(store, session.catalog, prepared, timestamp)
+            if prepared.locks and store.changed > timestamp:
+                catalog = session.catalog
+                as_of.check_names(catalog, await store.past.at(catalog, await transaction.read_timestamp()), prepared)
         if not prepared.locks:
             return prepared
         past = past or await session.past_catalog()
