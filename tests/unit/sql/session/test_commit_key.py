@@ -139,7 +139,36 @@ async def test_another_transaction_may_not_use_the_key(node: Node, session: Sess
     ],
 )
 async def test_bad_keys_are_refused(session: Session, sql: str, sqlstate: str) -> None:
+    await run(session, "BEGIN")
     assert (await failure(session, sql)).sqlstate == sqlstate
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SET LOCAL shardforge.commit_key = 'b'",
+        "SELECT set_config('shardforge.commit_key', '', true)",
+        "RESET shardforge.commit_key",
+    ],
+)
+async def test_a_transaction_cannot_change_its_key(session: Session, sql: str) -> None:
+    for step in ("BEGIN", KEY, ADD, KEY):
+        await run(session, step)
+    assert (await failure(session, sql)).sqlstate == "25001"
+
+
+async def test_reset_all_keeps_the_key(session: Session) -> None:
+    for _ in range(2):
+        await block(session, KEY, ADD, "RESET ALL")
+    assert await value(session) == 1
+
+
+async def test_a_key_that_would_expire_before_the_commit_is_refused(session: Session) -> None:
+    assert (await failure(session, KEY)).sqlstate == "25P01"
+    await run(session, f"CREATE FUNCTION add() RETURNS void LANGUAGE plpgsql AS 'BEGIN {ADD}; END'")
+    await run(session, "ALTER FUNCTION add SET shardforge.commit_key = 'a'")
+    assert (await failure(session, "SELECT add()")).sqlstate == "55P02"
+    assert await value(session) == 0
 
 
 async def test_a_discarded_block_leaves_nothing(session: Session) -> None:

@@ -13,7 +13,7 @@ from shardforge.sql.session.settings.parameters import CONSTANTS, PARAMETERS, us
 from shardforge.sql.session.settings.search_path import names_in
 from shardforge.sql.session.settings.values import Settings
 from shardforge.storage.wal.log import SEGMENT_SIZE
-from tests.inprocess import run
+from tests.inprocess import failure, run, session_of
 from tests.refusals import fails_with
 
 
@@ -205,3 +205,16 @@ def test_the_constants_that_state_facts_agree_with_the_code() -> None:
     assert int(stated["wal_segment_size"]) == SEGMENT_SIZE
     assert int(stated["authentication_timeout"]) == STARTUP_SECONDS_MAX
     assert int(stated["track_activity_query_size"]) == QUERY_CHARACTERS_MAX
+
+
+async def test_the_settings_of_superusers_follow_the_role_in_open_sessions(node):
+    admin, ann = session_of(node), session_of(node)
+    await run(admin, "CREATE ROLE ann SUPERUSER")
+    await run(ann, "SET SESSION AUTHORIZATION ann")
+    changes = ("SET session_replication_role = replica", "SELECT set_config('log_statement', 'none', false)")
+    await run(admin, "ALTER ROLE ann NOSUPERUSER")
+    for sql in changes:
+        assert (await failure(ann, sql)).sqlstate == "42501"
+    await run(admin, "ALTER ROLE ann SUPERUSER")
+    for sql in changes:
+        await run(ann, sql)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from shardforge.errors import QueryError, unsupported
+from shardforge.errors import QueryError, TransactionError, unsupported
 from shardforge.scheduler.yielding import run_to_end
 from shardforge.sql.ddl.set_clauses import constant, value_of
 from shardforge.sql.parse import Node
@@ -33,6 +33,8 @@ def try_run(session: TransactionControl, node: Node) -> Outcome | None:
 async def run(session: TransactionControl, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """Carry out any form of SET and RESET."""
     if _has_no_effect(session, node):
+        if _sets_commit_key(node):  # after a mere warning, the client would retry a change that has no key
+            raise TransactionError(f"SET LOCAL {COMMIT_KEY} can only be used in transaction blocks", "25P01")
         words = "SET LOCAL" if node.get("is_local") else "SET TRANSACTION"
         session.notice("WARNING", "25P01", f"{words} can only be used in transaction blocks")
     if _is_form(node, "TRANSACTION SNAPSHOT"):

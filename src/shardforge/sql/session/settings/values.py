@@ -274,12 +274,8 @@ class Settings:
         self._define(name)
         if (name in SUPERUSERS and not self._is_superuser) or self._is_locked(name):
             raise QueryError(f'permission denied to set parameter "{name}"', "42501")
-        if name == COMMIT_KEY and value and not local:
-            raise QueryError(
-                f'parameter "{COMMIT_KEY}" can only be set for one transaction',
-                "55P02",
-                hint="Use SET LOCAL.",
-            )
+        if name == COMMIT_KEY:
+            self._check_commit_key(value, for_transaction=local)
         if name == "default_text_search_config" and self.catalog is not None:
             kept = self.catalog.configuration_setting(value)
         else:
@@ -289,6 +285,14 @@ class Settings:
         elif self.is_barred and name == "transaction_read_only" and kept == "off":
             raise QueryError("cannot set transaction read-write mode during recovery", "0A000")
         self._put(name, kept, local=local)
+
+    def _check_commit_key(self, key: str, *, for_transaction: bool) -> None:
+        """COMMIT records one key. A retry under a key that was dropped before then would be applied twice."""
+        if key and not for_transaction:
+            message = f'parameter "{COMMIT_KEY}" can only be set for one transaction'
+            raise QueryError(message, "55P02", hint="Use SET LOCAL.")
+        if self.commit_key and key != self.commit_key:
+            raise QueryError(f'parameter "{COMMIT_KEY}" is already set for this transaction', "25001")
 
     def _define(self, name: str) -> None:
         """Let an application's own parameter exist from its first use on, whatever becomes of the transaction."""
@@ -303,14 +307,14 @@ class Settings:
 
     @property
     def _is_superuser(self) -> bool:
+        catalog = self.catalog  # is_superuser stays on in the open sessions of a role that has lost the attribute
+        if catalog is not None:
+            return self.acting_role(catalog.snapshot).superuser
         return self._current["is_superuser"] == "on" if self.definer is None else self.definer.superuser
 
     def _is_locked(self, name: str) -> bool:
         """Whether this is a parameter of the audit log, and the user may neither set nor reset it."""
-        if name not in audit_policy.DEFAULTS:
-            return False
-        catalog = self.catalog  # is_superuser stays on in the open sessions of a role that has lost the attribute
-        return not (self._is_superuser if catalog is None else self.acting_role(catalog.snapshot).superuser)
+        return name in audit_policy.DEFAULTS and not self._is_superuser
 
     def _become(self, name: str, value: str | None, *, local: bool) -> None:
         """SET ROLE and SET SESSION AUTHORIZATION. None is what the session began with."""
@@ -374,6 +378,8 @@ class Settings:
         before = [(name, self._session[name], self._current[name]) for name in sorted(names) if name in self._session]
         try:
             for name, value in clauses:
+                if _lowered(name) == COMMIT_KEY:
+                    self._check_commit_key(value, for_transaction=False)
                 self.set(name, value, local=True)
             yield
         finally:
@@ -402,12 +408,14 @@ class Settings:
             check_changeable(parameter(name))
         if self._is_locked(name):
             raise QueryError(f'permission denied to set parameter "{name}"', "42501")
+        if name == COMMIT_KEY:
+            self._check_commit_key("", for_transaction=False)
         self._define(name)
         self._put(name, self._reset.get(name, ""), local=False)
 
     def reset_all(self) -> None:
-        """RESET ALL, which leaves the user, the modes of the transaction, and what the user may not reset."""
-        kept = {*IDENTITY, ROLE_OID, SESSION_OID, *TRANSACTION_MODES}
+        """RESET ALL, which leaves the user, the transaction's modes and key, and what the user may not reset."""
+        kept = {*IDENTITY, ROLE_OID, SESSION_OID, *TRANSACTION_MODES, COMMIT_KEY}
         if self._is_locked(audit_policy.LOG):
             kept.update(audit_policy.DEFAULTS)
         for name in list(self._current):
