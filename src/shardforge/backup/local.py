@@ -145,7 +145,7 @@ class LocalCluster:
     async def hold(self, name: str) -> Held:
         """Protect old versions from now on, under the name of a backup's place and an optional suffix behind a `+`."""
         if self._instance.check_rows is not None:
-            await self._instance.check_rows(self._instance)
+            await self._instance.check_rows(self._instance, None)
         timestamp = await self._protected.begin(name, PROTECTION_SECONDS)
         place = name.partition("+")[0]
         rows = await self._protected.rows()

@@ -17,6 +17,7 @@ from shardforge.backup import creation, holds
 from shardforge.backup.archive import Archive, Backup, moments
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.merging import merge, remove_superseded
+from shardforge.backup.schedule.record import iso
 from shardforge.backup.standby import applying, comparison, history
 from shardforge.backup.standby.history import Doubt
 from shardforge.backup.standby.read_guard import guard_reads
@@ -334,10 +335,22 @@ async def a_recovered_standby_is_read(pair: Pair) -> None:
             assert await SceneClient(client).outcome(statement) == "57P03", "rows were read before the comparison"
         with pytest.raises(DatabaseError, match="has not compared"):
             await creation.create(LocalCluster(pair.standby.instance), memory_archive(), keep_seconds=60.0)
+        await client.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+        await client.execute("SELECT 1")
+        earlier_us = pair.standby.instance.clock.wall_us()
+        await asyncio.sleep(1)
     await pair.run(INSTEAD)
     backup = await pair.back_up(full=True)
     await pair.until(lambda record: record.applied == backup.until)
     await pair.assert_same(*reads[:3])
+    assert await SceneClient(client).outcome(reads[1]) == "57P03", "an open transaction read uncompared rows"
+    await client.execute("ROLLBACK")
+    await client.execute(f"SET shardforge.as_of_system_time = '{iso(earlier_us)}'")
+    for statement in reads:
+        assert await SceneClient(client).outcome(statement) == "57P03", "time travel read uncompared rows"
+    await asyncio.sleep(2)
+    await client.execute("SET shardforge.as_of_system_time = '-1s'")
+    await client.execute(reads[0])
 
 
 def test_a_recovered_standby_refuses_reads_until_it_has_compared() -> None:

@@ -10,26 +10,42 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from shardforge.backup.standby.history import Doubt, own_doubt
-from shardforge.backup.standby.record import read_record
+from shardforge.backup.standby.record import RECORD_KEY, Record, record_in
 from shardforge.config.live import ClusterRole
 from shardforge.errors import ConsensusError
 
 if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
+    from shardforge.txn.coordinator import Transaction
 
 
 def guard_reads(instance: Instance, cluster_id: str) -> None:
-    """Give a new instance its cluster's id. Only `recover` changes that, so one successful check is enough."""
+    """Give a new instance its cluster's id. Only `recover` changes that, so the newest rows need one good check."""
     instance.cluster_id = cluster_id
     if instance.live.role is ClusterRole.STANDBY:
         instance.check_rows = _check_rows
 
 
-async def _check_rows(instance: Instance) -> None:
-    record = await read_record(instance.store.coordinator)
-    if record is not None and own_doubt(replace(record, resync=False), instance.cluster_id) is Doubt.RECOVERED:
+async def _check_rows(instance: Instance, older: Transaction | None) -> None:
+    """Check the newest rows, and those of a transaction whose snapshot may precede the comparison."""
+    if not instance.rows_checked_at:
+        timestamp, stored = await instance.store.coordinator.newest(RECORD_KEY)
+        record = record_in(stored)
+        if _is_uncompared(record, instance):
+            raise ConsensusError(
+                "this standby was recovered, and has not compared its rows with a backup yet",
+                hint="`shardforge cluster status` shows what it waits for.",
+            )
+        if record is None or not record.compared:
+            instance.check_rows = None
+            return
+        instance.rows_checked_at = timestamp
+    if older is not None and _is_uncompared(record_in(await older.get(RECORD_KEY)), instance):
         raise ConsensusError(
-            "this standby was recovered, and has not compared its rows with a backup yet",
-            hint="`shardforge cluster status` shows what it waits for.",
+            "this standby was recovered, and the snapshot is older than the comparison of its rows",
+            hint="Begin a new transaction, or read a later time.",
         )
-    instance.check_rows = None
+
+
+def _is_uncompared(record: Record | None, instance: Instance) -> bool:
+    return record is not None and own_doubt(replace(record, resync=False), instance.cluster_id) is Doubt.RECOVERED

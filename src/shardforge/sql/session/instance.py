@@ -38,6 +38,7 @@ from shardforge.telemetry.counters import Telemetry
 from shardforge.telemetry.usage import DatabaseCounts, Usage
 from shardforge.txn.deadlock import DeadlockSearch
 from shardforge.txn.membership import Membership
+from shardforge.txn.transaction import Transaction
 
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -111,8 +112,10 @@ class Instance:
     """Reads the settings of ALTER SYSTEM and the role again, after their row was damaged."""
     replayed_us: Callable[[], Awaitable[int]] | None = None
     """Set by the node: the time up to which a standby cluster has the commits of the one that it follows, or 0."""
-    check_rows: Callable[[Instance], Awaitable[None]] | None = None
-    """Set by the node while the rows of a standby may be wrong. It raises for as long as they may, and then goes."""
+    check_rows: Callable[[Instance, Transaction | None], Awaitable[None]] | None = None
+    """Set by the node if a standby may have wrong rows. It raises if the newest ones or a transaction's may be."""
+    rows_checked_at: int = 0
+    """Snapshots from this timestamp on need no `check_rows`. It is 0 before the first successful check."""
     process_ids: ProcessIds = field(default_factory=ProcessIds)
     columnar: ColumnarQueries | None = None
     """The engine that answers large queries."""

@@ -42,7 +42,7 @@ from shardforge.sql.session.settings.names import Names, names_of
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.shared.channels import SessionChannels
 from shardforge.sql.session.shared.sequence_use import SequenceUse
-from shardforge.txn.coordinator import Coordinator, Transaction
+from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
 
 CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
 
@@ -354,11 +354,27 @@ class SessionState(Process):
         """The hint for a write that is refused."""
         return self.coordinator.write_gate.hint if self.stale is None else self.stale.hint
 
+    def needs_row_check(self) -> bool:
+        """Whether it may see rows that a recovered standby has not compared."""
+        instance = self.instance
+        if instance.check_rows is None or not self.passes_gate:
+            return False
+        return not instance.rows_checked_at or self._older_than_row_check() is not None
+
+    def _older_than_row_check(self) -> Transaction | None:
+        """The open transaction, if its snapshot may be older than the rows that were checked."""
+        transaction, checked_at = self.open_transaction, self.instance.rows_checked_at
+        if transaction is None or transaction.isolation is Isolation.READ_COMMITTED:
+            return None
+        if not transaction.snapshot:
+            return transaction if transaction.names_past else None
+        return transaction if not checked_at or transaction.snapshot < checked_at else None
+
     async def check_rows(self) -> None:
-        """Raise 57P03 for a client of a recovered standby, until the standby has compared its rows."""
+        """Raise 57P03 if it would see rows that a recovered standby has not compared."""
         check = self.instance.check_rows
-        if check is not None and self.passes_gate:
-            await check(self.instance)
+        if check is not None and self.needs_row_check():
+            await check(self.instance, self._older_than_row_check())
 
     def serve_upkeep(self) -> None:
         """Let a new session of the node's own write also while the cluster is read only."""

@@ -39,7 +39,7 @@ def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) 
     catalog, transaction = session.instance.catalog, session.open_transaction
     if catalog.has_pending_ddl() or (session.stale is not None and not session.stale.try_ready()):
         return None
-    if session.instance.check_rows is not None:
+    if session.needs_row_check():
         return None
     if transaction is not None and 0 < transaction.snapshot < catalog.changed:
         return None  # its tables may have to be seen as they were then (`older_snapshot`)

@@ -39,7 +39,7 @@ def would_wait(session: SessionState, uses: Sequence[TableUse]) -> bool:
 
 def try_lock_tables(session: SessionState, uses: Sequence[TableUse]) -> bool:
     """Lock all that the statement uses, or nothing if that would take waiting."""
-    if session.instance.check_rows is not None or _first_blocked(session, uses) is not None:
+    if session.needs_row_check() or _first_blocked(session, uses) is not None:
         return False
     locks, owner = session.instance.catalog.locks, session.lock_owner
     for table, mode, _ in uses:  # noqa: SIM110 - a generator costs too much on this path
@@ -53,7 +53,7 @@ async def lock_tables(session: SessionState, uses: Sequence[TableUse]) -> None:
 
     It holds none of these locks while it waits for another, because DDL takes its tables in any order.
     """
-    if session.instance.check_rows is not None and any(use.table >= FIRST_USER_OID for use in uses):
+    if session.needs_row_check() and any(use.table >= FIRST_USER_OID for use in uses):
         await session.check_rows()
     locks, owner, timeout_ms = session.instance.catalog.locks, session.lock_owner, session.settings.lock_timeout_ms
     blocked, releases = _first_blocked(session, uses), 0
