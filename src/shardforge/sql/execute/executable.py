@@ -251,6 +251,7 @@ class Executable:
                     assert attempts is not None, "only a statement that locks rows meets a changed one"
                     attempts.undo()
                 else:
+                    run.memo.pop(Attempts, None)  # cascades fire statement triggers after the attempts have ended
                     if choices is not None:
                         choices.release_unwanted(run.transaction)
                         await run.transaction.row_locks.wait_until_freed()

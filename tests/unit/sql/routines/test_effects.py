@@ -437,3 +437,18 @@ async def test_the_arguments_of_a_window_may_spill_and_are_computed_once(one: Se
     sums = await run(one, f"select sum(nextval('ticket')) {window}")
     assert [int(total) for (total,) in sums] == list(range(1, 4000, 2))
     assert await run(one, "select lastval()") == [(2000,)]
+
+
+async def test_the_statement_trigger_of_a_cascade_leaves_no_value_to_replay(one: Session, other: Session) -> None:
+    await run_each(
+        one,
+        *JOBS,
+        "create table step (job int references job on delete cascade)",
+        "create function nothing() returns trigger language plpgsql as 'begin return null; end'",
+        "create trigger nothing before delete on step execute function nothing()",
+        "delete from job where id = 9",
+    )
+    unseen = "select id i, nextval('ticket') t from job where seen = 0"  # the retry needs one value less
+    await retried(one, other, f"update job set n = t from ({unseen}) s where i = id")
+    await run(other, "select setval('ticket', 100)")
+    assert await run(one, "select nextval('ticket')") == [(101,)]
