@@ -16,7 +16,7 @@ from shardforge.sql.bind.dml.update import bind_delete, bind_update
 from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target, resolve_unknown, type_name
 from shardforge.sql.bind.expressions.collation import derivation, ordered
-from shardforge.sql.bind.expressions.declared_domains import WITH_DOMAINS, Domains, with_output_domains
+from shardforge.sql.bind.expressions.declared_domains import CHECKED, WITH_DOMAINS, Domains, with_output_domains
 from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.query.select import bind_query
 from shardforge.sql.bind.scope import Node, Scope, Shared
@@ -51,7 +51,8 @@ def bind_statement(node: Node, env: BindEnvironment) -> BoundStatement:
             if kind == "SelectStmt":
                 query = bind_query(scope, inner)
                 has_domains = env.defines or shared.by_language or WITH_DOMAINS in inner
-                bound: BoundStatement = with_output_domains(scope, query) if has_domains else query
+                checked = inner.get(WITH_DOMAINS) == CHECKED
+                bound: BoundStatement = with_output_domains(scope, query, checked=checked) if has_domains else query
             elif kind in _CHANGES:
                 bound = bind_change(scope, kind, inner)
             else:
@@ -117,7 +118,6 @@ def bind_value(node: Node, env: BindEnvironment) -> BoundValue | None:
         bound = resolve_unknown(scope, bound, None)
         texts = derivation(bound, shared) if key_type(bound.type) == oids.RECORD else None
         fields = () if texts is None else texts.of_fields(bound)
-        domains = Domains(scope)
-        collation = domains.collation_of(bound) if shared.by_language else ""
-        domain = domains.of(bound)
+        collation = Domains(scope).collation_of(bound) if shared.by_language else ""
+        domain = Domains(scope, checked=True).of(bound)
         return BoundValue(ordered(bound, shared), fields, collation, domain)

@@ -18,7 +18,7 @@ from shardforge.sql.bind import BindEnvironment, bind_value
 from shardforge.sql.bind.definitions import BARE_SELECT, marked
 from shardforge.sql.bind.dml.current_of import with_keys
 from shardforge.sql.bind.expressions.collation import ordered
-from shardforge.sql.bind.expressions.declared_domains import WITH_DOMAINS
+from shardforge.sql.bind.expressions.declared_domains import CHECKED, WITH_DOMAINS
 from shardforge.sql.bind.expressions.domains import has_domains, in_domains
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import OutputColumn
@@ -185,7 +185,8 @@ def _naming_domains(frame: Frame, statement: Statement) -> Statement:
     has_any = any(variable.domain or has_domains(frame.host.catalog, variable.type) for variable in body.variables)
     if select is None or not (body.checked or has_any):
         return statement
-    return Statement({"SelectStmt": {**select, WITH_DOMAINS: True}}, statement.text, statement.offset, statement.marked)
+    node = {"SelectStmt": {**select, WITH_DOMAINS: CHECKED}}
+    return Statement(node, statement.text, statement.offset, statement.marked)
 
 
 def domain_of(fragment: Fragment) -> int:

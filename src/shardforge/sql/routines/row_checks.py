@@ -75,7 +75,7 @@ class FieldDomains:
     def check_new_nulls(self, row: Record, before: Record, type_oid: int) -> None:
         """Check a row that a trigger has made without assignments, as its statement may let NULLs pass."""
         for rule in self.rules(type_oid):
-            if row[rule.place] != before[rule.place] and (row[rule.place] is None or not rule.domain):
+            if row[rule.place] != before[rule.place]:
                 rule.check((), Given(self._host.context().eval, (row,)))
 
 

@@ -231,3 +231,26 @@ SELECT * FROM f22()
 CREATE FUNCTION f23() RETURNS int LANGUAGE plpgsql AS $$ DECLARE r record; BEGIN SELECT x + 0 AS x INTO r FROM joined WHERE id = 2; RETURN r.x::d; END $$
 ---
 SELECT * FROM f23()
+---
+CREATE TABLE fresh (x d)
+---
+INSERT INTO fresh SELECT x FROM jsonb_to_recordset('[{}]') AS r (x d)
+---
+SELECT takes(x) FROM jsonb_to_record('{}') AS r (x d)
+---
+CREATE FUNCTION untyped() RETURNS record LANGUAGE sql AS 'SELECT NULL::int'
+---
+INSERT INTO fresh SELECT x FROM untyped() AS r (x d)
+---
+CREATE FUNCTION cleared(v anyelement) RETURNS anyelement LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'
+---
+INSERT INTO fresh SELECT cleared(x) FROM b
+---
+DO $$ DECLARE v d := 1; BEGIN v := cleared(v); END $$
+---
+DO $$ DECLARE v d := 1; BEGIN SELECT x INTO v FROM jsonb_to_record('{}') AS r (x d); END $$
+---
+DO $$ DECLARE r record; v d := 1;
+BEGIN FOR r IN SELECT * FROM jsonb_to_recordset('[{}]') AS j (x d) LOOP INSERT INTO fresh VALUES (r.x); END LOOP; END $$
+---
+TABLE fresh

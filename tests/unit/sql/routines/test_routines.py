@@ -139,3 +139,16 @@ async def test_a_temporary_function_is_its_sessions_own(node: Node, session: Ses
     assert (await failure(session_of(node), "SELECT pg_temp.seven()")).sqlstate == "42883"
     await run(session, "DROP FUNCTION pg_temp.seven()")
     assert (await failure(session, "SELECT pg_temp.seven()")).sqlstate == "42883"
+
+
+async def test_a_row_that_a_trigger_builds_has_no_new_null_in_an_array_of_a_domain(one: Session) -> None:
+    await run_each(
+        one,
+        "create domain d as int not null",
+        "create table t (id int, l d[])",
+        "insert into t values (1, '{1}')",
+        "create function f() returns trigger language plpgsql as 'begin return row(1, array[null::int]); end'",
+        "create trigger f before update on t for each row execute function f()",
+    )
+    with pytest.raises(DatabaseError, match="does not allow null values"):
+        await run(one, "update t set id = 1")

@@ -20,7 +20,7 @@ def with_null_paths(scope: Scope, change: tree.Change) -> tree.Change:
     first = change.changes if isinstance(change, tree.Merge) else (change,)
     if not any(column.domain or column.type_oid in RECORD_OIDS for one in first for column in one.table.columns):
         return change
-    domains = Domains(scope, of_parameters=False)
+    domains = Domains(scope, checked=True)
     domains.note(walk.nodes(change))
     if isinstance(change, tree.Merge):
         domains.note(walk.nodes(change.merged))  # its clauses read the merged rows under the ids of their sources

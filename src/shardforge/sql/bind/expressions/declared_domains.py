@@ -30,6 +30,8 @@ from shardforge.sql.types.registry import is_array, is_row_type
 
 WITH_DOMAINS: Final = "withDomains"
 """Marks a SelectStmt whose output columns are to name their domains. Those of a view's query always do."""
+CHECKED: Final = "checked"
+"""The value of that mark which asks only for the domains that are `checked` (see `Domains`)."""
 _ASKING: Final = POPULATING | {"pg_typeof"}
 _ELEMENTS: Final = (oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY)
 _ARRAYS: Final = (oids.ANYARRAY, oids.ANYCOMPATIBLEARRAY)
@@ -49,9 +51,9 @@ def heeding_domain(scope: Scope, call: Call) -> Expression:
     return tree.Case(((evaluated, Const(domain, oids.REGTYPE)),), None, oids.REGTYPE)
 
 
-def with_output_domains(scope: Scope, query: tree.Query) -> tree.Query:
+def with_output_domains(scope: Scope, query: tree.Query, *, checked: bool) -> tree.Query:
     """A query whose output columns name their domains, and have the modifiers of those."""
-    domains, columns = Domains(scope), []
+    domains, columns = Domains(scope, checked=checked), []
     domains.note(walk.nodes(query.root))
     for column in query.outputs:
         domain = domains.of(column.column)
@@ -86,13 +88,16 @@ class DomainCollation(str):
 class Domains:
     """Derives domains in a scope that is being bound, and in the trees that it is given."""
 
-    def __init__(self, scope: Scope, *, of_parameters: bool = True) -> None:
-        """Without `of_parameters`, a client's parameter has no domain, because only its use checks it."""
-        self._scope, self._shared = scope, scope.shared
-        self._parameters = scope.shared.env.parameter_domains if of_parameters else {}
+    def __init__(self, scope: Scope, *, checked: bool = False) -> None:
+        """With `checked`, a value has a domain only if it has passed the domain's rules.
+
+        A client's parameter, a column of a definition list and the result of a user's polymorphic function have not.
+        """
+        self._scope, self._shared, self._checked = scope, scope.shared, checked
+        self._parameters = {} if checked else scope.shared.env.parameter_domains
         self._stored: set[ColumnId] = set()
         """The columns that are read from tables."""
-        self._known = dict(scope.shared.listed_domains)
+        self._known = {column: 0 if checked else domain for column, domain in scope.shared.listed_domains.items()}
         self._sources: dict[ColumnId, tuple[Any, ...]] = {}
 
     def note(self, nodes: Iterable[Any]) -> None:
@@ -215,7 +220,7 @@ class Domains:
     def _of_polymorphic(self, call: tree.Call | tree.AggregateCall | tree.WindowCall, result: int) -> int:
         """What a polymorphic result or OUT parameter has, if all polymorphic arguments agree on a domain."""
         row = proc_row(self._shared, call.proc)
-        if row is None or result not in (*_ELEMENTS, *_ARRAYS):
+        if row is None or result not in (*_ELEMENTS, *_ARRAYS) or (self._checked and call.proc >= FIRST_USER_OID):
             return 0
         domains = set()
         for arg, wanted in zip(call.args, row.proargtypes, strict=False):

@@ -65,7 +65,7 @@ def converted_to_domain(scope: Scope, value: Expression, domain: int) -> Express
     catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text is also read without one
     if checked is value or catalog is None or scope.shared.env.keep_conversions:
         return checked
-    paths = Domains(scope, of_parameters=False).null_paths(value, value.type, domain)
+    paths = Domains(scope, checked=True).null_paths(value, value.type, domain)
     made: Expression = passing_nulls(checked, paths, value)
     return made
 
