@@ -150,6 +150,11 @@ def upper(text: str) -> str:
     return text.upper() if text.isascii() else text.translate(_translation("to upper"))
 
 
+def within_ascii(text: str, other: str) -> str:
+    """A text with `other` in place of each character beyond ASCII."""
+    return text if text.isascii() else sliced.changed(text, lambda piece: re.sub(r"[^\0-\x7f]", other, piece))
+
+
 def ascii_lower(text: str) -> str:
     """Lower case where only ASCII's letters have a case: in names, keywords and units, and under COLLATE "C"."""
     if len(text) > sliced.STRETCH:

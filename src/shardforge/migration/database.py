@@ -42,6 +42,9 @@ def connect(cluster: Server, name: str) -> Server:
 def create(source: Server, cluster: Server, name: str, *, anyhow: bool) -> list[Finding]:
     """Make a database with the source's locale, or return why not. `anyhow`: then make it with the default."""
     statement, locale, notices = f"CREATE DATABASE {quote_identifier(name)}", _locale(source), list[str]()
+    if source.value("SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'citext')"):
+        # A database with ASCII's letters refuses citext. `notes` reports the other locale.
+        locale = re.sub(r"(LC_CTYPE|BUILTIN_LOCALE) '(C|POSIX)'", r"\1 'C.UTF-8'", locale)
     cluster.connection.add_notice_handler(lambda notice: notices.append(notice.message_primary or ""))
     try:
         cluster.rows(f"{statement} TEMPLATE template0 {locale}")

@@ -23,7 +23,8 @@ WITHOUT_OIDS = {
     "Collation": "name provider locale ctype encoding library order version comment",
     "Column": "id name typmod identity missing not_null_constraint semantics",
     "CompositeType": "name version comment",
-    "Database": "name comment ctype collate provider locale text_order connection_limit revision version_changes",
+    "Database": "name comment ctype collate provider locale text_order connection_limit revision version_changes"
+    " letters",
     "DefaultPrivileges": "kind",
     "Descent": "parents",
     "Domain": "name typmod version comment extension",
@@ -62,7 +63,7 @@ WITHOUT_OIDS = {
     "Sequence": "name type_oid start increment minimum maximum cache version comment temporary_session",
     "Sharding": "kind shard_key",
     "Subscription": "name connection shown_connection publications slot synchronous_commit skip version comment",
-    "Table": "name sharding version comment column_comments temporary_session epoch options constraint_comments"
+    "Table": "letters name sharding version comment column_comments temporary_session epoch options constraint_comments"
     " on_commit replica_identity truncated_epoch written_epoch text_order",
     "Trigger": "name timing events columns arguments enabled old_table new_table comment",
     "View": "name version search_path comment column_comments temporary_session options check_option extension"

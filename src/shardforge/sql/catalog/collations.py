@@ -12,6 +12,8 @@ from typing import Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
+from shardforge.sql.catalog.descriptors import DEFAULT_CTYPE, Database
+from shardforge.sql.catalog.sharing.semantics import letters_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.orders import FOR_LIBC, NONDETERMINISTIC, is_deterministic
 from shardforge.sql.types.collation.values import BYTEA_ARRAY, innermost, key_type
@@ -151,6 +153,28 @@ def builtin_locale(name: str) -> str:
     if name not in ("C", "C.UTF-8", "C.UTF8"):
         raise QueryError(f'invalid locale name "{name}" for builtin provider', "42809")
     return name.replace("UTF8", "UTF-8")
+
+
+def locales_of(database: Database) -> tuple[str, str]:
+    """The LC_CTYPE and the provider's locale that a database reports and passes on to its copies.
+
+    Up to release 0.6.0, the locale C gave the letters of Unicode. Such a database reports the locale that has these.
+    """
+    ctype, locale = database.ctype, database.locale
+    requested = letters_of(ctype, database.provider, locale)
+    if requested == database.letters:
+        return ctype, locale
+    is_builtin_c = database.provider == "b" and requested.ascii_collation
+    return DEFAULT_CTYPE if requested.ascii_ctype else ctype, DEFAULT_CTYPE if is_builtin_c else locale
+
+
+def check_extension(name: str, database: Database) -> None:
+    """Raises: 0A000 for citext under ASCII's letters, because its keys always have the lower case of Unicode."""
+    if name == "citext" and database.letters.ascii_collation:
+        hint = (
+            "Create the database with LC_CTYPE 'C.UTF-8' (builtin provider: BUILTIN_LOCALE), which has the same order."
+        )
+        raise unsupported('extension "citext" in a database with the letters of the locale C', hint=hint)
 
 
 def collatable(type_oid: int) -> bool:

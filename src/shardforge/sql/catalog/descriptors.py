@@ -22,7 +22,7 @@ from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.partitioning import PartitionBound, Partitioning
 from shardforge.sql.catalog.routine_parts import Aggregate, Cast, Operator, Parameter, Uses
 from shardforge.sql.catalog.rules import Rule
-from shardforge.sql.catalog.sharing.semantics import Recorded
+from shardforge.sql.catalog.sharing.semantics import UNICODE_LETTERS, Recorded, StoredLetters
 from shardforge.sql.pgdata.releases import DEFAULT_VERSION, VERSION_SETTING
 from shardforge.versions import OLDEST, ClusterVersion, Declared
 
@@ -255,6 +255,8 @@ class Table(msgspec.Struct, frozen=True):
     text_order: str | None = None
     """The default order of texts in its stored expressions, which is its database's. None is byte order with the
     collations of release 0.3.0: the C library's names have ICU's order, and no collation changes `upper` or `lower`."""
+    letters: StoredLetters = UNICODE_LETTERS
+    """Those of its database, for stored expressions that are bound without a catalog."""
 
     @property
     def is_view(self) -> bool:
@@ -530,7 +532,7 @@ class Schema(msgspec.Struct, frozen=True):
 class Database(msgspec.Struct, frozen=True):
     """A database: a set of schemas. Sessions see one.
 
-    `ctype` is what it reports as its LC_CTYPE. Databases of release 0.1.0 have none and go on reporting C.
+    `ctype` and `locale` are as requested (release 0.1.0 stored none). `collations.locales_of` has those in effect.
     """
 
     id: int
@@ -557,6 +559,7 @@ class Database(msgspec.Struct, frozen=True):
     """The release whose results its functions have (`sharing.semantics`). A job raises it after an upgrade."""
     version_changes: Annotated[int, Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = 0
     """How often a change of `postgresql_version` has changed such results."""
+    letters: StoredLetters = UNICODE_LETTERS
 
     @property
     def postgresql_version(self) -> int:

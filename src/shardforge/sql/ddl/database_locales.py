@@ -11,10 +11,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.collations import PROVIDERS, builtin_locale, libc_order
+from shardforge.sql.catalog.collations import PROVIDERS, builtin_locale, check_extension, libc_order, locales_of
 from shardforge.sql.catalog.descriptors import Database
+from shardforge.sql.catalog.sharing.semantics import UNICODE_LETTERS, letters_of
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.types.collation.orders import FOR_LIBC, version_of
+from shardforge.versions import ClusterVersion, too_early
 
 OPTIONS: Final = frozenset(
     {"locale", "lc_collate", "lc_ctype", "locale_provider", "icu_locale", "builtin_locale", "icu_rules"}
@@ -23,12 +25,14 @@ _SPELLINGS: Final = {"c": "C", "posix": "POSIX", "c.utf-8": "C.UTF-8", "c.utf8":
 
 
 def with_locale(ddl: Ddl, database: Database, template: Database, given: Mapping[str, str]) -> Database:
-    """The new database with its locale. Raises: 42809, 42P17, 22023, 0A000."""
+    """The new database with its locale. Raises: 42809, 42P17, 22023, 55000, 0A000."""
     if "icu_rules" in given:
         raise unsupported("ICU_RULES")
     provider = PROVIDERS.get(given["locale_provider"].lower()) if "locale_provider" in given else template.provider
     if provider is None:
         raise QueryError(f"unrecognized locale provider: {given['locale_provider']}", "42P17")
+    inherited_ctype, inherited_locale = locales_of(template)
+    template = replace(template, ctype=inherited_ctype, locale=inherited_locale)
     collate, ctype = _of_libc(given, "lc_collate", template.collate), _of_libc(given, "lc_ctype", template.ctype)
     locale = _of_provider(given, provider, template)
     order = {"c": libc_order(collate) or "", "i": locale or "und", "b": ""}[provider]
@@ -44,7 +48,25 @@ def with_locale(ddl: Ddl, database: Database, template: Database, given: Mapping
             "22023",
             hint="Use the same collation as in the template database, or use template0 as template.",
         )
-    return replace(database, collate=collate, ctype=ctype, provider=provider, locale=locale, text_order=order)
+    made = replace(database, collate=collate, ctype=ctype, provider=provider, locale=locale, text_order=order)
+    return _with_letters(ddl, made, template)
+
+
+def _with_letters(ddl: Ddl, database: Database, template: Database) -> Database:
+    letters = letters_of(database.ctype, database.provider, database.locale)
+    if letters != UNICODE_LETTERS and ddl.store.coordinator.cluster_version < ClusterVersion.V0_7:
+        raise too_early("the letters of the locale C", ClusterVersion.V0_7)
+    database, inside = replace(database, letters=letters), ddl.store.current(template.name)
+    if letters != template.letters and any(inside.tables()):
+        raise QueryError(
+            f"new LC_CTYPE ({database.locale or database.ctype}) is incompatible with the LC_CTYPE of the template"
+            f" database ({template.locale or template.ctype})",
+            "22023",
+            hint="Use the same LC_CTYPE as in the template database, or use template0 as template.",
+        )
+    for extension in inside.extensions:
+        check_extension(extension.name, database)
+    return database
 
 
 def _of_libc(given: Mapping[str, str], option: str, inherited: str) -> str:

@@ -25,6 +25,12 @@ _CLASSIFYING: Final = re.compile(
     r"|regexp_\w+| SELECT pg_catalog\.regexp_\w+\( \$1::pg_catalog.text, \$2:.*"
 )
 """Those with a variant for `ASCII`, by pg_proc.prosrc. The last form is that of citext."""
+FINDING_WORDS: Final = re.compile(
+    r"(jsonb?_)?to_tsvector|\w*to_tsquery|ts_(match_t[tq]|headline)|(strict_)?(word_)?similarity\w*|show_trgm"
+)
+"""The names of the functions whose variant for `ASCII` is chosen by the database's LC_CTYPE."""
+INSPECTING_WORDS: Final = ("ts_debug", "ts_lexize", "ts_parse")
+"""These follow LC_CTYPE too, and have no variant."""
 _SUBSTRING_SIMILAR: Final = 2074
 """It has a variant for `ASCII` too, and no prosrc."""
 

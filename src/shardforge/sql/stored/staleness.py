@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace as replace_struct
 
-from shardforge.errors import DatabaseError, QueryError
+from shardforge.errors import DatabaseError, QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment, bind_table_expression, tree, walk
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Database, Index, Table
@@ -127,8 +127,14 @@ def as_restored(table: Table, source: Database, target: Database) -> Table:
     """A table of a backup with its records for a living database, which has its own count of version changes.
 
     Raises: 55000 if that database has an earlier revision. Its writers would store former results under a record that
-    is current after the raise.
+    is current after the raise. 0A000 if it has other letters, under which the table's expressions may not hold.
     """
+    parts: tuple[Index | Column | Table, ...] = (table, *table.indexes, *table.columns)
+    if source.letters != target.letters and (table.checks or any(map(expressions_of, parts))):
+        raise unsupported(
+            f'restoring table "{table.name}", which has expressions, into a database with another LC_CTYPE',
+            hint="Restore the whole database under another name, and copy the table with pg_dump.",
+        )
 
     def restored(part: R) -> R:
         if (record := part.semantics) is None:
@@ -144,6 +150,7 @@ def as_restored(table: Table, source: Database, target: Database) -> Table:
 
     return replace_struct(
         table,
+        letters=target.letters,
         indexes=tuple(map(restored, table.indexes)),
         columns=tuple(map(restored, table.columns)),
         partitioning=None if table.partitioning is None else restored(table.partitioning),

@@ -11,6 +11,7 @@ from dataclasses import replace
 from operator import is_not
 from typing import Any, Final, TypeVar
 
+from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
@@ -18,14 +19,17 @@ from shardforge.sql.bind.expressions.derivation import Derivation
 from shardforge.sql.bind.expressions.nondeterministic import Change, change_of, source_of
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import Expression, keyed
+from shardforge.sql.bind.tree.sqljson import JsonColumn, JsonQuery, JsonRows
 from shardforge.sql.bind.walk import ENDS, branches, nodes
-from shardforge.sql.catalog.collations import ASCII_CTYPES, order_of
+from shardforge.sql.catalog.collations import order_of
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table
+from shardforge.sql.catalog.sharing.semantics import UNICODE_LETTERS, Letters
 from shardforge.sql.pgdata import ctypes
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.icu import has_dotless_i
 from shardforge.sql.types.collation.orders import case_locale
 from shardforge.sql.types.collation.values import Order
+from shardforge.sql.types.json.jsonpath import JsonPath
 
 T = TypeVar("T")
 
@@ -72,10 +76,10 @@ def ordered(bound: T, shared: Shared, table: Table | None = None) -> T:
 
 def derivation(bound: object, shared: Shared, table: Table | None = None) -> Derivation | None:
     """The collations in a bound tree; None if all its texts have the order of bytes, and no letters matter."""
-    default = _default_order(shared, table)
-    if not (shared.by_language or shared.classifies or default):
+    default, letters = _defaults(shared, table)
+    if not (shared.by_language or shared.classifies or default) and letters == UNICODE_LETTERS:
         return None
-    return Derivation(nodes(bound), shared, default, stored=table is not None)
+    return Derivation(nodes(bound), shared, default, letters, stored=table is not None)
 
 
 def _described(columns: Sequence[tree.OutputColumn], texts: Derivation) -> tuple[tree.OutputColumn, ...]:
@@ -87,13 +91,13 @@ def _described(columns: Sequence[tree.OutputColumn], texts: Derivation) -> tuple
     )
 
 
-def _default_order(shared: Shared, table: Table | None) -> str | None:
-    """A table's own, also while it is being made and has no index yet. What only stands in for a table has none."""
+def _defaults(shared: Shared, table: Table | None) -> tuple[str | None, Letters]:
+    """The default order and letters. A table has its own, even before it has an index. A stand-in for one has none."""
     if table is not None and (table.storage_id or table.indexes):
-        return table.text_order
+        return table.text_order, table.letters
     if shared.catalog is None:  # stored text is also read without one
-        return ""
-    return shared.catalog.database.text_order
+        return "", UNICODE_LETTERS
+    return shared.catalog.database.text_order, shared.catalog.database.letters
 
 
 class _Ordering:
@@ -130,6 +134,8 @@ class _Ordering:
             change = change_of(node, self._texts.equality, self._shared.new_column)
         if change is None and type(node) in _DECIDING:
             change = self._change(node)
+        if change is None and self._texts.letters.ascii_collation:
+            change = _with_ascii_path(node)
         updates = {}
         for name in names:
             if before := getattr(node, name):
@@ -141,7 +147,7 @@ class _Ordering:
         return made if change is None else change(made)
 
     def _of_table(self, table: Table) -> _Ordering:
-        return _Ordering(Derivation((), self._shared, _default_order(self._shared, table), stored=True), self._shared)
+        return _Ordering(Derivation((), self._shared, *_defaults(self._shared, table), stored=True), self._shared)
 
     def _change(self, node: Any) -> Change | None:
         """The rewrite of a node whose result depends on an order. It is given the node with its parts rewritten."""
@@ -195,9 +201,13 @@ class _Ordering:
     def _variant(self, proc: int, args: Sequence[Expression]) -> Change | None:
         """The replacement of a function by its variant for the letters of the arguments' collation."""
         texts, source = self._texts, source_of(proc)
-        if not ctypes.classifies(proc, source):
+        if proc != ctypes.without_ctype(proc):  # a value is ordered again under the checks of its domain
             return None
-        if texts.knows_ctypes and texts.of_arguments(args) in ASCII_CTYPES:
+        if not ctypes.classifies(proc, source):
+            if not (texts.letters.ascii_ctype and _finds_words(proc)):
+                return None
+            return lambda made: replace(made, proc=ctypes.with_ctype(proc, ctypes.ASCII))
+        if texts.is_ascii(args):
             return lambda made: replace(made, proc=ctypes.with_ctype(proc, ctypes.ASCII))
         is_followed = texts.knows_ctypes or not texts.stored
         if is_followed and ctypes.ILIKE.fullmatch(source) and has_dotless_i(self._case_locale(args)):
@@ -219,6 +229,33 @@ class _Ordering:
             return None
         orders = tuple(self._texts.order((arg,)) for arg in call.args)
         return (lambda made: replace(made, orders=orders)) if any(orders) else None
+
+
+def _with_ascii_path(node: Any) -> Change | None:
+    """The rewrite of a node that evaluates a jsonpath, whose like_regex has the default collation. Raises: 0A000."""
+    match node:
+        case JsonQuery() | JsonRows() | JsonColumn() if node.path is not None:
+            return lambda made: replace(made, path=_ascii_path(made.path))
+        case tree.Call(proc=proc) if source_of(proc).startswith("jsonb_path_"):
+            return lambda made: replace(made, args=(made.args[0], _ascii_path(made.args[1]), *made.args[2:]))
+        case tree.ScalarArrayOp(proc=proc) if source_of(proc).startswith("jsonb_path_"):
+            hint = "Test each path by itself, for example in EXISTS over unnest."
+            raise unsupported("ANY or ALL over jsonpath in a database with the letters of the locale C", hint=hint)
+    return None
+
+
+def _ascii_path(path: Expression) -> Expression:
+    if isinstance(path, tree.Const) and isinstance(path.value, JsonPath):
+        return replace(path, value=replace(path.value, is_ascii=True))
+    return tree.CollatedCall("ascii_path", (path,), "", oids.JSONPATH)
+
+
+def _finds_words(proc: int) -> bool:
+    """Whether a function follows LC_CTYPE, and not a collation. Raises: 0A000 if it lacks the variant for ASCII."""
+    row = pgdata.proc_by_oid(proc)
+    if row is not None and row.proname in ctypes.INSPECTING_WORDS:
+        raise unsupported(f"{row.proname} in a database with LC_CTYPE C", hint="Use to_tsvector.")
+    return row is not None and ctypes.FINDING_WORDS.fullmatch(row.proname) is not None
 
 
 def _of_keys(proc: int) -> pgdata.ProcRow:

@@ -29,6 +29,7 @@ from shardforge.sql.catalog.object_names import collation_label, collation_name
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.routines import outputs
 from shardforge.sql.catalog.sharing.libraries import older_orders
+from shardforge.sql.catalog.sharing.semantics import Letters
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.orders import is_deterministic, unrecorded
@@ -78,9 +79,12 @@ def _implicit(name: str) -> _Collation:
 class Derivation:
     """The collations of the texts among the nodes of one tree."""
 
-    def __init__(self, nodes: Iterable[Any], shared: Shared, default: str | None, *, stored: bool = False) -> None:
+    def __init__(
+        self, nodes: Iterable[Any], shared: Shared, default: str | None, letters: Letters, *, stored: bool = False
+    ) -> None:
         """`default` is as `Table.text_order`. `stored`: the tree is a definition of a table, whose rows rely on it."""
         self.default = default
+        self.letters = letters
         self.stored = stored
         catalog: CatalogSnapshot | None = shared.catalog  # stored text is also read without one
         self.knows_ctypes = catalog is None or catalog.database.revision >= _CTYPES_SINCE
@@ -197,10 +201,19 @@ class Derivation:
         found = _merged(map(self._of, arguments))
         if found.strength is _Strength.CLAUSE:
             return next(iter(found.passed_on().names), "")
-        others = [name for name in found.names if self._order_of(name) != self._order_of("")]
+        others = [name for name in found.names if self._differs_from_default(name)]
         if not others and self.knows_ctypes:
             return next((name for name in found.names if name in ASCII_CTYPES), "")
         return others[0] if len(others) == 1 else ""
+
+    def _differs_from_default(self, name: str) -> bool:
+        has_more_letters = self.letters.ascii_collation and name not in ASCII_CTYPES
+        return has_more_letters or self._order_of(name) != self._order_of("")
+
+    def is_ascii(self, arguments: Iterable[Expression]) -> bool:
+        """Whether only ASCII has letters under the collation that a function gets from its arguments."""
+        name = self.of_arguments(arguments)
+        return self.knows_ctypes and name in ASCII_CTYPES if name else self.letters.ascii_collation
 
     def of_output(self, column: tree.OutputColumn) -> str | None:
         """The collation of a result's column, where that is not its type's; None if its sources have several."""

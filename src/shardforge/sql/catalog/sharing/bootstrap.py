@@ -28,7 +28,7 @@ from shardforge.sql.catalog.descriptors import (
 from shardforge.sql.catalog.grants import Grant
 from shardforge.sql.catalog.roles import DATABASE_OWNER
 from shardforge.sql.catalog.sharing.journal import POSITION_KEY
-from shardforge.sql.catalog.sharing.semantics import storable_revision
+from shardforge.sql.catalog.sharing.semantics import letters_of, storable_revision
 from shardforge.sql.catalog.snapshot import (
     Change,
 )
@@ -136,8 +136,11 @@ def _with_schemas(databases: Iterable[Database], locale: str) -> list[Change]:
 
 
 def _with_revision(change: Change, revision: int) -> Change:
+    """A new database with its revision, and with its letters if the cluster's version can store them."""
     made = change.descriptor
-    return change._replace(descriptor=replace(made, revision=revision)) if isinstance(made, Database) else change
+    if not (revision and isinstance(made, Database)):
+        return change
+    return change._replace(descriptor=replace(made, revision=revision, letters=letters_of(made.ctype)))
 
 
 def _public_schema(database_id: int) -> Change:

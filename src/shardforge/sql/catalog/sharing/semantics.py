@@ -30,6 +30,27 @@ KeyRevision: TypeAlias = Annotated[int, Declared(ClusterVersion.V0_7, copied=Tru
 """The revision whose encoding a column's keys have. 0: that of 0.6.0, or no release has changed it."""
 
 
+class Letters(msgspec.Struct, frozen=True):
+    """Where a database knows only the letters of ASCII. It never changes, since stored results depend on it."""
+
+    ascii_collation: bool = False
+    """Under the default collation: for `upper`, ILIKE and regular expressions."""
+    ascii_ctype: bool = False
+    """For text search and trigrams, which follow LC_CTYPE under every provider and collation."""
+
+
+UNICODE_LETTERS: Final = Letters()
+"""Also those of every database that release 0.6.0 or an earlier one has made, whatever its locale."""
+StoredLetters: TypeAlias = Annotated[Letters, Declared(ClusterVersion.V0_7, copied=True)]
+_ASCII_LOCALES: Final = ("C", "POSIX")
+
+
+def letters_of(ctype: str, provider: str = "c", locale: str = "") -> Letters:
+    """The letters of a new database. `locale` is that of ICU or of the builtin provider."""
+    is_ascii = ctype in _ASCII_LOCALES
+    return Letters(is_ascii if provider == "c" else (provider, locale) == ("b", "C"), is_ascii)
+
+
 def storable_revision(version: ClusterVersion) -> int:
     """The revision that new databases and keys get in a cluster of that version; 0 if it cannot store one yet."""
     return int(version) if version > UNRECORDED else 0

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
+from shardforge.sql.catalog.collations import check_extension
 from shardforge.sql.catalog.descriptors import SUPERUSER, Extension, Role, Schema
 from shardforge.sql.catalog.extensions import PGAUDIT
 from shardforge.sql.catalog.privileges import rights_of
@@ -96,6 +97,7 @@ async def create_extension(ddl: Ddl, node: Node) -> str:
 
 
 async def _create(ddl: Ddl, name: str, wanted: str | None, request: _Request) -> None:
+    check_extension(name, ddl.catalog.database)
     package, from_files = await ddl.ctx.extensions.package(name), name not in built_in.packages()
     version = _version(package, wanted)
     scripts = package.installations().get(version)

@@ -165,6 +165,7 @@ async def _build(
         array_type_oid=row_type + 1,
         storage_id=oid,
         text_order=first_text_order(ddl, (column.collation for column in definition.columns)),
+        letters=ddl.catalog.database.letters,
         options=kept(options),
         temporary_session=schema.temporary_session,
     )

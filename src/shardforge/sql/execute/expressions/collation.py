@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -39,6 +40,8 @@ def _function(call: tree.CollatedCall) -> Callable[..., Any]:
     name, order = call.name, call.order
     if name == "collated_row":
         return Record.collated
+    if name == "ascii_path":
+        return partial(replace, is_ascii=True)
     if name == "array_sort":
         return array_sort_in(order, call.type)
     if name.endswith(("_larger", "_smaller")):

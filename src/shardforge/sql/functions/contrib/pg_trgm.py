@@ -10,9 +10,17 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, lru_cache
 from itertools import chain
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
-from shardforge.encoding.letters import bracketed, complement, lower, lower_keeping_dotted_i, members_of, without_newer
+from shardforge.encoding.letters import (
+    bracketed,
+    complement,
+    lower,
+    lower_keeping_dotted_i,
+    members_of,
+    within_ascii,
+    without_newer,
+)
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import frozen
@@ -21,6 +29,8 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.values import Array
+
+T = TypeVar("T")
 
 _REGEX_PART: Final = re.compile(
     r"""(?P<sign>[|^$])
@@ -232,37 +242,38 @@ def limit(context: EvalContext, name: str) -> float:
     return single(float(given)) if given else single(_LIMITS[name])
 
 
-def _operators(
-    likeness: Callable[[str, str], float], setting: str, name: str, distance: str, *, commutators: bool
-) -> None:
-    """`%` and `<->`, and for words their commutators, of one measure."""
+def _operators(name: str, likeness: Callable[[str, str], float], ctype: str) -> None:
+    """`%` and `<->`, and for words their commutators, of one measure. `ctype` is the suffix of a variant."""
+    setting = f"pg_trgm.{name}_threshold"
 
     def alike(context: EvalContext, left: str, right: str) -> bool:
         return likeness(left, right) >= limit(context, setting)
 
-    implements(name, context=True)(alike)
-    implements(distance)(lambda left, right: single(1.0 - likeness(left, right)))
-    if commutators:
-        backwards = name.replace("_op", "_commutator_op")
-        implements(backwards, context=True)(lambda context, left, right: alike(context, right, left))
-        implements(distance.replace("_op", "_commutator_op"))(lambda left, right: single(1.0 - likeness(right, left)))
+    def distance(left: str, right: str) -> float:
+        return single(1.0 - likeness(left, right))
+
+    implements(f"{name}_op{ctype}", context=True)(alike)
+    if name == "similarity":
+        implements(f"{name}_dist{ctype}")(distance)
+    else:
+        implements(f"{name}_dist_op{ctype}")(distance)
+        implements(f"{name}_commutator_op{ctype}", context=True)(lambda context, a, b: alike(context, b, a))
+        implements(f"{name}_dist_commutator_op{ctype}")(lambda a, b: distance(b, a))
 
 
-_operators(similarity, "pg_trgm.similarity_threshold", "similarity_op", "similarity_dist", commutators=False)
-_operators(
-    word_similarity,
-    "pg_trgm.word_similarity_threshold",
-    "word_similarity_op",
-    "word_similarity_dist_op",
-    commutators=True,
-)
-_operators(
-    strict_word_similarity,
-    "pg_trgm.strict_word_similarity_threshold",
-    "strict_word_similarity_op",
-    "strict_word_similarity_dist_op",
-    commutators=True,
-)
+def _under_c(function: Callable[..., T]) -> Callable[..., T]:
+    """A function of texts for LC_CTYPE C, where characters beyond ASCII separate words."""
+    return lambda *texts: function(*(within_ascii(text, " ") for text in texts))
+
+
+implements("show_trgm_ascii")(_under_c(show_trgm))
+for _name, _measure in (
+    ("similarity", similarity),
+    ("word_similarity", word_similarity),
+    ("strict_word_similarity", strict_word_similarity),
+):
+    _operators(_name, _measure, "")
+    _operators(_name, implements(f"{_name}_ascii")(_under_c(_measure)), "_ascii")
 
 
 @implements("show_limit", context=True)

@@ -47,6 +47,7 @@ from shardforge.sql.types.json.jsonpath import COMPARISONS, LAST_LEVEL, PREDICAT
 from shardforge.sql.types.json.long_trees import list_of
 from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.regex_options import xquery_options
+from shardforge.sql.types.regex_parser import UNDER_C
 from shardforge.sql.types.values import Jsonb, JsonTree
 
 _ARITHMETIC: dict[str, Callable[[Decimal, Decimal], Decimal]] = {
@@ -458,7 +459,7 @@ class Evaluator:
         if node.kind == "like_regex":
             assert isinstance(node.value, tuple), "a pattern and its flags"
             pattern, flags = node.value
-            matches = compile_regex(pattern, xquery_options(flags)).test
+            matches = compile_regex(UNDER_C + pattern if self.path.is_ascii else pattern, xquery_options(flags)).test
             test = lambda item, _other: matches(item) if _is_string(item) else None  # noqa: E731
             right: list[JsonTree] = [None]
         elif node.kind == "starts with":

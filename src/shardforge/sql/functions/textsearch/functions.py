@@ -21,7 +21,7 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.functions.textsearch.dictionaries import Found
 from shardforge.sql.functions.textsearch.joined import weighted
 from shardforge.sql.functions.textsearch.match import matches
-from shardforge.sql.functions.textsearch.words import Configuration, configuration, current, words
+from shardforge.sql.functions.textsearch.words import Configuration, configuration, current, under_c, words
 from shardforge.sql.types.json.windows import decoded
 from shardforge.sql.types.textsearch import (
     POSITION_MAX,
@@ -49,17 +49,26 @@ REMEMBERED_MAX: Final = 1_000
 """Characters of a text whose query is remembered."""
 
 
-def with_configuration(name: str, make: Callable[..., Any], *variants: str) -> None:
+def with_configuration(name: str, make: Callable[..., Any], *variants: str, by_oid: bool = True) -> None:
     """Implement the function of PostgreSQL that takes a configuration, and the one that takes the session's."""
 
-    def by_oid(context: EvalContext, oid: int, *args: Any) -> Any:
+    def make_under_c(config: Configuration, *args: Any) -> Any:
+        return make(under_c(config), *args)
+
+    for ctype, own in (("", make), ("_ascii", make_under_c)):
+        _implement(name, own, [variant + ctype for variant in ("", *variants)], by_oid=by_oid)
+
+
+def _implement(name: str, make: Callable[..., Any], suffixes: list[str], *, by_oid: bool) -> None:
+    def by_argument(context: EvalContext, oid: int, *args: Any) -> Any:
         return make(configuration(context, oid), *args)
 
     def by_default(context: EvalContext, *args: Any) -> Any:
         return make(configuration(context, current(context)), *args)
 
-    implements(*(f"{name}_byid{variant}" for variant in ("", *variants)), context=True)(by_oid)
-    implements(*(f"{name}{variant}" for variant in ("", *variants)), context=True)(by_default)
+    if by_oid:
+        implements(*(f"{name}_byid{suffix}" for suffix in suffixes), context=True)(by_argument)
+    implements(*(f"{name}{suffix}" for suffix in suffixes), context=True)(by_default)
 
 
 # ---------------------------------------------------------------- vectors
@@ -442,13 +451,15 @@ implements("ts_match_vq")(lambda vector, query: matches(vector, parse_query(quer
 implements("ts_match_qv")(lambda query, vector: matches(vector, parse_query(query)))
 
 
-@implements("ts_match_tq", context=True)
-def match_text(context: EvalContext, text: str, query: str) -> bool:
+def match_text(config: Configuration, text: str, query: str) -> bool:
     """Whether a text has what is asked."""
-    return matches(to_tsvector(configuration(context, current(context)), text), parse_query(query))
+    return matches(to_tsvector(config, text), parse_query(query))
 
 
-@implements("ts_match_tt", context=True)
-def match_words(context: EvalContext, text: str, words: str) -> bool:
+def match_words(config: Configuration, text: str, words: str) -> bool:
     """Whether a text has all words of another."""
-    return match_text(context, text, plainto_tsquery(configuration(context, current(context)), words))
+    return match_text(config, text, plainto_tsquery(config, words))
+
+
+with_configuration("ts_match_tq", match_text, by_oid=False)
+with_configuration("ts_match_tt", match_words, by_oid=False)

@@ -19,7 +19,6 @@ from shardforge.scheduler.yielding import ROWS, each, yield_point
 from shardforge.sql.functions.textsearch.dictionaries import found_by
 from shardforge.sql.functions.textsearch.functions import Number, Pairs, operands_of, read_json, with_configuration
 from shardforge.sql.functions.textsearch.match import holds
-from shardforge.sql.functions.textsearch.parser import tokens
 from shardforge.sql.functions.textsearch.words import Configuration
 from shardforge.sql.types.json.codecs import quote
 from shardforge.sql.types.json.long_trees import LongList, like, object_of
@@ -80,7 +79,7 @@ def _pieces(config: Configuration, text: str, wanted: list[Word], *, whole: bool
     made: list[_Piece] = [] if len(text) <= sliced.STRETCH else LongList()
     position = 0
     yield_point()
-    for count, (kind, written, _, _) in enumerate(tokens(text), 1):
+    for count, (kind, written, _, _) in enumerate(config.tokens(text), 1):
         if count % ROWS == 0:
             yield_point()
         dictionaries = config.get(kind)

@@ -176,6 +176,12 @@ def tokens(text: str) -> Iterator[Token]:
     return (token._replace(text=text[token.start : token.end]) for token in found)
 
 
+def tokens_under_c(text: str) -> Iterator[Token]:
+    """The tokens under LC_CTYPE C, where the parser takes every character beyond ASCII for a letter."""
+    found = _tokens(letters.within_ascii(text, "é"))
+    return (token._replace(text=text[token.start : token.end]) for token in found)
+
+
 def _tokens(text: str) -> Iterator[Token]:
     at, hidden, comments = 0, False, True
     while at < len(text):

@@ -11,8 +11,8 @@ from functools import cache, lru_cache
 from itertools import count
 from typing import Final
 
-from shardforge.encoding.letters import lower_keeping_dotted_i
-from shardforge.errors import QueryError
+from shardforge.encoding.letters import ascii_lower, lower_keeping_dotted_i
+from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import ROWS, each, yield_point
 from shardforge.sql.functions.context import EvalContext
@@ -24,7 +24,7 @@ from shardforge.sql.functions.textsearch.dictionaries import (
     dictionary,
     found_by,
 )
-from shardforge.sql.functions.textsearch.parser import ASCII_WORD, BLANK, tokens
+from shardforge.sql.functions.textsearch.parser import ASCII_WORD, BLANK, Token, tokens, tokens_under_c
 from shardforge.sql.types.base import revision_of
 from shardforge.sql.types.textsearch import LEXEME_BYTES_MAX
 from shardforge.sql.types.textsearch_names import (
@@ -54,6 +54,15 @@ class Configuration(dict[int, Dictionaries]):
     __eq__ = object.__eq__
     __ne__ = object.__ne__
 
+    def tokens(self, text: str) -> Iterator[Token]:
+        """The tokens that its parser finds."""
+        return tokens(text)
+
+
+class _UnderC(Configuration):
+    def tokens(self, text: str) -> Iterator[Token]:
+        return tokens_under_c(text)
+
 
 @cache
 def _built_in(oid: int) -> Configuration:
@@ -73,6 +82,16 @@ def configuration(context: EvalContext, oid: int) -> Configuration:
 def _keeping_dotted_i(known: Configuration) -> Configuration:
     """A configuration with the results of release 0.6.0, for a database that nodes of that release may still write."""
     return Configuration({kind: dictionaries(one.definitions, lower_keeping_dotted_i) for kind, one in known.items()})
+
+
+@lru_cache(maxsize=256)
+def under_c(known: Configuration) -> Configuration:
+    """A configuration for LC_CTYPE C, which changes the case of ASCII only. Raises: 0A000."""
+    for template, _, _ in (definition for one in known.values() for definition in one.definitions):
+        if template in ("ispell", "synonym"):  # their files are read with the cases of Unicode
+            hint = "Create the database with LC_CTYPE 'C.UTF-8', which has the same order."
+            raise unsupported(f"text search template {template} in a database with LC_CTYPE C", hint=hint)
+    return _UnderC({kind: dictionaries(one.definitions, ascii_lower) for kind, one in known.items()})
 
 
 def dictionary_of(context: EvalContext, oid: int) -> Dictionary:
@@ -125,7 +144,7 @@ def _remembered(known: Configuration, piece: str) -> tuple[Found, ...]:
 
 def _found_in(known: Configuration, text: str) -> Iterator[Found]:
     """What the dictionaries find for the tokens of a text."""
-    for number, token in enumerate(tokens(text), 1):
+    for number, token in enumerate(known.tokens(text), 1):
         if number % ROWS == 0:
             yield_point()
         responsible = known.get(token.kind)

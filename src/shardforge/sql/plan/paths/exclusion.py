@@ -37,7 +37,7 @@ _BELOW_ALL: Final = b""
 
 
 class _Same:
-    """What a result does not depend on beside the other arguments: equal to any other."""
+    """What a result does not depend on beside the other arguments: equal to any other with the same letters."""
 
     def __init__(self, catalog: CatalogSnapshot, table: Table) -> None:
         self.catalog = catalog
@@ -47,7 +47,7 @@ class _Same:
         return 0
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Same)
+        return isinstance(other, _Same) and other.table.letters == self.table.letters
 
 
 def ranges_of(catalog: CatalogSnapshot, table: Table) -> tuple[tree.Within, ...]:

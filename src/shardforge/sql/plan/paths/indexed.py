@@ -28,7 +28,7 @@ _OF_ANOTHER_TABLE = -1_000_000
 
 
 class _Table:
-    """A table that equals any other: the cache key has its columns beside it."""
+    """A table that equals any other with the same letters: the cache key has its columns beside it."""
 
     __slots__ = ("table",)
 
@@ -39,7 +39,7 @@ class _Table:
         return 0
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Table)
+        return isinstance(other, _Table) and other.table.letters == self.table.letters
 
 
 def _bind(text: str, table: Table, catalog: Any) -> Expression | None:

@@ -46,6 +46,8 @@ class JsonPath:
     root: PathNode
     lax: bool
     has_keyvalue: bool
+    is_ascii: bool = False
+    """Whether only ASCII has letters for like_regex. The binder sets it for one use, so it is never stored."""
 
     def __str__(self) -> str:
         """The text by which a path is stored."""
