@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import hmac
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from secrets import token_bytes
 from typing import Any, Protocol
@@ -222,10 +223,9 @@ class Sessions:
 
     async def for_status(self) -> Instance:
         """The instance whose roles may see the status, which is needed most without a majority. Raises 57P03."""
-        try:
+        with suppress(ConsensusError):
             return await self.serving(STATUS_SECONDS)
-        except ConsensusError:
-            return self._last_known() or await self.serving()
+        return self._last_known() or await self.serving()
 
     def _last_known(self) -> Instance | None:
         instances = self.instances
