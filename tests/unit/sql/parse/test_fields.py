@@ -61,6 +61,8 @@ EVERYWHERE_ALIKE = {"A_Const", "A_Expr", "A_Indirection", "Integer", "ParamRef",
 """Values and expressions, which one function reads wherever they stand."""
 UNSEEN_READS = {
     Use("CommonTableExpr.ctequery", "SelectStmt", "all"): "read from a copy",
+    Use("A_Expr.lexpr", "FuncCall", "args"): "a CHECK is read from a copy",
+    Use("A_Expr.lexpr", "FuncCall", "funcname"): "a CHECK is read from a copy",
     Use("CreateFunctionStmt.returnType", "TypeName", "names"): "read from a copy",
     Use("FunctionParameter.argType", "TypeName", "arrayBounds"): "read from a copy",
     Use("ObjectWithArgs.objfuncargs", "FunctionParameter", "argType"): "objargs has the same types",
