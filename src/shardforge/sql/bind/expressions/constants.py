@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Any, Final, TypeVar
 
 from shardforge.encoding.storedtypes import ENUM_OIDS, element_of, range_of, subtype_of
-from shardforge.errors import DatabaseError, QueryError
+from shardforge.errors import DatabaseError, QueryError, unsupported
 from shardforge.sql.bind.expressions.coercion import (
     REG_TYPES,
     array_type_of,
@@ -89,15 +89,18 @@ def _may_change(target: int) -> bool:
 
 
 def _object(shared: Shared, text: str, target: int, *, is_part: bool) -> int:
-    """The oid of a literal of a reg* type. A role makes no dependency, and stays a name in a query."""
-    known = shared.definition.recall(Sort.CONSTANT, (text,), (target,))
-    if known is not None and (shared.definition.is_expression or written_oid(text) is None):  # see `references`
+    """The oid of a literal of a reg* type. A role makes no dependency, so a stored query could meet its namesake."""
+    definition = shared.definition
+    if target == oids.REGROLE and definition.has_bindings and not (definition.is_fixed or definition.is_expression):
+        hint = "Write to_regrole('name') to look the role up at each use."
+        raise unsupported("a constant of the type regrole in a view, policy, rule or body", hint=hint)
+    known = definition.recall(Sort.CONSTANT, (text,), (target,))
+    if known is not None and (definition.is_expression or written_oid(text) is None):  # see `references`
         return known.oid
     with shared.within({}):  # the types in a signature are no names of the definition
         oid = lookup_reg_literal(shared, target, text)
     is_part = is_part or target == oids.REGROLE
-    if target != oids.REGROLE or shared.definition.is_expression:
-        shared.definition.record_object(Binding(Sort.CONSTANT, (text,), (target,), oid=oid), is_part=is_part)
+    definition.record_object(Binding(Sort.CONSTANT, (text,), (target,), oid=oid), is_part=is_part)
     return oid
 
 
