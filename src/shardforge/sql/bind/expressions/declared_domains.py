@@ -91,7 +91,7 @@ class Domains:
     def __init__(self, scope: Scope, *, checked: bool = False) -> None:
         """With `checked`, a value has a domain only if it has passed the domain's rules.
 
-        A client's parameter, a column of a definition list and the result of a user's polymorphic function have not.
+        A client's parameter, a column of a definition list, an OUT parameter and a polymorphic result may have not.
         """
         self._scope, self._shared, self._checked = scope, scope.shared, checked
         self._parameters = {} if checked else scope.shared.env.parameter_domains
@@ -206,7 +206,7 @@ class Domains:
             return self.of(made[0].args[offset]) if len(made) == 1 and isinstance(made[0], tree.RowExpr) else 0
         known = catalog.routines.get(row.proc) if isinstance(row, tree.Call) else None
         declared = () if known is None else outputs(known.routine)
-        if not isinstance(row, tree.Call) or offset >= len(declared):
+        if self._checked or not isinstance(row, tree.Call) or offset >= len(declared):
             return 0
         return declared[offset].domain or self._of_polymorphic(row, declared[offset].type_oid)
 
