@@ -2,6 +2,7 @@
 
 A column keeps the name of such a collation. Of one that somebody has made it keeps a *reference*, with all that never
 changes of it: `16500:d:de` is number 16500, deterministic, and has the order of German.
+An `a` in place of the `d` also says that only ASCII has letters.
 """
 
 from __future__ import annotations
@@ -31,8 +32,7 @@ BYTE_ORDER: Final = (
     (12341, "C.utf8", "c", UTF8, "C.utf8"),
 )
 BYTE_ORDERS: Final = frozenset(name for _, name, *_ in BYTE_ORDER)
-ASCII_CTYPES: Final = frozenset({"C", "POSIX", "ucs_basic"})
-"""The collations under which only ASCII has letters."""
+_ASCII_CTYPES: Final = frozenset({"C", "POSIX", "ucs_basic"})
 PROVIDERS: Final = {"libc": "c", "icu": "i", "builtin": "b"}
 NEWER: Final = {963: 16, 811: 17}
 """The versions of PostgreSQL that have brought `unicode` and `pg_c_utf8`, by their oids."""
@@ -43,7 +43,7 @@ _FIRST_OF_LIBC: Final = 7000
 """PostgreSQL 15 has no object with an oid from here to 9999."""
 _LIBC_ENDINGS: Final = ("", ".utf8", ".UTF-8")
 _OF_A_COUNTRY: Final = re.compile(r"([a-z]{2})(?:-[A-Z][a-z]{3})?-([A-Z]{2})")
-_REFERENCE: Final = re.compile(r"(\d+):([dn]):(.*)")
+_REFERENCE: Final = re.compile(r"(\d+):([adn]):(.*)")
 
 
 @cache
@@ -87,9 +87,15 @@ def exists(name: str) -> bool:
     return name in _oids()
 
 
-def reference(oid: int, order: str, *, deterministic: bool) -> str:
+def reference(oid: int, order: str, *, deterministic: bool, ascii_letters: bool) -> str:
     """The reference to a collation that a column stores."""
-    return f"{oid}:{'d' if deterministic else 'n'}:{order}"
+    return f"{oid}:{'a' if ascii_letters else 'd' if deterministic else 'n'}:{order}"
+
+
+def has_ascii_letters(name: str) -> bool:
+    """Whether only ASCII has letters under a collation."""
+    own = _REFERENCE.fullmatch(name)
+    return name in _ASCII_CTYPES if own is None else own[2] == "a"
 
 
 def own_oid(name: str) -> int:
@@ -155,10 +161,10 @@ def builtin_locale(name: str) -> str:
     return name.replace("UTF8", "UTF-8")
 
 
-def locales_of(database: Database) -> tuple[str, str]:
-    """The LC_CTYPE and the provider's locale that a database reports and passes on to its copies.
+def locales_for_copy(database: Database) -> tuple[str, str]:
+    """The LC_CTYPE and the provider's locale that a database passes on to its copies.
 
-    Up to release 0.6.0, the locale C gave the letters of Unicode. Such a database reports the locale that has these.
+    Up to release 0.6.0, the locale C gave the letters of Unicode. A copy of its rows needs a locale that has these.
     """
     ctype, locale = database.ctype, database.locale
     requested = letters_of(ctype, database.provider, locale)

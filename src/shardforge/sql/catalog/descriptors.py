@@ -532,7 +532,7 @@ class Schema(msgspec.Struct, frozen=True):
 class Database(msgspec.Struct, frozen=True):
     """A database: a set of schemas. Sessions see one.
 
-    `ctype` and `locale` are as requested (release 0.1.0 stored none). `collations.locales_of` has those in effect.
+    `ctype` and `locale` are what it reports (release 0.1.0 stored none, and reports C). `letters` is what it follows.
     """
 
     id: int

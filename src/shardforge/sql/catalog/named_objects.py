@@ -8,12 +8,13 @@ PostgreSQL's own have such descriptors too, but they are not stored (`object_nam
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any, TypeAlias, TypeVar
+from typing import Annotated, Any, TypeAlias, TypeVar
 
 import msgspec
 
 from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
+from shardforge.versions import ClusterVersion, Declared
 
 
 class SearchMapping(msgspec.Struct, frozen=True):
@@ -72,6 +73,8 @@ class Collation(msgspec.Struct, frozen=True):
     comment: str | None = None
     order: str = ""
     """The order of a locale of the C library. Collations of older releases lack it, and keep ICU's."""
+    ascii_letters: Annotated[bool, Declared(ClusterVersion.V0_7, copied=True)] = False
+    """Whether only ASCII has letters. Collations of older releases keep Unicode's, on which stored results rely."""
 
 
 class ExtendedStatistics(msgspec.Struct, frozen=True):

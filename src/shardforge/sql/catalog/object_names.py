@@ -52,7 +52,7 @@ from shardforge.sql.types.textsearch_names import (
 )
 
 _CONSTANT: Final = re.compile(r"(?<!')'(\d+)'::(regconfig|regdictionary|regcollation)\b")
-_COLLATION: Final = re.compile(r'pg_catalog\."(\d+):[dn]:(?:[^"]|"")*"')
+_COLLATION: Final = re.compile(r'pg_catalog\."(\d+):[adn]:(?:[^"]|"")*"')
 """Matches a collation's reference in stored text."""
 
 
@@ -185,7 +185,7 @@ def collation_named(catalog: CatalogSnapshot | None, names: Sequence[str], searc
     if found.id < FIRST_USER_OID:
         return found.name
     order = (found.locale or "und") if found.provider == "i" else found.order or former_order_of(found.locale or "")
-    return reference(found.id, order, deterministic=found.deterministic)
+    return reference(found.id, order, deterministic=found.deterministic, ascii_letters=found.ascii_letters)
 
 
 def collation_name(catalog: CatalogSnapshot, kept: str, search_path: Sequence[str]) -> str:

@@ -11,7 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.collations import PROVIDERS, builtin_locale, check_extension, libc_order, locales_of
+from shardforge.sql.catalog.collations import PROVIDERS, builtin_locale, check_extension, libc_order, locales_for_copy
 from shardforge.sql.catalog.descriptors import Database
 from shardforge.sql.catalog.sharing.semantics import UNICODE_LETTERS, letters_of
 from shardforge.sql.ddl.context import Ddl
@@ -31,7 +31,7 @@ def with_locale(ddl: Ddl, database: Database, template: Database, given: Mapping
     provider = PROVIDERS.get(given["locale_provider"].lower()) if "locale_provider" in given else template.provider
     if provider is None:
         raise QueryError(f"unrecognized locale provider: {given['locale_provider']}", "42P17")
-    inherited_ctype, inherited_locale = locales_of(template)
+    inherited_ctype, inherited_locale = locales_for_copy(template)
     template = replace(template, ctype=inherited_ctype, locale=inherited_locale)
     collate, ctype = _of_libc(given, "lc_collate", template.collate), _of_libc(given, "lc_ctype", template.ctype)
     locale = _of_provider(given, provider, template)

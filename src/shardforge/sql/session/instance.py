@@ -16,7 +16,6 @@ from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.jobs import Job
 from shardforge.scheduler.waiting import Tasks
 from shardforge.sql.bulk.workers import Workers
-from shardforge.sql.catalog.collations import locales_of
 from shardforge.sql.catalog.replication.positions import Attempts, Receiving
 from shardforge.sql.catalog.replication.slots import SlotState
 from shardforge.sql.catalog.roles import DROPPED_ROLE
@@ -213,7 +212,7 @@ class Instance:
         session.settings.follow_roles(catalog)
         database = catalog.database_named(session.database)
         if database is not None:
-            session.settings.force("lc_ctype", locales_of(database)[0])
+            session.settings.force("lc_ctype", database.ctype)
             session.settings.force("lc_collate", database.collate)
         self.sessions[session.process_id] = session
         self.telemetry.count_connections(1)

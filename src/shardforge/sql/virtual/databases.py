@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from shardforge.sql.catalog.collations import locales_of
 from shardforge.sql.catalog.privileges import OPEN_SCHEMAS, grants_of, list_text
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.types.values import Array
@@ -30,8 +29,8 @@ def pg_database(ctx: VirtualContext) -> Iterator[Record]:
             "dattablespace": 1663,
             "datcollate": database.collate,
             "daticulocale": database.locale if database.provider == "i" else None,
-            "datlocale": None if database.provider == "c" else locales_of(database)[1],
-            "datctype": locales_of(database)[0],
+            "datlocale": None if database.provider == "c" else database.locale,
+            "datctype": database.ctype,
             "datacl": list_text(ctx.snapshot, database.acl),
         }
 

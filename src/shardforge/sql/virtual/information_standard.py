@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
-from shardforge.sql.catalog.collations import locales_of
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.virtual.base import INFORMATION, Record, kept_rows_of, rows_of
 from shardforge.sql.virtual.built_in import rows_in_file
@@ -31,8 +30,7 @@ def collations(ctx: VirtualContext) -> Iterator[Record]:
 def character_sets(ctx: VirtualContext) -> Iterator[Record]:
     """The encoding, and the collation with the longest name among those that have the database's locales."""
     database = ctx.snapshot.database
-    ctype, _ = locales_of(database)
-    alike = [one for one in listed_collations(ctx) if (one.locale, one.ctype) == (database.collate, ctype)]
+    alike = [one for one in listed_collations(ctx) if (one.locale, one.ctype) == (database.collate, database.ctype)]
     default = min(alike, key=lambda one: (-len(one.name), one.name), default=None)
     yield {
         "character_set_name": _ENCODING,

@@ -9,7 +9,7 @@ from msgspec.structs import replace as replace_struct
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.collations import locales_of
+from shardforge.sql.catalog.collations import locales_for_copy
 from shardforge.sql.catalog.descriptors import Database
 from shardforge.sql.functions import registry
 from shardforge.sql.pgdata import ctypes
@@ -105,9 +105,19 @@ async def test_stored_results_do_not_move_to_other_letters(node, session) -> Non
     assert as_restored(plain, source.database, target.database).letters == target.database.letters
 
 
-def test_a_database_of_an_earlier_release_reports_the_letters_that_it_keeps() -> None:
-    assert locales_of(Database(5, "d", ctype="POSIX")) == ("C.UTF-8", "")
-    assert locales_of(Database(5, "d", ctype="en_US", provider="b", locale="C")) == ("en_US", "C.UTF-8")
+@pytest.mark.parametrize(
+    ("options", "expected"), [("(locale = 'C')", "Aé"), ('FROM "POSIX"', "Aé"), ("(locale = 'C.UTF-8')", "AÉ")]
+)
+async def test_a_users_collation_has_the_letters_of_its_ctype(session, options, expected) -> None:
+    await run(session, f"create collation own {options}")
+    await run(session, "create table t (w text collate own, u text generated always as (upper(w)) stored)")
+    await run(session, "insert into t values ('aé')")
+    assert await run(session, "select u, upper(w), upper('aé' collate own) from t") == [(expected,) * 3]
+
+
+def test_a_copy_of_a_database_of_an_earlier_release_keeps_its_letters() -> None:
+    assert locales_for_copy(Database(5, "d", ctype="POSIX")) == ("C.UTF-8", "")
+    assert locales_for_copy(Database(5, "d", ctype="en_US", provider="b", locale="C")) == ("en_US", "C.UTF-8")
 
 
 def test_each_function_that_finds_words_has_its_variant() -> None:

@@ -9,7 +9,6 @@ import unicodedata
 import pytest
 
 from shardforge.encoding import letters
-from shardforge.sql.catalog.collations import locales_of
 from shardforge.sql.catalog.descriptors import Database
 from shardforge.sql.functions.contrib import pg_trgm
 from shardforge.sql.functions.strings import normalization
@@ -31,8 +30,8 @@ async def test_functions_agree_on_letters(session, letter: str) -> None:
     assert (alike, word, alpha) == (True, True, True)
 
 
-async def test_a_database_reports_the_ctype_whose_letters_it_has() -> None:
-    assert locales_of(Database(5, "made by release 0.1.0")) == ("C.UTF-8", "")
+async def test_a_database_reports_the_ctype_that_it_was_made_with() -> None:
+    assert Database(5, "made by release 0.1.0").ctype == "C"
 
     async with running_node() as node:
         session = session_of(node)

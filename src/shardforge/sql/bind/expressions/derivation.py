@@ -23,7 +23,7 @@ from shardforge.sql.bind.inheritance import attnums_by_name
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.walk import EXPRESSIONS, branches, references
-from shardforge.sql.catalog.collations import ASCII_CTYPES, collatable, former_order_of, order_of, own_oid
+from shardforge.sql.catalog.collations import collatable, former_order_of, has_ascii_letters, order_of, own_oid
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, fields_of
 from shardforge.sql.catalog.object_names import collation_label, collation_name
 from shardforge.sql.catalog.quoting import quote_identifier
@@ -203,17 +203,17 @@ class Derivation:
             return next(iter(found.passed_on().names), "")
         others = [name for name in found.names if self._differs_from_default(name)]
         if not others and self.knows_ctypes:
-            return next((name for name in found.names if name in ASCII_CTYPES), "")
+            return next((name for name in found.names if has_ascii_letters(name)), "")
         return others[0] if len(others) == 1 else ""
 
     def _differs_from_default(self, name: str) -> bool:
-        has_more_letters = self.letters.ascii_collation and name not in ASCII_CTYPES
+        has_more_letters = self.letters.ascii_collation and not has_ascii_letters(name)
         return has_more_letters or self._order_of(name) != self._order_of("")
 
     def is_ascii(self, arguments: Iterable[Expression]) -> bool:
         """Whether only ASCII has letters under the collation that a function gets from its arguments."""
         name = self.of_arguments(arguments)
-        return self.knows_ctypes and name in ASCII_CTYPES if name else self.letters.ascii_collation
+        return self.knows_ctypes and has_ascii_letters(name) if name else self.letters.ascii_collation
 
     def of_output(self, column: tree.OutputColumn) -> str | None:
         """The collation of a result's column, where that is not its type's; None if its sources have several."""

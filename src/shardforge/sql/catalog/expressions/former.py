@@ -43,7 +43,7 @@ _READ_AS_JSON: Final = ("json_array", "json_exists", "json_query", "json_value")
 _TYPES: Final = "|".join(map(re.escape, (STORED_ENUM, STORED_RANGE, STORED_COMPOSITE, STORED_EXTENSION)))
 _OIDS: Final = re.compile(
     r"(')(\d+)(?='::reg[a-z]+)"
-    r'|(pg_catalog\.")(\d+)(?=:[dn]:)'
+    r'|(pg_catalog\.")(\d+)(?=:[adn]:)'
     rf"|({_TYPES})(\d+)"
     rf"|({re.escape(STORED_DOMAIN)}|{re.escape(STORED_ROUTINE)})(\d+_\d+)"
 )

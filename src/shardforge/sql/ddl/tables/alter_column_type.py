@@ -17,7 +17,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import bind_default, tree
 from shardforge.sql.bind.tables import bind_generated
 from shardforge.sql.bulk.convertible import is_convertible
-from shardforge.sql.catalog.collations import ASCII_CTYPES, order_of
+from shardforge.sql.catalog.collations import has_ascii_letters, order_of
 from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table
 from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.operator_classes import class_named, default_class
@@ -232,7 +232,7 @@ def _collates_alike(ddl: Ddl, table: Table, old: str, new: str) -> bool:
     if order_of(old, default) != order_of(new, default):
         return False
     has_expressions = bool(table.checks) or any(index.texts for index in table.indexes)
-    return not has_expressions or (old in ASCII_CTYPES) == (new in ASCII_CTYPES)
+    return not has_expressions or has_ascii_letters(old) == has_ascii_letters(new)
 
 
 async def _retype_sequence(ddl: Ddl, table: Table, column: Column) -> None:

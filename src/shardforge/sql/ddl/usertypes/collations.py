@@ -14,12 +14,14 @@ from shardforge.sql.catalog.collations import PROVIDERS, UTF8, builtin_locale, l
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.named_objects import Collation
 from shardforge.sql.catalog.object_names import object_named
+from shardforge.sql.catalog.sharing.semantics import letters_of
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions.guards import check_reusable
 from shardforge.sql.ddl.named_objects import altered_object, creation_place
 from shardforge.sql.ddl.names import checked_name, position_of, strings
 from shardforge.sql.ddl.usertypes.text_search import option_text
 from shardforge.sql.types.collation.orders import FOR_LIBC, NONDETERMINISTIC, version_of
+from shardforge.versions import ClusterVersion
 
 _OPTIONS: Final = frozenset(
     {"from", "locale", "lc_collate", "lc_ctype", "provider", "deterministic", "version"}
@@ -56,6 +58,9 @@ async def create_collation(ddl: Ddl, node: Node) -> str:
         made = replace(made, order=libc_order(made.locale or "C") or "")
         if made.order.startswith(FOR_LIBC):
             ddl.notice(f"locale \"{made.locale}\" has ICU's order here, which may differ from the C library's")
+    if ddl.store.coordinator.cluster_version >= ClusterVersion.V0_7:
+        letters = letters_of(made.ctype or "", made.provider, made.locale or "")
+        made = replace(made, ascii_letters=letters.ascii_collation)
     await ddl.put(replace(made, id=await ddl.new_oid(), name=checked_name(name), schema_id=schema.id, owner=ddl.owner))
     return "CREATE COLLATION"
 
