@@ -176,6 +176,11 @@ class _Normalizer:
             case {"A_Indirection": {"arg": arg, "indirection": [{"String": {"sval": name}}, *rest]}} if self._row(arg):
                 value = self._selected(self._row(arg), name)
                 return {"A_Indirection": {"arg": value, "indirection": self.of(rest)}} if rest else value
+            case {"ResTarget": {"val": {"ColumnRef": {"fields": fields}}} as target} if "name" not in target:
+                value = self.of(target["val"])  # XML takes an element's name from the reference
+                name = next(filter(None, reversed(_words(fields))))
+                is_named = _words(value.get("ColumnRef", {}).get("fields", []))[-1:] == [name]
+                return {"ResTarget": {"val": value} if is_named else {"name": name, "val": value}}
             case {"FuncCall": call}:
                 return self._called(call)
             case {"RowExpr": {"args": args} as inner}:

@@ -15,6 +15,7 @@ from shardforge.sql.catalog.descriptors import (
     Table,
     UserType,
 )
+from shardforge.sql.catalog.expressions.places import value_table
 from shardforge.sql.catalog.privileges import COLUMN_RIGHTS
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.stored.definitions import Definitions, columns_of_check
@@ -170,14 +171,14 @@ def check_constraints(ctx: VirtualContext, found: Listed | UserType) -> Iterator
         table = found if isinstance(found, Table) else None
         common = {**_place(ctx, found, "constraint"), AUDIENCE: owners(found)}
         for check in found.checks:
-            yield {**common, "constraint_name": check.name, "check_clause": Printed(_clause, table, check)}
+            yield {**common, "constraint_name": check.name, "check_clause": Printed(_clause, found, check)}
         for name, column in () if table is None else _not_null(ctx, table):
             yield {**common, "constraint_name": name, "check_clause": f"{column.name} IS NOT NULL"}
 
 
-def _clause(reader: Reader, table: Table | None, check: Check) -> str:
-    shown = Definitions(reader)
-    text = shown.expression_alone(check.expression) if table is None else shown.expression(table, check.expression)
+def _clause(reader: Reader, owner: Table | Domain, check: Check) -> str:
+    table = owner if isinstance(owner, Table) else value_table(owner.type_oid, owner.typmod)
+    text = Definitions(reader).expression(table, check.expression)
     return f"({text}){' NO INHERIT' * check.no_inherit}{' NOT VALID' * (not check.validated)}"
 
 

@@ -12,6 +12,7 @@ from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.conversion import unconverted
 from shardforge.sql.session.background import conversions
 from shardforge.sql.session.ddl.context import begin_ddl
+from shardforge.sql.stored import printer
 from shardforge.versions import OLDEST, VersionGate
 from tests.inprocess import answer, run, run_each, session_of
 from tests.three_nodes import until
@@ -182,3 +183,81 @@ async def test_a_when_finds_a_users_operator_for_the_columns_in_a_list(session):
 async def test_a_default_depends_on_the_dictionary_of_an_extension(session):
     await run_each(session, "CREATE EXTENSION unaccent", "CREATE TABLE t (a text[] DEFAULT ts_lexize('unaccent', 'a'))")
     assert await answer(session, "DROP EXTENSION unaccent") == "2BP01"
+
+
+async def test_xml_elements_keep_the_names_of_rows_and_of_calls_that_look_like_columns(session):
+    await run_each(
+        session,
+        "CREATE TABLE t (a int)",
+        "CREATE FUNCTION total(t) RETURNS int LANGUAGE sql AS 'SELECT 7'",
+        "ALTER TABLE t ADD CHECK (xmlforest(t)::text = '<t>(1)</t>')",
+        "INSERT INTO t VALUES (1)",
+        "ALTER TABLE t ADD CHECK (xmlforest(t.total, t.a)::text = '<total>7</total><a>1</a>')",
+        "ALTER TABLE t RENAME a TO b",
+        "INSERT INTO t VALUES (1)",
+    )
+
+
+async def test_xmloption_does_not_concern_stored_constants(session):
+    await run_each(session, "CREATE TABLE t (x xml DEFAULT 'a', xs xml[] DEFAULT '{b}')", "SET xmloption = document")
+    assert await run(session, "INSERT INTO t DEFAULT VALUES RETURNING t::text") == [("(a,{b})",)]
+    assert await answer(session, "ALTER TABLE t ALTER x SET DEFAULT 'a'") == "2200M"
+
+
+async def test_a_type_change_keeps_the_constants_of_users_types_under_any_formats(session):
+    await run_each(
+        session,
+        "CREATE TYPE mood AS ENUM ('sad')",
+        "CREATE TYPE reading AS (f float8, m mood, r regclass)",
+        "CREATE TYPE period AS RANGE (subtype = timestamptz)",
+        "CREATE TABLE t (n int, r reading, p period,"
+        " CHECK (n > 0 AND r <> '(0.123456789012345,sad,pg_class)'::reading AND p <> '[2020-01-01 00:00+00,)'))",
+    )
+    before = await run(session, PRINTED[1])
+    await run_each(
+        session,
+        "SET extra_float_digits = -5",
+        "SET datestyle = 'SQL, DMY'",
+        "SET timezone = 'Asia/Kolkata'",
+        "ALTER TABLE t ALTER n TYPE bigint",
+        "RESET ALL",
+    )
+    assert await run(session, PRINTED[1]) == before
+
+
+async def test_the_information_schema_prints_a_check_for_its_own_domain(session):
+    await run_each(
+        session, "CREATE DOMAIN a varchar CHECK (VALUE::text <> '')", "CREATE DOMAIN b text CHECK (VALUE::text <> '')"
+    )
+    clauses = "SELECT check_clause FROM information_schema.check_constraints WHERE constraint_name ~ '^[ab]_check'"
+    assert sorted(await run(session, clauses)) == [("(((VALUE)::text <> ''::text))",), ("((VALUE <> ''::text))",)]
+
+
+async def test_printed_texts_are_shared_until_names_or_formats_change(node, session):
+    await run_each(
+        session,
+        "CREATE TYPE mood AS ENUM ('sad')",
+        "CREATE TABLE t (id serial, m mood DEFAULT 'sad', d date DEFAULT '2020-02-03')",
+    )
+    other = session_of(node)
+
+    async def printed(reader):
+        return " ".join(text for (text,) in await run(reader, PRINTED[0]))
+
+    first = "nextval('t_id_seq'::regclass) 'sad'::mood '2020-02-03'::date"
+    assert await printed(session) == first
+    with patch.object(printer, "_printed_expression", side_effect=AssertionError("printed again")):
+        assert await printed(other) == first
+    for change, old, new in (
+        ("SET LOCAL datestyle = German", "2020-02-03", "03.02.2020"),
+        ("SET LOCAL search_path = ''", "t_id_seq'::regclass) 'sad'::", "public.t_id_seq'::regclass) 'sad'::public."),
+        ("ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'", "sad", "blue"),
+        ("ALTER SEQUENCE t_id_seq RENAME TO s", "t_id_seq", "s"),
+        ("CREATE TEMPORARY TABLE t_id_seq ()", "t_id_seq", "public.t_id_seq"),
+    ):
+        await run_each(session, "BEGIN", change)
+        assert [await printed(session), await printed(other)] == [first.replace(old, new), first]
+        await run(session, "ROLLBACK")
+        assert await printed(session) == first
+    await run(session, "ALTER TYPE mood RENAME TO temper")
+    assert await printed(other) == first.replace("mood", "temper")

@@ -66,6 +66,8 @@ def _read(shared: Shared, text: str | None, target: int, typmod: int, *, is_part
         return Const(Array(values, texts.dims, texts.lower), target)
     if target in REG_TYPES:
         return Const(_object(shared, text, target, is_part=is_part), target)
+    if oids.XML in (target, element) and shared.is_stored:  # it was accepted under its author's xmloption
+        return Const(input_function(target, STORED_TEXT)(text), target)
     if not (has_bindings and _may_change(target)):
         return Const(input_function(target, shared.env.settings, typmod)(text), target)
     details = (str(typmod),) if typmod >= 0 else ()

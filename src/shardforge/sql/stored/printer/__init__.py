@@ -40,6 +40,7 @@ from shardforge.sql.catalog.rules import EVENTS, Rule
 from shardforge.sql.parse import deparse_expression
 from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.stored.printer import comparisons
+from shardforge.sql.stored.printer.cache import TEXTS_MAX, texts_for
 from shardforge.sql.stored.printer.selects import outputs_of, query_text
 from shardforge.sql.stored.printer.state import STEP, Printer, Style, finished
 from shardforge.sql.stored.routines import has_block, standard_body
@@ -115,6 +116,18 @@ def _scope_with_rows(env: BindEnvironment, table: Table, rows: Sequence[str], de
 
 def expression_text(reader: Reader, stored: str, place: Place = _ALONE, style: Style = _PLAIN) -> str:
     """An expression of a table, a domain or a parameter."""
+    if not has_bindings(stored):  # its names are looked up with the reader's rights
+        return _expression_text(reader, stored, place, style)
+    texts, key = texts_for(reader), (stored, 0 if place.table is None else place.table.id, style)
+    known = texts.get(key)
+    if known is None or known[0] != place:
+        known = place, _expression_text(reader, stored, place, style)
+        if len(texts) < TEXTS_MAX:
+            texts[key] = known
+    return known[1]
+
+
+def _expression_text(reader: Reader, stored: str, place: Place, style: Style) -> str:
     if has_bindings(stored):
         node, row = expression_tree(stored), STORED_ROW
     else:

@@ -8,26 +8,25 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
-from typing import Final, NamedTuple, TypeAlias
+from dataclasses import dataclass, replace
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import BindEnvironment, tree
 from shardforge.sql.bind.definitions import BY_PATH, Definition
 from shardforge.sql.bind.dispatch import bind
-from shardforge.sql.bind.expressions.coercion import REG_TYPES, Coercion, can_coerce, element_of, pathway
+from shardforge.sql.bind.expressions.coercion import Coercion, can_coerce, pathway
 from shardforge.sql.bind.expressions.constants import value_of
 from shardforge.sql.bind.expressions.rows import fields_of, known_fields
 from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.catalog.collations import collatable
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.object_names import collation_name
 from shardforge.sql.stored.printer.range_names import RangeNames
 from shardforge.sql.stored.printer.terms import Kind, Term
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.base import StoredTextSettings
 from shardforge.sql.types.registry import output_function
 
 STEP: Final = 8
@@ -50,6 +49,13 @@ class Style(NamedTuple):
     """The column after which a select list or FROM list goes on in the next line; negative: never."""
     exact: bool = False
     """Whether the text is bound again. The session's formats could lose digits, or make a time zone ambiguous."""
+
+
+@dataclass(frozen=True, slots=True)
+class _ExactFormats(StoredTextSettings):
+    """The formats of the style `exact`. Labels and reg* constants still have the session's names."""
+
+    catalog: Any = None
 
 
 Handler: TypeAlias = Callable[["Printer", Node], Term]
@@ -186,8 +192,9 @@ class Printer:
         if constant.get("isnull"):
             return Term(f"NULL::{self.reader.type_name(oid)}", Kind.CONSTANT, "NULL")
         if isinstance(made, tree.Const | tree.RowExpr) and oid != oids.UNKNOWN:
-            is_plain = self.style.exact and oid < FIRST_USER_OID and (element_of(oid) or oid) not in REG_TYPES
-            text = output_function(oid, STORED_TEXT if is_plain else self.reader.settings)(value_of(made))
+            settings: Any = self.reader.settings
+            formats: Any = _ExactFormats(catalog=settings.catalog) if self.style.exact else settings
+            text = output_function(oid, formats)(value_of(made))
         else:
             text = constant["sval"].get("sval", "")
         if oid == oids.BOOL:
