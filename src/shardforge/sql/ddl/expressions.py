@@ -28,6 +28,7 @@ from shardforge.sql.catalog.extensions import EVERY
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.parse import parse_expression
+from shardforge.sql.parse.statements import parse_type_name
 from shardforge.sql.routines.validation import inlined
 from shardforge.sql.stored import expressions as stored
 from shardforge.sql.stored.expressions import columns_of
@@ -36,7 +37,8 @@ from shardforge.sql.stored.former.writer import former_text, value_function, wit
 from shardforge.sql.stored.printer import Style, expression_text
 from shardforge.sql.stored.shown import Reader
 from shardforge.sql.stored.triggers import bind_condition
-from shardforge.sql.types.registry import type_by_oid
+from shardforge.sql.types.oids import INTERVAL
+from shardforge.sql.types.registry import format_type, type_by_oid
 from shardforge.versions import ClusterVersion
 
 BOOL, TEXT = 16, 25
@@ -299,6 +301,9 @@ def default(ddl: Ddl, table: Table, column: Column, node: Node) -> str | None:
 
 
 def _value(ddl: Ddl, table: Table, column: Column, node: Node) -> str:
+    if column.type_oid == INTERVAL and column.typmod >= 0 and "sval" in node.get("A_Const", {}):
+        # The column's fields decide what the literal means: '1' is an hour in an `interval hour`.
+        node = {"TypeCast": {"arg": node, "typeName": parse_type_name(format_type(INTERVAL, column.typmod))}}
     new = stored.NewExpression(node, Place(None, column.type_oid))
     bare = replace(column, not_null=False, typmod=-1)  # the length is applied when a row is stored
     coerced = bind_default(new.node, bare, environment(ddl, keep_conversions=True))

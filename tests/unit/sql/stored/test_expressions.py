@@ -1,6 +1,7 @@
 """Expressions of tables keep their meaning with bindings, also on their way from the spelling of release 0.6.0."""
 
 import re
+from contextlib import nullcontext
 from unittest.mock import PropertyMock, patch
 
 import pytest
@@ -261,3 +262,16 @@ async def test_printed_texts_are_shared_until_names_or_formats_change(node, sess
         assert await printed(session) == first
     await run(session, "ALTER TYPE mood RENAME TO temper")
     assert await printed(other) == first.replace("mood", "temper")
+
+
+@pytest.mark.parametrize("version", [BEFORE_THE_RAISE, nullcontext()], ids=["former", "bindings"])
+async def test_the_fields_of_an_interval_column_give_its_default_a_unit(session, version):
+    with version:
+        await run_each(
+            session,
+            "CREATE DOMAIN days AS interval day DEFAULT '2'",
+            "CREATE TABLE t (a interval hour DEFAULT '1', b days, c days DEFAULT '3',"
+            " d interval year GENERATED ALWAYS AS ('4') STORED)",
+        )
+        inserted = await run(session, "INSERT INTO t DEFAULT VALUES RETURNING t::text")
+    assert inserted == [('(01:00:00,"2 days","3 days","4 years")',)]
