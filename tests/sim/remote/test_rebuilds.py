@@ -481,6 +481,26 @@ async def temporary_tables(cluster):
     assert await reads(client, queries["direct"], "direct")
 
 
+async def stale_values_of_temporary_tables(cluster):
+    """No job renews their generated columns and partition keys either, so queries would get the former results."""
+    client = await cluster.session(1)
+    await client.run(
+        f"CREATE TEMP TABLE g (i interval, q numeric GENERATED ALWAYS AS ({QUARTER}) STORED)",
+        "INSERT INTO g VALUES ('-1 month')",
+        "CREATE TEMP TABLE p (i interval) PARTITION BY LIST (i)",
+        f"CREATE TEMP TABLE middle PARTITION OF p DEFAULT PARTITION BY LIST (({QUARTER}))",
+        "CREATE TEMP TABLE leaf PARTITION OF middle FOR VALUES IN (1, 2)",
+        "INSERT INTO p VALUES ('4 months')",
+        "PREPARE reading AS SELECT q FROM g",
+        "EXECUTE reading",
+        TO_18,
+    )
+    queries = "EXECUTE reading", f"SELECT count(*) FROM p WHERE {QUARTER} = -1"
+    assert [await client.outcome(query) for query in queries] == ["55000"] * 2
+    await client.run(f"ALTER TABLE g ALTER q SET EXPRESSION AS ({QUARTER})", "REINDEX TABLE p")
+    assert [await client.value(query) for query in queries] == [-1, 0]
+
+
 async def function_that_never_returns(cluster):
     client = await cluster.session(1)
     body = f"BEGIN WHILE {QUARTER} = -1 LOOP PERFORM pg_sleep(1); END LOOP; RETURN 0; END"
@@ -554,6 +574,7 @@ async def upgrade(cluster):
     await client.run(*OF_0_6)
     await upgrade_nodes(cluster, 1, 2)
     client = await cluster.session(1)
+    await client.run("CREATE TEMP TABLE own (name citext PRIMARY KEY)", "INSERT INTO own VALUES ('İ')")
     # Nodes of 0.6.0 still read and write these entries.
     assert await client.rows("SELECT words::text, lower(code) FROM town WHERE name = 'İzmir'") == [
         ("'İstanbul':1 'किताब':2", "é")
@@ -571,6 +592,9 @@ async def upgrade(cluster):
     for table in ("tenant", "moved"):
         assert await client.value(f"SELECT count(*) FROM {table} WHERE name = 'I'") == 2
     assert await client.outcome("INSERT INTO town VALUES ('izmir')") == "23505"
+    assert await client.outcome("INSERT INTO own VALUES ('i')") == "55000"
+    await client.run("REINDEX TABLE own")
+    assert await client.outcome("INSERT INTO own VALUES ('i')") == "23505"
     assert storage in [table.storage_id for table in catalog_of(cluster).tables()], "no key of it has changed"
     assert await problems(cluster) == []
 
@@ -787,6 +811,7 @@ def alone(scene):
         planning_beside_current_indexes,
         function_that_is_no_longer_affected,
         temporary_tables,
+        stale_values_of_temporary_tables,
         function_that_never_returns,
     ],
 )

@@ -18,7 +18,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment, bind_table_expression, tree, walk
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Database, Index, Table
 from shardforge.sql.catalog.indexes import KEYS_CHANGED
-from shardforge.sql.catalog.keyspace import has_older_entries
+from shardforge.sql.catalog.keyspace import has_older_entries, has_older_row_keys
 from shardforge.sql.catalog.partitioning import Partitioning
 from shardforge.sql.catalog.sharing.semantics import UNRECORDED, Semantics
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -83,6 +83,35 @@ def is_stale(catalog: CatalogSnapshot, table: Table, index: Index) -> bool:
         return True
     missed = missed_changes(catalog, table, index, index.semantics)
     return any(not one.change.is_rare or table.temporary_session for one in missed)
+
+
+def has_stale_key(catalog: CatalogSnapshot, table: Table) -> bool:
+    """Whether the encoding of a table's partition key has changed, or the results of its expressions."""
+    key = table.partitioning
+    if key is None:
+        return False
+    missed = missed_changes(catalog, table, table, key.semantics)
+    return any(one.has_older_keys for one in key.columns) or any(not one.change.is_rare for one in missed)
+
+
+def refuse_stale_rows(catalog: CatalogSnapshot, table: Table) -> None:
+    """Raises: 55000 if the rows of a temporary table hold former results, or lie under them. No job renews those."""
+    if not catalog.database.revision:  # nothing can be renewed yet
+        return
+    if has_stale_key(catalog, table) or (table.partitioning is None and has_older_row_keys(table)):
+        raise _outdated(table, "key", "Run REINDEX TABLE")
+    for column in table.columns if table.partitioning is None else ():
+        if any(not one.change.is_rare for one in missed_changes(catalog, table, column, column.semantics)):
+            raise _outdated(table, f'generated column "{column.name}"', "Run ALTER COLUMN ... SET EXPRESSION")
+
+
+def _outdated(table: Table, part: str, remedy: str) -> QueryError:
+    return QueryError(
+        f'temporary table "{table.name}" has an outdated {part}',
+        "55000",
+        detail="The results of a function have changed since it was created.",
+        hint=f"{remedy}, or create the table again.",
+    )
 
 
 def with_stale_constraints(catalog: CatalogSnapshot, table: Table) -> Table:

@@ -8,12 +8,10 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.partitioning import PartitionColumn, overlapping
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.tables.partitions import bound_of, check_rows, lock_whole
 from shardforge.sql.ddl.tables.text_orders import with_new_records
 from shardforge.sql.parse import parse
-from shardforge.sql.stored.staleness import missed_changes
 from shardforge.sql.types.collation.orders import is_current, recorded, unrecorded, without_digest
 
 
@@ -29,15 +27,6 @@ async def with_new_bounds(ddl: Ddl, table: Table) -> list[Table]:
             bound = replace(bound, lower=made.lower, upper=made.upper, keys=made.keys)
         found.append(replace(partition, bound=bound))
     return found
-
-
-def has_stale_key(catalog: CatalogSnapshot, table: Table) -> bool:
-    """Whether the encoding of a table's partition key has changed, or the results of its expressions."""
-    key = table.partitioning
-    if key is None:
-        return False
-    missed = missed_changes(catalog, table, table, key.semantics)
-    return any(one.has_older_keys for one in key.columns) or any(not one.change.is_rare for one in missed)
 
 
 def has_older_bounds(table: Table) -> bool:

@@ -25,7 +25,7 @@ from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import build_index, entries_of
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.indexes.bounds import has_older_bounds, has_stale_key, renew_bounds
+from shardforge.sql.ddl.indexes.bounds import has_older_bounds, renew_bounds
 from shardforge.sql.ddl.indexes.concurrently import IndexId, locked
 from shardforge.sql.ddl.names import find, is_on, missing, schema_of
 from shardforge.sql.ddl.tables.in_use import refuse_in_use
@@ -34,6 +34,7 @@ from shardforge.sql.ddl.tables.text_orders import renewed
 from shardforge.sql.ddl.tablespaces import check_tablespace
 from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.stored.chosen_names import object_names
+from shardforge.sql.stored.staleness import has_stale_key
 
 _WORDS: Final = {
     "REINDEX_OBJECT_INDEX": "REINDEX INDEX",

@@ -30,12 +30,12 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.indexes import concurrently, reindex, stale
-from shardforge.sql.ddl.indexes.bounds import has_stale_key, renew_bounds
+from shardforge.sql.ddl.indexes.bounds import renew_bounds
 from shardforge.sql.ddl.indexes.concurrently import IndexId
 from shardforge.sql.session.background.upkeep import may_change_catalog, upkeep_session
 from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.instance import Instance
-from shardforge.sql.stored.staleness import expressions_of, missed_changes
+from shardforge.sql.stored.staleness import expressions_of, has_stale_key, missed_changes
 from shardforge.versions import NEWEST
 
 POLL_SECONDS: Final = 1.0

@@ -22,6 +22,7 @@ from shardforge.sql.catalog.sharing.libraries import check_lock, is_unchecked
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.plan.lost_keys import may_lose_keys
+from shardforge.sql.stored.staleness import refuse_stale_rows
 
 _ONLY_CHECK: Final = ("a", "r")
 """NO ACTION and RESTRICT."""
@@ -41,20 +42,29 @@ def tables_used(
     """Every table that running the statement may touch, each with its strongest mode, in order of oid.
 
     `parts` are all nodes of the bound statement. `changed` has the partitions that it needs, unless it needs all.
+    Raises: 55000 for a temporary table with former results.
     """
     uses: list[tuple[Table | View, TableLockMode]] = []
+    opened: list[Table | View] = []
     for part in each(parts):
         if isinstance(part, tree.Scan):
+            opened.append(part.table)
             uses.append((part.table, TableLockMode.ACCESS_SHARE))
         elif isinstance(part, tree.LockRows):
             uses += [(table, TableLockMode.ROW_SHARE) for _, table in part.keys]
         elif isinstance(part, (tree.Insert, tree.Update, tree.Delete)):
+            opened.append(part.table)
             kept = changed.get(part.table.id)
             uses += _related(part.table, catalog, kept, loses_keys=may_lose_keys(part, catalog, kept))
     for need in needs:  # only the rights still name a view or a partitioned table whose parts have taken its place
         named = catalog.relation_by_id(need.oid) if need.kind == "r" else None
         if isinstance(named, View) or (isinstance(named, Table) and named.partitioning is not None):
+            opened.append(named)
             uses.append((named, TableLockMode.ACCESS_SHARE))
+    temporary = {one.id: one for one in opened if one.temporary_session and isinstance(one, Table)}
+    for table in temporary.values():
+        for member in with_partitions(catalog, table):  # a stale key may have pruned the partition that has a row
+            refuse_stale_rows(catalog, member)
     return strongest(uses)
 
 
