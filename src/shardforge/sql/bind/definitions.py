@@ -75,6 +75,10 @@ class Definition:
     def record_use(self, row: int, column: int) -> None:
         """Keep that the text names a column, if the definition is new."""
 
+    def knows(self, row: RowType) -> bool:
+        """Whether the text has recorded the columns of a row type."""
+        return row.id in self._rows
+
     def columns(self, row: RowType) -> list[tuple[str, Column | None]]:
         """The columns that the text knows, in their places and by its names for them. A dropped one is None."""
         known = self._rows.get(row.id)

@@ -398,7 +398,7 @@ class Routines:
     def _trigger_frame(self, trigger: Trigger, event: Event) -> Frame:
         own, table = function_for(trigger, event.table.name), event.table
         routine = own or self._routine(trigger.routine)
-        names = (trigger.condition, trigger.old_table, trigger.new_table, own and own.source)
+        names = (trigger.condition, trigger.parent, trigger.old_table, trigger.new_table, own and own.source)
         use = (routine.id, table.id, table.type_oid, names)
         body = self._kept(routine, use, lambda environment: trigger_body(routine, environment, trigger, table))
         frame = Frame(body, self._host, self._host.context().eval, ())

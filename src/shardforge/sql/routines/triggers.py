@@ -18,7 +18,7 @@ from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.row_checks import as_returned
 from shardforge.sql.routines.syntax import Fragment
 from shardforge.sql.routines.variables import Names, Variable
-from shardforge.sql.stored.triggers import with_virtual_columns
+from shardforge.sql.stored.triggers import condition_tree
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array, Record
 
@@ -55,7 +55,7 @@ def trigger_body(
     body.routine = routine
     read(body, routine.source, names, Types(environment, variables), environment.settings)
     if trigger is not None and table is not None and trigger.condition is not None:
-        tree = with_virtual_columns(table, trigger.condition)
+        tree = condition_tree(environment.catalog, table, trigger)
         body.condition = Fragment(sql_of(trigger.condition), names, 0, tree=tree)
     return body
 

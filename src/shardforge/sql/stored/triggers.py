@@ -14,8 +14,10 @@ from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tables import new_row, open_stored
 from shardforge.sql.bind.tree import Expression
-from shardforge.sql.catalog.descriptors import Table, Trigger
+from shardforge.sql.catalog.descriptors import Table, Trigger, fields_of
+from shardforge.sql.catalog.expressions.form import has_bindings
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import Node
 
 _EVENTS: Final = (("i", "INSERT", 4), ("d", "DELETE", 8), ("u", "UPDATE", 16), ("t", "TRUNCATE", 32))
@@ -39,9 +41,17 @@ def bind_condition(
     return coerce_boolean(scope, bind_in(scope, node, "trigger"), "WHEN", None), shown
 
 
-def with_virtual_columns(table: Table, condition: str) -> Node:
-    """The tree of a WHEN that computes the virtual columns which it names. The rows of a trigger have NULL there."""
+def condition_tree(catalog: CatalogSnapshot, table: Table, trigger: Trigger) -> Node:
+    """The tree that evaluates a trigger's WHEN.
+
+    It computes the virtual columns which it names, since the rows of a trigger have NULL there.
+    A whole row has the column order of the table on which the trigger was created, which a partition may not have.
+    """
+    condition = trigger.condition
+    assert condition is not None, "asked of triggers with a WHEN"
     virtual = {column.name: column for column in table.columns if column.virtual}
+    origin = _origin(catalog, table, trigger) if has_bindings(condition) else table
+    is_reordered = [one.name for one in fields_of(origin)] != [one.name for one in fields_of(table)]
 
     def computed(node: Any, row: str = "") -> Any:
         match node:
@@ -51,6 +61,8 @@ def with_virtual_columns(table: Table, condition: str) -> Node:
                 column = virtual[name]
                 value = computed(stored_expression(column.generated or ""), side)
                 return assigned(value, column.type_oid, column.typmod, column.collation)
+            case {"ColumnRef": {"fields": [_, {"A_Star": _}]}} if is_reordered:
+                return assigned(node, origin.type_oid)
             case dict():
                 return {key: computed(value, row) for key, value in node.items()}
             case list():
@@ -59,6 +71,14 @@ def with_virtual_columns(table: Table, condition: str) -> Node:
 
     made: Node = computed(stored_expression(condition))
     return made
+
+
+def _origin(catalog: CatalogSnapshot, table: Table, trigger: Trigger) -> Table:
+    """The table on which a trigger was created. Its partitions have copies."""
+    parent = catalog.table_by_id(table.bound.parent) if trigger.parent and table.bound is not None else None
+    if parent is None:
+        return table
+    return next((_origin(catalog, parent, one) for one in parent.triggers if one.oid == trigger.parent), table)
 
 
 def type_bits(trigger: Trigger) -> int:

@@ -275,3 +275,35 @@ async def test_the_fields_of_an_interval_column_give_its_default_a_unit(session,
         )
         inserted = await run(session, "INSERT INTO t DEFAULT VALUES RETURNING t::text")
     assert inserted == [('(01:00:00,"2 days","3 days","4 years")',)]
+
+
+async def test_a_when_on_a_partition_follows_the_renamed_fields_of_a_whole_row(session):
+    await run_each(
+        session,
+        "CREATE TABLE t (a int, b int, k int) PARTITION BY LIST (k)",
+        "CREATE TABLE middle PARTITION OF t DEFAULT PARTITION BY LIST (k)",
+        "CREATE TABLE leaf (b int, k int, a int)",
+        "ALTER TABLE middle ATTACH PARTITION leaf DEFAULT",
+        "INSERT INTO t VALUES (1, 2, 3), (2, 1, 4)",
+        "CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'",
+        "CREATE TRIGGER s BEFORE UPDATE ON t FOR EACH ROW WHEN ((coalesce(new, old)).a = 1) EXECUTE FUNCTION skip()",
+    )
+    for rename in ("a TO c", "b TO a"):
+        await run(session, f"ALTER TABLE t RENAME {rename}")
+        assert await answer(session, "UPDATE t SET k = k RETURNING k") == [(4,)], rename
+    printed = await run(session, "SELECT pg_get_triggerdef(oid) FROM pg_trigger")
+    assert [").c = 1" in text for (text,) in printed] == [True] * 3
+
+
+@pytest.mark.parametrize("when", ["new::text = '(1,2)'", "old = '(1,2)'::t", 'to_json(new)::text = \'{"a":1,"b":2}\''])
+async def test_a_when_on_a_partition_sees_whole_rows_in_its_tables_order(session, when):
+    await run_each(
+        session,
+        "CREATE TABLE t (a int, b int) PARTITION BY LIST (a)",
+        "CREATE TABLE leaf (b int, a int)",
+        "ALTER TABLE t ATTACH PARTITION leaf DEFAULT",
+        "INSERT INTO t VALUES (1, 2), (2, 1)",
+        "CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'",
+        f"CREATE TRIGGER s BEFORE UPDATE ON t FOR EACH ROW WHEN ({when}) EXECUTE FUNCTION skip()",
+    )
+    assert await run(session, "UPDATE t SET b = b RETURNING a") == [(2,)]
