@@ -62,8 +62,8 @@ class Variables(Protocol):
         """The domain of a parameter's variable; 0 for none."""
         ...
 
-    def field_domain(self, index: int, offset: int, catalog: CatalogSnapshot) -> int:
-        """The domain that a field of a record has now; 0 for none."""
+    def field_domain(self, index: int, offset: int, catalog: CatalogSnapshot, *, checked: bool) -> int:
+        """The domain that a field of a record has now; 0 for none. `checked`: only one whose rules it has passed."""
         ...
 
     def relation(self, name: str) -> tuple[int, int] | None:

@@ -75,6 +75,8 @@ class Shared:
         """The collation of the parameters and variables of a routine's body."""
         self.by_language = bool(self.input_collation)
         """Whether collations may matter: COLLATE is met, a value has the order of a language, or two may conflict."""
+        self.has_view_domains = False
+        """Whether a view has a column of a domain. Only the view's query tells if its values have been checked."""
         self.classifies = False
         """Whether a function is called whose letters depend on the collation, or a user's function after a COLLATE."""
         self._collation = ""

@@ -16,7 +16,7 @@ from shardforge.sql.bind.dml.update import bind_delete, bind_update
 from shardforge.sql.bind.environment import BindEnvironment
 from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target, resolve_unknown, type_name
 from shardforge.sql.bind.expressions.collation import derivation, ordered
-from shardforge.sql.bind.expressions.declared_domains import CHECKED, WITH_DOMAINS, Domains, with_output_domains
+from shardforge.sql.bind.expressions.declared_domains import WITH_DOMAINS, Domains, with_output_domains
 from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.query.select import bind_query
 from shardforge.sql.bind.scope import Node, Scope, Shared
@@ -50,9 +50,8 @@ def bind_statement(node: Node, env: BindEnvironment) -> BoundStatement:
         try:
             if kind == "SelectStmt":
                 query = bind_query(scope, inner)
-                has_domains = env.defines or shared.by_language or WITH_DOMAINS in inner
-                checked = inner.get(WITH_DOMAINS) == CHECKED
-                bound: BoundStatement = with_output_domains(scope, query, checked=checked) if has_domains else query
+                has_domains = env.defines or shared.by_language or shared.has_view_domains or WITH_DOMAINS in inner
+                bound: BoundStatement = with_output_domains(scope, query) if has_domains else query
             elif kind in _CHANGES:
                 bound = bind_change(scope, kind, inner)
             else:
@@ -83,7 +82,7 @@ def bind_scalar(node: Node, env: BindEnvironment, *, target_type: int, domain: i
     shared = Shared(env)
     scope = Scope(shared)
     location = location_of(node)
-    bound = ordered(bind_in(scope, node, "parameter"), shared)
+    bound = bind_in(scope, node, "parameter")
     made = coerce_to_target(scope, bound, target_type, -1, ASSIGNMENT, location)
     if made is None:
         raise shared.error(
@@ -93,7 +92,7 @@ def bind_scalar(node: Node, env: BindEnvironment, *, target_type: int, domain: i
             location,
             hint="You will need to rewrite or cast the expression.",
         )
-    return ordered(in_domains(shared, made, domain), shared) if domain else made
+    return ordered(in_domains(shared, made, domain) if domain else made, shared)
 
 
 class BoundValue(NamedTuple):

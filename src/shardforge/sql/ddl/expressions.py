@@ -16,7 +16,7 @@ from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expres
 from shardforge.sql.bind.definitions import is_unbound, stored_expression
 from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_boolean, coerce_to_target
-from shardforge.sql.bind.expressions.collation import ordered
+from shardforge.sql.bind.expressions.collation import ordered, ordered_around
 from shardforge.sql.bind.expressions.domains import in_domains, over_value
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.sqljson.mutability import check_indexable, is_mutable
@@ -359,9 +359,8 @@ def policy(ddl: Ddl, table: Table, node: Node) -> None:
 
 def of_domain(ddl: Ddl, value: tree.Expression, domain: int) -> tree.Expression:
     """A value of the type below as one of the domain, if there is one."""
-    shared, inner = Shared(environment(ddl)), tree.Param(0, value.type, value.typmod)  # the value has its keys already
-    checked: tree.Expression = walk.replaced(ordered(in_domains(shared, inner, domain), shared), {id(inner): value})
-    return checked
+    shared = Shared(environment(ddl))
+    return ordered_around(value, shared, lambda inner: in_domains(shared, inner, domain))
 
 
 def _planned(ddl: Ddl, expression: tree.Expression, inside: frozenset[int] = frozenset()) -> tree.Expression:

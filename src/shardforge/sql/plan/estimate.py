@@ -352,6 +352,6 @@ def function_rows(function: Expression) -> float:
             return max(list_size(array), 1.0)
         case tree.Call(name="generate_series", args=(tree.Const(value=int() as low), tree.Const(value=int() as high))):
             return max(high - low + 1.0, 1.0)
-        case tree.Call(retset=False):
+        case tree.Call(retset=False) | tree.FieldChecks(arg=tree.Call(retset=False)):
             return 1.0
     return UNKNOWN_ROWS

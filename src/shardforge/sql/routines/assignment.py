@@ -236,7 +236,7 @@ def put_row(frame: Frame, into: Into, columns: Sequence[OutputColumn], row: Sequ
         if row is None or place >= len(row):
             put(frame, target, None, oids.UNKNOWN)
         else:
-            put(frame, target, row[place], columns[place].type, columns[place].domain)
+            put(frame, target, row[place], columns[place].type, columns[place].checked_domain)
 
 
 def _uneven(frame: Frame) -> None:

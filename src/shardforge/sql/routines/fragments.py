@@ -17,8 +17,8 @@ from shardforge.scheduler.cleanup import followed_by
 from shardforge.sql.bind import BindEnvironment, bind_value
 from shardforge.sql.bind.definitions import BARE_SELECT, marked
 from shardforge.sql.bind.dml.current_of import with_keys
-from shardforge.sql.bind.expressions.collation import ordered
-from shardforge.sql.bind.expressions.declared_domains import CHECKED, WITH_DOMAINS
+from shardforge.sql.bind.expressions.collation import ordered_around
+from shardforge.sql.bind.expressions.declared_domains import WITH_DOMAINS
 from shardforge.sql.bind.expressions.domains import has_domains, in_domains
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import OutputColumn
@@ -142,10 +142,12 @@ def _bind_value(
     type_oid, typmod = target
     rows = bound.type == oids.RECORD or (is_row_type(bound.type) and bound.type != type_oid)
     if type_oid and type_oid != oids.RECORD and not (rows and is_row_type(type_oid)):  # fields go by position
-        shared, is_converted = Shared(environment), bound.type != type_oid
-        bound = cast(Scope(shared), bound, type_oid, typmod)
-        if is_converted and has_domains(environment.catalog, type_oid):
-            bound = ordered(in_domains(shared, bound, 0), shared)
+        shared = Shared(environment)
+        scope = Scope(shared)
+        if bound.type != type_oid and has_domains(environment.catalog, type_oid):
+            bound = ordered_around(bound, shared, lambda one: in_domains(shared, cast(scope, one, type_oid, typmod), 0))
+        else:
+            bound = cast(scope, bound, type_oid, typmod)
     is_pure = dependence(bound) is not Dependence.ROW
     function = function_of_parameters(bound) if is_pure else compile_expression(bound, {})
     if found.field_collations and type_oid in (0, oids.RECORD):
@@ -185,8 +187,7 @@ def _naming_domains(frame: Frame, statement: Statement) -> Statement:
     has_any = any(variable.domain or has_domains(frame.host.catalog, variable.type) for variable in body.variables)
     if select is None or not (body.checked or has_any):
         return statement
-    node = {"SelectStmt": {**select, WITH_DOMAINS: CHECKED}}
-    return Statement(node, statement.text, statement.offset, statement.marked)
+    return Statement({"SelectStmt": {**select, WITH_DOMAINS: True}}, statement.text, statement.offset, statement.marked)
 
 
 def domain_of(fragment: Fragment) -> int:
@@ -218,7 +219,7 @@ async def value_of(frame: Frame, fragment: Fragment, target: tuple[int, int] = A
     if len(found.rows) > 1:
         raise QueryError("query returned more than one row", "21000")
     column = found.columns[0]
-    plan.domain = column.domain
+    plan.domain = column.checked_domain
     return with_collations(found.rows[0][0], column.field_collations) if found.rows else None, column.type
 
 

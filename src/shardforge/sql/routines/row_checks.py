@@ -57,8 +57,8 @@ class FieldDomains:
         A column that has the field's domain already is not checked again: an outer join may have made it NULL.
         """
         for rule in self.rules(type_oid):
-            has_column = rule.domain and rule.place < len(columns)
-            if not (has_column and domain_of_column(self._host.catalog, columns[rule.place]) == rule.domain):
+            column = columns[rule.place] if rule.domain and rule.place < len(columns) else None
+            if column is None or domain_of_column(self._host.catalog, column, checked=True) != rule.domain:
                 rule.check((), Given(self._host.context().eval, (row,)))
 
     def columns_of(self, row: Record, type_oid: int) -> Sequence[OutputColumn | Column]:

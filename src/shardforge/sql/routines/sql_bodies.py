@@ -79,7 +79,7 @@ def _results(frame: Frame, found: Rows) -> Any:
         body.fitting = found.columns
     whole = returns_whole_row(body, found.columns)
     if body.checked:
-        frame.result_domains = [column.domain for column in found.columns]
+        frame.result_domains = [column.checked_domain for column in found.columns]
     rows = mapped(partial(_whole_row, frame, found) if whole else partial(_result, frame, found), found.rows)
     if body.returns_set:
         return rows

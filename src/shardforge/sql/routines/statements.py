@@ -389,7 +389,11 @@ def _as_result(frame: Frame, columns: Sequence[OutputColumn]) -> Callable[[Any],
     wanted = body.fields or (("", body.result, -1),)
     require_types([column.type for column in columns], wanted, _OTHER_COLUMNS)
     if not body.fields:
-        return (lambda row: _unless_refused_null(frame, columns[0].domain, row[0])) if body.checked else itemgetter(0)
+        return (
+            (lambda row: _unless_refused_null(frame, columns[0].checked_domain, row[0]))
+            if body.checked
+            else itemgetter(0)
+        )
     has_modifiers = any(field[2] not in (-1, column.typmod) for field, column in zip(wanted, columns, strict=True))
     if has_modifiers or frame.host.routines.field_domains.rules(body.result):
         return partial(_checked_result, frame, columns)

@@ -167,10 +167,10 @@ class Meaning:
         """The domain of the variable in a slot. A literal that was taken out of the text has none."""
         return self._variables[index].domain if index < len(self._variables) else 0
 
-    def field_domain(self, index: int, offset: int, catalog: CatalogSnapshot) -> int:
+    def field_domain(self, index: int, offset: int, catalog: CatalogSnapshot, *, checked: bool) -> int:
         """The domain that a field of the record in a slot has now; 0 for none."""
         columns = self._columns.get(index, ())
-        domain = domain_of_column(catalog, columns[offset]) if offset < len(columns) else 0
+        domain = domain_of_column(catalog, columns[offset], checked=checked) if offset < len(columns) else 0
         if domain:
             self.shapes[index], self.origins[index] = self._records[index], columns
         return domain
@@ -200,13 +200,17 @@ class Meaning:
         return shape[2]
 
 
-def domain_of_column(catalog: CatalogSnapshot, column: OutputColumn | Column) -> int:
-    """The domain of a table's column, or of a query's column that shows one."""
+def domain_of_column(catalog: CatalogSnapshot, column: OutputColumn | Column, *, checked: bool) -> int:
+    """The domain of a table's column, or of a query's column that shows one.
+
+    `checked`: only one whose rules the values have passed. A view's column may have a domain without that.
+    """
     if isinstance(column, Column):
         return column.domain
     origin = catalog.relation_by_id(column.table) if column.table else None
-    stored = origin.columns if isinstance(origin, Table | View) else ()
-    return next((one.domain for one in stored if one.id == column.attnum), column.domain)
+    stored = origin.columns if isinstance(origin, Table) or (isinstance(origin, View) and not checked) else ()
+    derived = column.checked_domain if checked else column.domain
+    return next((one.domain for one in stored if one.id == column.attnum), derived)
 
 
 def not_assigned(name: str) -> QueryError:

@@ -6,7 +6,7 @@ Binding takes all text for ordered by its bytes. Where the database or a text of
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from operator import is_not
 from typing import Any, Final, TypeVar
@@ -20,7 +20,7 @@ from shardforge.sql.bind.expressions.nondeterministic import Change, change_of, 
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import Expression, keyed
 from shardforge.sql.bind.tree.sqljson import JsonColumn, JsonQuery, JsonRows
-from shardforge.sql.bind.walk import ENDS, branches, nodes
+from shardforge.sql.bind.walk import ENDS, branches, nodes, replaced
 from shardforge.sql.catalog.collations import order_of
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table
 from shardforge.sql.catalog.sharing.semantics import UNICODE_LETTERS, Letters
@@ -72,6 +72,13 @@ def ordered(bound: T, shared: Shared, table: Table | None = None) -> T:
     elif isinstance(made, tree.Change) and made.returning:
         made = replace(made, returning=_described(made.returning, texts))
     return made  # type: ignore[no-any-return]  # a tree of the same kind
+
+
+def ordered_around(value: Expression, shared: Shared, wrap: Callable[[Expression], Expression]) -> Expression:
+    """`ordered(wrap(value))` for a value that is ordered already. It has lost its COLLATE clauses, so it is skipped."""
+    inner = tree.Param(0, value.type, value.typmod)
+    made: Expression = replaced(ordered(wrap(inner), shared), {id(inner): value})
+    return made
 
 
 def derivation(bound: object, shared: Shared, table: Table | None = None) -> Derivation | None:
@@ -201,8 +208,6 @@ class _Ordering:
     def _variant(self, proc: int, args: Sequence[Expression]) -> Change | None:
         """The replacement of a function by its variant for the letters of the arguments' collation."""
         texts, source = self._texts, source_of(proc)
-        if proc != ctypes.without_ctype(proc):  # a value is ordered again under the checks of its domain
-            return None
         if not ctypes.classifies(proc, source):
             if not (texts.letters.ascii_ctype and _finds_words(proc)):
                 return None

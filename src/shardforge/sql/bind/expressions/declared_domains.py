@@ -20,7 +20,7 @@ from shardforge.sql.bind.routines import proc_row
 from shardforge.sql.bind.scope import Scope
 from shardforge.sql.bind.tree import Call, ColumnId, Const, Expression
 from shardforge.sql.bind.typenames import WrittenType, type_below_domain
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, fields_of
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, View, fields_of
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import outputs
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -30,8 +30,6 @@ from shardforge.sql.types.registry import is_array, is_row_type
 
 WITH_DOMAINS: Final = "withDomains"
 """Marks a SelectStmt whose output columns are to name their domains. Those of a view's query always do."""
-CHECKED: Final = "checked"
-"""The value of that mark which asks only for the domains that are `checked` (see `Domains`)."""
 _ASKING: Final = POPULATING | {"pg_typeof"}
 _ELEMENTS: Final = (oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY)
 _ARRAYS: Final = (oids.ANYARRAY, oids.ANYCOMPATIBLEARRAY)
@@ -51,17 +49,22 @@ def heeding_domain(scope: Scope, call: Call) -> Expression:
     return tree.Case(((evaluated, Const(domain, oids.REGTYPE)),), None, oids.REGTYPE)
 
 
-def with_output_domains(scope: Scope, query: tree.Query, *, checked: bool) -> tree.Query:
+def with_output_domains(scope: Scope, query: tree.Query) -> tree.Query:
     """A query whose output columns name their domains, and have the modifiers of those."""
-    domains, columns = Domains(scope, checked=checked), []
+    domains, columns = Domains(scope), []
     domains.note(walk.nodes(query.root))
+    checked: Domains | None = None
     for column in query.outputs:
         domain = domains.of(column.column)
         below = _type_below(scope.shared.catalog, domain)
         if below is None or below.oid != column.type:
             columns.append(column)
-        else:
-            columns.append(replace(column, domain=domain, typmod=below.typmod))
+            continue
+        if checked is None:
+            checked = Domains(scope, checked=True)
+            checked.note(walk.nodes(query.root))
+        is_checked = checked.of(column.column) == domain
+        columns.append(replace(column, domain=domain, typmod=below.typmod, is_checked=is_checked))
     return replace(query, outputs=tuple(columns))
 
 
@@ -197,9 +200,10 @@ class Domains:
     def _of_field(self, row: Expression, offset: int) -> int:
         catalog = self._shared.catalog
         if is_row_type(row.type) and (row_type := catalog.row_type(row.type)):
-            return fields_of(row_type)[offset].domain
+            is_unchecked = isinstance(row_type, View) and not isinstance(row, tree.Param)  # an assignment checks
+            return 0 if self._checked and is_unchecked else fields_of(row_type)[offset].domain
         if isinstance(row, tree.Param) and self._shared.variables is not None:
-            return self._shared.variables.field_domain(row.index, offset, catalog)
+            return self._shared.variables.field_domain(row.index, offset, catalog, checked=self._checked)
         if isinstance(row, tree.Subquery) and row.kind == "scalar":  # as in SET (a, b) = (SELECT ...)
             self.note(walk.nodes(row.query.root))
             made = self._sources.get(row.query.outputs[0].column, ())

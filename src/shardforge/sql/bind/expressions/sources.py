@@ -23,7 +23,12 @@ def made_columns(node: Any) -> Iterator[tuple[ColumnId, Iterable[Any]]]:
         case tree.Values(columns=columns, rows=rows):
             yield from zip(columns, zip(*rows, strict=True), strict=False)
         case tree.FunctionScan(functions=functions, columns=groups):
-            for call, group in zip(functions, groups, strict=True):
+            for function, group in zip(functions, groups, strict=True):
+                call = (
+                    function.arg
+                    if isinstance(function, tree.FieldChecks) and function.type == oids.RECORD
+                    else function
+                )
                 if key_type(call.type) != oids.RECORD:
                     yield from ((column, (call,)) for column in group)
                 elif not (isinstance(call, tree.Call) and call.columns):  # else a definition list has declared them

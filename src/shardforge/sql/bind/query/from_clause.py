@@ -260,6 +260,7 @@ def open_view(scope: Scope, view: View, alias: str) -> SubqueryItem:
     query = bind_view(scope, view, alias)
     item = SubqueryItem(scope.shared, query, alias)
     columns = [c for c in view.columns if not c.dropped]
+    scope.shared.has_view_domains |= any(c.domain for c in columns)
     item.columns = [
         RangeColumn(c.name, o.type, o.typmod, item, view.id, c.id, o.column)
         for c, o in zip(columns, query.outputs, strict=False)

@@ -11,6 +11,8 @@ from dataclasses import replace
 
 from shardforge.sql import pgdata
 from shardforge.sql.bind.dispatch import bind, location_of
+from shardforge.sql.bind.expressions.domain_nulls import EVERYWHERE, passing_nulls
+from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.expressions.literals import collation_of
 from shardforge.sql.bind.expressions.rows import output_fields, relation_fields
 from shardforge.sql.bind.known_columns import name_columns
@@ -20,12 +22,23 @@ from shardforge.sql.bind.query.xml_table import bind_xml_table
 from shardforge.sql.bind.routines import proc_row
 from shardforge.sql.bind.scope import Fields, Node, RangeColumn, Scope
 from shardforge.sql.bind.sqljson.table import bind_json_table
-from shardforge.sql.bind.tree import Call, ColumnId, Expression, FieldChecks, FunctionScan, Param, XmlColumn, XmlTable
+from shardforge.sql.bind.tree import (
+    Call,
+    ColumnId,
+    Expression,
+    FieldChecks,
+    FieldSelect,
+    FunctionScan,
+    Param,
+    Placeholder,
+    XmlColumn,
+    XmlTable,
+)
 from shardforge.sql.bind.tree.sqljson import JsonColumn
 from shardforge.sql.bind.typenames import strings, type_of_node, written_type
 from shardforge.sql.bind.walk import field_names, has_set
 from shardforge.sql.catalog.collations import collatable
-from shardforge.sql.catalog.descriptors import fields_of
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, fields_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
@@ -64,7 +77,7 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
     for expression, (function, definitions) in zip(bound, pairs, strict=True):
         given = definitions or outer_definitions
         fields = _fields(scope, expression, function, given, alias if len(pairs) == 1 else None)
-        called.append(_declared(expression, fields) if given else expression)
+        called.append(_declared(scope, expression, fields, given) if given else expression)
         group = []
         for name, type_oid, typmod in fields:
             column = RangeColumn(name, type_oid, typmod, item, 0, len(columns) + 1, scope.shared.new_column())
@@ -93,11 +106,23 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
     return item
 
 
-def _declared(record: Expression, fields: Fields) -> Expression:
-    """An expression of type record, with the fields that a column definition list expects of it."""
+def _declared(scope: Scope, record: Expression, fields: Fields, definitions: list[Node]) -> Expression:
+    """An expression of type record, with the fields and the domains that a column definition list expects of it.
+
+    A built-in function makes new values. The NULL in another record may have its domain already, so it passes.
+    """
+    is_built_in = isinstance(record, Call) and record.proc < FIRST_USER_OID
+    checks: list[Expression] = []
+    for place, (definition, (_, type_oid, typmod)) in enumerate(zip(definitions, fields, strict=True)):
+        value = FieldSelect(Placeholder(oids.RECORD), place, type_oid, typmod)
+        domain = written_type(scope.shared, definition["ColumnDef"]["typeName"]).domain
+        if (checked := in_domains(scope.shared, value, domain)) is not value:
+            checks.append(checked if is_built_in else passing_nulls(checked, EVERYWHERE, value))
     if isinstance(record, Call):
-        return replace(record, columns=tuple(fields))
-    return FieldChecks(record, tuple(type_oid for _, type_oid, _ in fields), (), oids.RECORD)
+        record = replace(record, columns=tuple(fields))
+        if not checks:
+            return record
+    return FieldChecks(record, tuple(type_oid for _, type_oid, _ in fields), tuple(checks), oids.RECORD)
 
 
 def bind_table_construct(scope: Scope, kind: str, node: Node) -> RangeItem:

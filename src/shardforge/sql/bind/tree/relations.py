@@ -307,7 +307,14 @@ class OutputColumn:
     field_collations: tuple[str, ...] = ()
     """The collation of each field of a row; none if all have that of their type."""
     domain: int = 0
-    """Known only where a table or view is made of the query, or collations matter."""
+    """Known only where a definition or a routine asks for it, collations matter, or a view has domains."""
+    is_checked: bool = False
+    """Whether its values have passed the rules of that domain, so that a NULL among them passes again."""
+
+    @property
+    def checked_domain(self) -> int:
+        """The domain whose rules its values have passed; 0 for none."""
+        return self.domain if self.is_checked else 0
 
 
 @tree_node

@@ -156,11 +156,9 @@ def _source(function: Expression) -> SetFunction:
     if isinstance(function, tree.Param) and function.type == oids.RECORD_ARRAY:
         return _given_rows(function.index)
     if isinstance(function, tree.Call) and function.columns:
-        if function.proc < FIRST_USER_OID:
-            return _record_source(function)
-        return _declared_source(function, tuple(type_oid for _, type_oid, _ in function.columns))
+        return _declared_source(function, tuple(type_oid for _, type_oid, _ in function.columns), ())
     if isinstance(function, tree.FieldChecks) and function.type == oids.RECORD:
-        return _declared_source(function.arg, function.fields)
+        return _declared_source(function.arg, function.fields, [compile_expression(one, {}) for one in function.checks])
     return _values_of(function)
 
 
@@ -191,21 +189,31 @@ def _given_rows(index: int) -> SetFunction:
     return values
 
 
-def _record_source(call: tree.Call) -> SetFunction:
-    """A function returning record whose columns are declared where it is called."""
+def _record_source(call: tree.Call, checks: Sequence[Function]) -> SetFunction:
+    """A built-in function returning record whose columns are declared where it is called."""
     columns = [Column(*column) for column in call.columns]
     read = table_reader(call.name, columns) or record_reader(call.name, columns)
     arguments = [compile_expression(arg, {}) for arg in call.args]
 
+    def checked(ctx: Any, record: Any) -> Any:
+        for check in checks:
+            check((record,), ctx)
+        return record
+
     def values(row: Any, ctx: Any) -> Iterable[Any]:
-        records = read(ctx.eval, *[argument(row, ctx) for argument in arguments])
+        given = [argument(row, ctx) for argument in arguments]
+        records: Iterable[Any] = read(ctx.eval, *given)
+        if checks and not (call.strict and None in given):  # a row of NULLs then stands for no record
+            records = map(partial(checked, ctx), records)
         return records if len(call.columns) > 1 else (record[0] for record in records)
 
     return values
 
 
-def _declared_source(function: Expression, types: tuple[int, ...]) -> SetFunction:
-    """Records of which only the query says what columns they have, such as those of a user's function."""
+def _declared_source(function: Expression, types: tuple[int, ...], checks: Sequence[Function]) -> SetFunction:
+    """Records of which only the query says what columns they have. `checks` are those of the columns' domains."""
+    if isinstance(function, tree.Call) and function.columns and function.proc < FIRST_USER_OID:
+        return _record_source(function, checks)
     source, width = _values_of(function), len(types)
 
     def values(row: Any, ctx: Any) -> Iterable[Any]:
@@ -215,6 +223,8 @@ def _declared_source(function: Expression, types: tuple[int, ...]) -> SetFunctio
                 for record in batch:
                     if record is not None:
                         check_columns(record, types)
+                        for check in checks:
+                            check((record,), ctx)
         except BaseException:
             let_go(records)
             raise
