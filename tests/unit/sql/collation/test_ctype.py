@@ -12,6 +12,8 @@ from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import locales_for_copy
 from shardforge.sql.catalog.descriptors import Database
 from shardforge.sql.functions import registry
+from shardforge.sql.functions.textsearch.dictionaries import dictionaries
+from shardforge.sql.functions.textsearch.words import Configuration, under_c
 from shardforge.sql.pgdata import ctypes
 from shardforge.sql.stored.staleness import as_restored
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
@@ -125,3 +127,23 @@ def test_each_function_that_finds_words_has_its_variant() -> None:
     variants = [pgdata.proc_by_oid(ctypes.with_ctype(row.oid, ctypes.ASCII)) for row in rows]
     assert {"ts_headline_ascii", "word_similarity_dist_op_ascii"} <= {row.proname for row in variants}
     assert [row.prosrc for row in variants if not registry.is_implemented(row)] == []
+
+
+async def test_a_collate_clause_holds_below_the_checks_of_a_domain(node, session) -> None:
+    await run(session, "create database c locale 'C'")
+    inside, big = session_of(node, database="c"), """upper('é' collate "C.utf8") || upper('é')"""
+    for sql in (
+        "create domain shout as text check (value = upper(value))",
+        "create type pair as (n int, w shout)",
+        "prepare p (shout) as select $1::text",
+        f"create function f() returns text language plpgsql as $$ declare r pair; begin r := '(1,' || {big} || ')';"
+        " return r.w; end $$",
+    ):
+        await run(inside, sql)
+    assert [await run(inside, sql) for sql in (f"execute p({big})", "select f()")] == [[("Éé",)]] * 2
+
+
+def test_a_users_stop_words_have_the_letters_of_the_database() -> None:
+    definition = ("simple", (("stopwords", "own"),), (("own.stop", "ÉTÉ\n"),))
+    [known] = under_c(Configuration({1: dictionaries((definition,))})).values()
+    assert [known.look_up(word).lexeme for word in ("ÉtÉ", "été")] == ["", "été"]

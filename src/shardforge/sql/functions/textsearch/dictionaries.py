@@ -85,10 +85,10 @@ def file_names(options: Options) -> list[str]:
     return found
 
 
-def _stop_words(name: str, files: Files) -> frozenset[str]:
+def _stop_words(name: str, files: Files, fold: Fold) -> frozenset[str]:
     own = dict(files).get(f"{name}.stop")
     if own is not None:
-        return frozenset(lower(words[0]) for line in own.splitlines() if (words := line.split()))
+        return frozenset(fold(words[0]) for line in own.splitlines() if (words := line.split()))
     found = stop_words().get(name)
     if found is None:
         raise _missing_file("stop-word", f"{name}.stop")
@@ -115,7 +115,7 @@ def _read(options: Options, known: dict[str, str], what: str) -> dict[str, str]:
 
 def _simple(options: Options, files: Files, fold: Fold) -> Dictionary:
     given = _read(options, {"stopwords": "StopWords", "accept": "Accept"}, "simple dictionary")
-    stop = _stop_words(given["stopwords"], files) if "stopwords" in given else frozenset()
+    stop = _stop_words(given["stopwords"], files, fold) if "stopwords" in given else frozenset()
     accepts = _boolean("accept", given["accept"]) if "accept" in given else True
 
     def find(word: str) -> Found | None:
@@ -129,7 +129,7 @@ def _simple(options: Options, files: Files, fold: Fold) -> Dictionary:
 
 def _snowball(options: Options, files: Files, fold: Fold) -> Dictionary:
     given = _read(options, {"stopwords": "StopWords", "language": "Language"}, "Snowball")
-    stop = _stop_words(given["stopwords"], files) if "stopwords" in given else frozenset()
+    stop = _stop_words(given["stopwords"], files, fold) if "stopwords" in given else frozenset()
     if "language" not in given:
         raise QueryError("missing Language parameter", "22023")
     stem = stemmer(given["language"].lower())
@@ -177,7 +177,7 @@ def _ispell(options: Options, files: Files, _fold: Fold) -> Dictionary:
     for name in ("AffFile", "DictFile"):
         if name.lower() not in given:
             raise QueryError(f"missing {name} parameter", "22023")
-    stop = _stop_words(given["stopwords"], files) if "stopwords" in given else frozenset()
+    stop = _stop_words(given["stopwords"], files, lower) if "stopwords" in given else frozenset()
     word_list = _own_file(files, "dictionary", f"{given['dictfile']}.dict")
     spelling = Spelling(word_list, _own_file(files, "affix", f"{given['afffile']}.affix"))
 
