@@ -18,7 +18,7 @@ from shardforge.losses import Loss
 from shardforge.sql.columnar.arrow import SQL_TYPE, data_type
 from shardforge.sql.columnar.arrow_texts import TextsOf, sql_type_of, texts_of
 from shardforge.sql.columnar.batches import LISTS
-from shardforge.sql.columnar.files import FileReader, truncated_columns
+from shardforge.sql.columnar.files import FileReader
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import all_types, format_type, type_named
 
@@ -49,7 +49,6 @@ class ArrowSource:
                     }
             except QueryError as error:
                 raise FileError(f"{file.name}: {error.message}", error.detail) from None
-            truncated = truncated_columns(source) if form == "parquet" else set()
         self.notes: list[str] = []
         self.losses: list[Loss] = []
         self.columns: list[Column] = []
@@ -66,7 +65,8 @@ class ArrowSource:
                 self._conversions.append(texts_of(field.type, oid))
             except QueryError as error:
                 raise FileError(f"{place}: {error.message}") from None
-            if field.name in truncated or (field.name in rounded and (element_of(oid) or oid) in _IN_MICROSECONDS):
+            is_rounded = field.name in rounded and (element_of(oid) or oid) in _IN_MICROSECONDS
+            if is_rounded or field.name in reader.truncated:
                 self.losses.append(rounding(f"column {shown(name)}: it has nanoseconds, and SQL keeps microseconds"))
             self.columns.append(Column(name, type_name))
 

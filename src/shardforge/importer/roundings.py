@@ -47,7 +47,7 @@ _CHECKS: Final = {
     r"timestamp\b.*": _Check("timestamptz", _NANOSECONDS),
     r"time\b.*without time zone|time\(\d\)": _Check("time", f"{_NANOSECONDS}|{_DATE}|{_ZONE}"),
     r"time\b.*with time zone": _Check("timetz", f"{_NANOSECONDS}|{_DATE}"),
-    r"interval.*": _Check("interval", _NANOSECONDS),
+    r"interval\b.*": _Check("interval", _NANOSECONDS),
     r'name|"char"': _Check("text"),
 }
 

@@ -16,6 +16,7 @@ from pyarrow import feather, parquet
 
 from shardforge.importer.choices import Choices, FileError
 from shardforge.importer.columns import Target, column_name, column_names
+from shardforge.importer.roundings import roundings
 from shardforge.importer.sources import open_source
 
 TABLE = (
@@ -310,6 +311,21 @@ def test_json_lines_keep_their_digits_and_their_texts(saved):
 def test_a_broken_file_is_refused_with_its_cause(tmp_path, content, message):
     (tmp_path / "file").write_bytes(content)
     assert message in refusal(tmp_path / "file")
+
+
+def test_int96_timestamps_are_refused_in_a_struct_and_their_nanoseconds_are_a_loss(tmp_path):
+    file, fine = tmp_path / "spark.parquet", pa.array([1], pa.timestamp("ns"))
+    parquet.write_table(pa.table({"nested": pa.StructArray.from_arrays([fine], ["at"])}), file, flavor="spark")
+    assert "SQL has no type for Arrow's struct" in refusal(file)
+    for day in ("2024-03-14", "9999-12-31"):
+        parquet.write_table(pa.table({"a": fine, "b": [datetime.datetime.fromisoformat(day)]}), file, flavor="spark")
+        assert [loss.what[:10] for loss in opened(file).losses] == ['column "a"']
+        assert rows(file)[0][1].startswith(day)
+
+
+def test_a_type_whose_name_begins_with_interval_is_not_checked_as_one(saved):
+    targets = {"billing": Target(20_000, "interval_kind", "E")}
+    assert not list(roundings(None, opened(saved("billing\nmonthly\n"), targets), targets))
 
 
 def workbook(path, **sheets):

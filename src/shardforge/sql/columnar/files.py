@@ -12,14 +12,15 @@ import pyarrow.csv as csv
 import pyarrow.parquet as pq
 
 from shardforge.errors import QueryError
-from shardforge.sql.columnar.arrow_texts import TextsOf
-from shardforge.sql.columnar.batches import BATCH_BYTES, BATCH_ROWS, bounded
+from shardforge.sql.columnar.arrow_texts import TextsOf, sql_type_of
+from shardforge.sql.columnar.batches import BATCH_BYTES, BATCH_ROWS, LISTS, bounded
 
 GROUP_BYTES: Final = 32 * 1024 * 1024
 """A row group of a Parquet file is written when it has this many bytes in memory."""
 STEP_ROWS: Final = 500
 """Parquet is decoded in steps of at most this many rows, which bounds the memory where rows suddenly get wider."""
 _BUFFER_BYTES: Final = 64 << 10
+_WRAPPING_MICROS: Final = (1 << 63) // 1000
 _END_OF_STREAM: Final = b"\xff\xff\xff\xff\0\0\0\0"
 _MAGIC: Final = b"ARROW1\0\0"
 """Arrow's file format begins with this. It is read by its index: what polars writes before that is no stream."""
@@ -111,8 +112,14 @@ class FileReader:
 
     def __init__(self, form: str, file: Any) -> None:
         self._form = form
+        self.truncated: set[str] = set()
+        """The INT96 columns whose nanoseconds the batches lack."""
         try:
-            self.schema, self._batches = _opened(form, file)
+            if form == "parquet":
+                unit, self.truncated = _int96_unit(file)
+                self.schema, self._batches = _opened_parquet(file, unit)
+            else:
+                self.schema, self._batches = _opened_arrow(file)
         except (pa.ArrowException, OSError) as error:
             raise self._broken(error) from error
 
@@ -130,10 +137,12 @@ class FileReader:
         return QueryError(f"the data is not {name}, or is corrupt", "22P04", detail=str(error))
 
 
-def _opened(form: str, file: Any) -> tuple[pa.Schema, Iterable[pa.RecordBatch]]:
-    if form == "parquet":
-        parquet = _parquet(file, "us")
-        return parquet.schema_arrow, _parquet_batches(parquet)
+def _opened_parquet(file: Any, int96_unit: str) -> tuple[pa.Schema, Iterable[pa.RecordBatch]]:
+    parquet = _parquet(file, int96_unit)
+    return parquet.schema_arrow, _parquet_batches(parquet)
+
+
+def _opened_arrow(file: Any) -> tuple[pa.Schema, Iterable[pa.RecordBatch]]:
     indexed = file.read(len(_MAGIC)) == _MAGIC
     file.seek(0)
     if indexed:
@@ -150,7 +159,7 @@ def _only_stream(stream: Iterable[pa.RecordBatch], file: Any) -> Iterator[pa.Rec
 
 
 def _parquet(file: Any, int96_unit: str) -> pq.ParquetFile:
-    """By default pyarrow ignores checksums, buffers whole row groups, and wraps INT96 outside 1677 to 2262."""
+    """By default pyarrow ignores checksums, and buffers whole row groups."""
     return pq.ParquetFile(
         file,
         coerce_int96_timestamp_unit=int96_unit,
@@ -175,7 +184,7 @@ def _parquet_batches(parquet: pq.ParquetFile) -> Iterator[pa.RecordBatch]:
         if held and (rows + batch.num_rows > BATCH_ROWS or size + whole > BATCH_BYTES):
             yield pa.concat_batches(held)
             held, rows, size = [], 0, 0
-        held.append(batch)
+        held.append(_with_wide_indices(batch))
         rows, size = rows + batch.num_rows, size + whole
     if missing:  # checksums do not cover the headers of pages, and pyarrow skips a page of an unknown type
         raise pa.ArrowInvalid("The pages and the footer disagree about the number of rows.")
@@ -183,20 +192,33 @@ def _parquet_batches(parquet: pq.ParquetFile) -> Iterator[pa.RecordBatch]:
         yield pa.concat_batches(held)
 
 
-def truncated_columns(file: Any) -> set[str]:
-    """The INT96 columns of a valid Parquet file that have nanoseconds, which FileReader does not return."""
+def _with_wide_indices(batch: pa.RecordBatch) -> pa.RecordBatch:
+    """Each row group has its own dictionary, and their union may overflow the file's index type."""
+    for position, field in enumerate(batch.schema):
+        if pa.types.is_dictionary(field.type):
+            wide = pa.dictionary(pa.int32(), field.type.value_type)
+            batch = batch.set_column(position, field.name, batch.column(position).cast(wide))
+    return batch
+
+
+def _int96_unit(file: Any) -> tuple[str, set[str]]:
+    """The unit in which to read a file's INT96 timestamps, and the columns that lose nanoseconds by it.
+
+    pyarrow has one unit for the whole file. Nanoseconds reach only from 1677 to 2262, and wrap outside that range.
+    """
     micros, nanos = _parquet(file, "us"), _parquet(file, "ns")
-    found = set()
+    finer: set[str] = set()
+    wraps = False
     for field, other in zip(micros.schema_arrow, nanos.schema_arrow, strict=True):
-        if field.type == other.type:
+        if field.type == other.type or not sql_type_of(field.type):
             continue
         for pair in zip(*(one.iter_batches(BATCH_ROWS, columns=[field.name]) for one in (micros, nanos)), strict=True):
-            coarse, fine = (batch.column(0) for batch in pair)
-            if not pa.types.is_timestamp(field.type):
-                coarse, fine = (pc.list_flatten(lists, recursive=True) for lists in (coarse, fine))
-            if not pc.multiply(coarse.cast(pa.int64()), 1000).equals(fine.cast(pa.int64())):  # both sides wrap alike
-                found.add(field.name)
-    return found
+            arrays = (batch[0].flatten() if isinstance(field.type, LISTS) else batch[0] for batch in pair)
+            coarse, fine = (array.cast(pa.int64()) for array in arrays)
+            wraps = wraps or (pc.max(pc.abs(coarse)).as_py() or 0) >= _WRAPPING_MICROS
+            if not pc.multiply(coarse, 1000).equals(fine):  # both sides wrap alike
+                finer.add(field.name)
+    return ("ns", set()) if finer and not wraps else ("us", finer)
 
 
 def as_csv(batch: pa.RecordBatch, columns: Sequence[tuple[int, TextsOf]]) -> bytes:

@@ -134,6 +134,11 @@ class ColumnsIn:
         with self._file, self._file.opened() as opened:
             file = on_thread(FileReader, self._form, opened)
             places = self._match_columns(file.schema)
+            if file.truncated:
+                message = f'column "{min(file.truncated)}" has nanoseconds, which cannot be read from this file'
+                detail = "The file also has INT96 timestamps outside the years 1677 to 2262."
+                hint = "shardforge import --append --accept rounding truncates them."
+                raise QueryError(message, "22003", detail=detail, hint=hint)
             batches = file.batches()
             while (batch := on_thread(next, batches, None)) is not None:
                 await self._stream.feed(on_thread(as_csv, batch, places))

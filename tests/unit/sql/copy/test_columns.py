@@ -274,6 +274,28 @@ async def test_int96_timestamps_keep_their_year(session):
     assert await run(session, "SELECT stamp::text FROM t WHERE id > 2 ORDER BY id") == [(str(one),) for one in stamps]
 
 
+async def test_int96_nanoseconds_are_converted_as_constants_are_or_refused(session):
+    await run(session, "CREATE TABLE fine (stamp timestamp, written text)")
+    stamps = pa.array([1_999], pa.timestamp("ns"))
+    data = parquet(pa.table({"stamp": stamps, "written": stamps}), flavor="spark")
+    await copied(session, "COPY fine FROM STDIN (FORMAT parquet)", data)
+    distant = pa.array([datetime.fromisoformat("9999-12-31")])
+    data = parquet(pa.table({"stamp": distant, "written": stamps}), flavor="spark")
+    with pytest.raises(DatabaseError, match='column "written" has nanoseconds'):
+        await copied(session, "COPY fine FROM STDIN (FORMAT parquet)", data)
+    expected = [("1970-01-01 00:00:00.000002", "1970-01-01 00:00:00.000001999")]
+    assert await run(session, "SELECT stamp::text, written FROM fine") == expected
+
+
+def test_row_groups_may_have_more_categories_than_their_index_type_counts():
+    labels, indices = [str(number) for number in range(300)], pa.array(range(100), pa.int8())
+    groups = [pa.DictionaryArray.from_arrays(indices, labels[first : first + 100]) for first in (0, 100, 200)]
+    data = parquet(pa.table({"label": pa.chunked_array(groups)}), row_group_size=100)
+    assert [
+        label for batch in FileReader("parquet", io.BytesIO(data)).batches() for label in batch[0].to_pylist()
+    ] == labels
+
+
 async def test_a_corrupt_parquet_page_is_refused(session):
     exported, _ = await copy_out(session, "COPY (SELECT 1234605616436508552 id) TO STDOUT (FORMAT parquet)")
     value = (1234605616436508552).to_bytes(8, "little")
