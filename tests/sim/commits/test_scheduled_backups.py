@@ -22,7 +22,7 @@ from shardforge.backup.schedule.job import ScheduledBackups, back_up_now, backup
 from shardforge.backup.schedule.series import Series, spans_of
 from shardforge.backup.standby.record import Record, begin_following, end_record
 from shardforge.backup.started import Started, maker_of
-from shardforge.config.live import ClusterRole
+from shardforge.config.live import ClusterRole, altered
 from shardforge.errors import QueryError, StorageError
 from shardforge.sim.run import simulate
 from shardforge.sim.workloads.backups import MemoryPlace, on_this_thread
@@ -106,6 +106,36 @@ async def the_controller_dies_amid_a_backup(s: Stage) -> None:
 
 def test_the_next_controller_knows_the_state_and_finishes_the_backup() -> None:
     play(the_controller_dies_amid_a_backup, nodes=3)
+
+
+def configure(s: Stage, destination: str) -> None:
+    """Change the controller's own configuration file."""
+    live = s.cluster[s.cluster.controller].instance.live
+    live.reload(altered(live.now, "backup.destination", destination))
+
+
+async def only_one_node_has_the_destination(s: Stage) -> None:
+    configure(s, DESTINATION)
+    await s.next_backup()
+    configure(s, "")
+    await until(lambda: not s.kept, 5)
+    assert s.status["state"] == "off"
+    configure(s, DESTINATION)
+    await s.next_backup()
+    await asyncio.sleep(2)
+    await s.cluster.crash(1)
+    await until(lambda: s.status)
+    await asyncio.sleep(3)
+    assert (s.status["state"], s.status["destination"], metrics(s)["backup_failing"]) == ("failing", DESTINATION, 1)
+    assert "node 1" in s.status["last_error"]["message"]
+    assert s.kept
+    await s.run("ALTER SYSTEM SET backup.destination = ''")
+    await until(lambda: not s.kept, 5)
+    assert s.status["state"] == "off"
+
+
+def test_backups_fail_at_a_controller_whose_configuration_lacks_the_destination() -> None:
+    play(only_one_node_has_the_destination, nodes=3)
 
 
 @pytest.mark.slow

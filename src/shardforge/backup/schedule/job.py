@@ -7,6 +7,7 @@ The rounds never wait for the place, so they go on while it hangs.
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -65,6 +66,8 @@ METRICS: Final = (
 )
 _REFUSED: Final = "55000"
 """The SQLSTATE of a place that is another cluster's."""
+_MISCONFIGURED: Final = "F0000"
+_DESTINATION: Final = "backup.destination"
 
 OpenArchive = Callable[[str, str, bool], Awaitable[Archive]]
 """Opens the archive at a destination, with a key file or "". The flag lets it begin one."""
@@ -151,6 +154,12 @@ class ScheduledBackups:
             return "backup.destination is not set"
         return "a standby makes no backups" if self._is_standby() else ""
 
+    def _lacks_destination(self) -> bool:
+        """Whether the schedule comes from another node's configuration, and nobody is known to have ended it."""
+        if self._config.destination or _DESTINATION in self._instance.live.altered:
+            return False
+        return self._known().node not in (0, self._store.host.node) and not self._is_standby()
+
     def _is_standby(self) -> bool:
         """A promotion ends the record first, and the role later."""
         return self._instance.live.role is ClusterRole.STANDBY or self._row(STANDBY_KEY) is not None
@@ -185,12 +194,17 @@ class ScheduledBackups:
         destination = config.destination if is_wanted else ""
         if self._task is not None and (self._task.done() or self._opened_with != (destination, config.key_file)):
             await self._stop()
+        if self._lacks_destination():
+            self._report_lack()
+            return
         if (record := self._known()).destination != destination:
             self._left_places |= {record.place} - {""}
             self._record = record = Record(destination)
             self._wanted_us = 0
         if is_wanted:
             self._wanted_us = self._wanted_us or self._now_us()
+            node = 0 if _DESTINATION in self._instance.live.altered else self._store.host.node
+            self._record = replace(record, node=node)
         if self._series is not None:
             self._series.change(self._terms)
         elif is_wanted and self._task is None:  # a task without a series rests after a mistake
@@ -203,6 +217,14 @@ class ScheduledBackups:
             self._task = spawn(self._run_series(self._series, age), name="scheduled backups")
         if self._series is not None:  # a standby shall stop at the moment that `demote` has named
             self._series.rest(is_resting=self._instance.live.role is ClusterRole.DEMOTED)
+
+    def _report_lack(self) -> None:
+        """This is an outage like any other: the alerts fire, and the old versions stay for a time."""
+        record = self._known()
+        if not record.failing_us or record.sqlstate != _MISCONFIGURED:
+            message = f"the controller's configuration lacks {_DESTINATION}, which that of node {record.node} had"
+            hint = f"Set it at every node, or end the schedule by ALTER SYSTEM SET {_DESTINATION} = ''."
+            self.failed(QueryError(message, _MISCONFIGURED, hint=hint), None)
 
     def _open(self) -> Awaitable[Archive]:
         """Only a destination that has never answered may become a new place."""
@@ -340,6 +362,8 @@ class ScheduledBackups:
             return None
         try:
             config, record, obstacle = self._config, self._known(), self._obstacle()
+            if self._lacks_destination():
+                config, obstacle = dataclasses.replace(config, destination=record.destination), ""
             role = ClusterRole.STANDBY if self._is_standby() else self._instance.live.role
             places = backups_in(self._store.protected_timestamps.rows_here(), self._store.oracle.timeline)
         except DatabaseError:

@@ -39,6 +39,8 @@ class Record(msgspec.Struct, frozen=True):
     error_us: int = 0
     neglected: tuple[str, ...] = ()
     """The chores beside the backups that fail at present."""
+    node: int = 0
+    """The last controller whose own configuration named the destination; 0: ALTER SYSTEM did."""
 
 
 decode_record: Final = msgspec.msgpack.Decoder(Record).decode
