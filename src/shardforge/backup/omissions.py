@@ -25,6 +25,7 @@ class Omitted(StrEnum):
     RULES = "rules"
     SEQUENCES = "sequences"
     SETTINGS = "settings"
+    SLOTS = "slots"
     STATISTICS = "statistics"
     SUBSCRIPTIONS = "subscriptions"
     TRIGGERS = "triggers"

@@ -118,6 +118,8 @@ class Contents:
         self.positions: dict[int, bytes] = {}
         self.cluster_rows: dict[bytes, bytes] = {}
         """Those of `CLUSTER_KEYS`. A command of release 0.5.0 sends none."""
+        self.invalid_indexes: dict[int, Notices] = {}
+        """The notices for the indexes that `objects` lack, by the oid of their table."""
         for key, value in rows:
             yield_point()
             if key in CLUSTER_KEYS:
@@ -133,6 +135,8 @@ class Contents:
                 self.databases[found.id] = found
             else:
                 self.objects.setdefault(database, []).append(_usable(found))
+                if isinstance(found, Table) and (notices := _invalid_indexes(found)):
+                    self.invalid_indexes[found.id] = notices
 
     def database(self, name: str) -> Database:
         """The database of that name. Raises 3D000."""
@@ -151,6 +155,18 @@ def _usable(found: Object) -> Object:
     if isinstance(found, Table):
         return replace(found, indexes=tuple(index for index in found.indexes if index.state == "public"))
     return found
+
+
+def _invalid_indexes(table: Table) -> Notices:
+    """No query reads such an index. It is a loss only if it rejects duplicates, and no valid one does the same."""
+    valid = [(index.columns, index.predicate) for index in table.indexes if index.state == "public" and index.unique]
+    notices: Notices = {}
+    for index in table.indexes:
+        if index.state != "public" and not index.is_twin:
+            is_loss = index.unique and index.state == "write_only" and (index.columns, index.predicate) not in valid
+            notice = f'index "{index.name}" of {described(table)} is left out: it is not valid'
+            notices[notice] = Omitted.INDEXES if is_loss else None
+    return notices
 
 
 class Planner:
@@ -237,6 +253,7 @@ class Planner:
         self._rows.append(codec.encode_row(database, new, self._catalog.coordinator.cluster_version))
         if isinstance(old, Table) and isinstance(new, Table):
             self._tables.append((old, new))
+            self._notices |= self._contents.invalid_indexes.get(old.id, {})
         if isinstance(old, Table | Sequence) and isinstance(new, Table | Sequence):
             position = self._contents.positions.get(_storage_of(old))
             if position is not None:

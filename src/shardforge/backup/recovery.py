@@ -27,11 +27,13 @@ from shardforge.backup.omissions import Omitted
 from shardforge.backup.patience import BACKOFF, patient
 from shardforge.backup.plan import CATALOG_SPANS, Selection
 from shardforge.backup.state import Rows, State
+from shardforge.encoding.keys import prefix_end
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
 from shardforge.losses import Losses
 from shardforge.rpc.retry import retry
 from shardforge.scheduler.waiting import spawn
+from shardforge.sql.catalog.replication import slots
 
 BLOCKS_BYTES: Final = limits.declare(__name__, "BLOCKS_BYTES", 6 << 20, small=600)
 """A page of blocks ends when it has reached this size. Each one becomes a file."""
@@ -81,6 +83,9 @@ async def restore(
     notices = await _lost_backups(archive, state) if at is None else []
     for notice in notices:
         losses.add(Omitted.BACKUPS, notice, this_moment)
+    for notice in await _lost_slots(state) if wanted.is_everything else ():
+        losses.add(Omitted.SLOTS, notice)
+        notices.append(notice)
     catalog = []
     async with aclosing(state.rows(CATALOG_SPANS)) as parts:
         async for rows in parts:
@@ -141,6 +146,19 @@ async def _lost_backups(archive: Archive, state: State) -> list[str]:
         if await archive.folder(name) == survey.folders[name]:  # a listing is no snapshot of one that is being finished
             lost.setdefault(name, "it has lost its manifest")
     return [f"the newer backup {name} cannot be restored: {why}" for name, why in lost.items()]
+
+
+async def _lost_slots(state: State) -> list[str]:
+    """A notice for each replication slot. Its consumer might create a new one, and miss the changes in between."""
+    found: list[slots.Slot] = []
+    async with aclosing(state.rows([(slots.PREFIX, prefix_end(slots.PREFIX))])) as parts:
+        async for rows in parts:
+            found += [slots.decode_slot(row) for _, row in rows]
+    return [
+        f'replication slot "{slot.name}" is left out: its consumer needs a new copy of the data'
+        for slot in found
+        if not slot.temporary and not slot.lost
+    ]
 
 
 def _lacks_worker(error: DatabaseError) -> bool:

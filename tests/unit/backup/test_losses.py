@@ -71,6 +71,26 @@ async def test_everything_fails_without_subscriptions_settings_or_the_same_oids(
         assert await refusal(other, Selection(), "subscriptions") == "--accept oids --accept settings"
 
 
+async def test_everything_fails_without_its_replication_slots():
+    async with backed_up("SELECT pg_create_logical_replication_slot('feed', 'pgoutput')") as site:
+        await restore(site.cluster, site.archive, wanted=Selection("shardforge", "", "copy"))
+        async with elsewhere(site) as other:
+            assert await refusal(other, Selection()) == "--accept slots"
+            [notice] = (await restore(other.cluster, other.archive, accept=["slots"])).notices
+            assert notice.startswith('replication slot "feed" is left out')
+
+
+async def test_an_invalid_index_is_named_and_is_a_loss_if_it_enforces_uniqueness():
+    async with backed_up("CREATE TABLE t (n int); INSERT INTO t VALUES (0), (0)") as site:
+        await failure(site.session, "CREATE INDEX CONCURRENTLY inverse ON t ((1 / n))")
+        await create(site.cluster, site.archive)
+        restored = await restore(site.cluster, site.archive, wanted=Selection("shardforge", "t", "copy"))
+        assert restored.notices == ['index "inverse" of table "t" is left out: it is not valid']
+        await failure(site.session, "CREATE UNIQUE INDEX CONCURRENTLY ON t (n)")
+        await create(site.cluster, site.archive)
+        assert await refusal(site, Selection("shardforge", "t", "again")) == "--accept indexes"
+
+
 async def test_reg_values_name_the_objects_of_the_copy():
     async with backed_up(NAMED) as site, elsewhere(site, "CREATE TABLE shift (); CREATE ROLE ann") as other:
         expected = await run(site.session, SHOWN)

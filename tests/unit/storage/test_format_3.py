@@ -55,6 +55,6 @@ async def test_every_object_of_a_full_and_an_incremental_backup_is_restored(tmp_
     archive = await Archive.open(StoredPlace(str(tmp_path / "backups")), None)
     async with running_node() as node:
         assert node.instance is not None
-        await recovery.restore(LocalCluster(node.instance), archive, accept=["subscriptions"])
+        await recovery.restore(LocalCluster(node.instance), archive, accept=["slots", "subscriptions"])
         await check_answers(session_of(node), FORMAT_2)
         await check_answers(session_of(node), FORMAT_3)

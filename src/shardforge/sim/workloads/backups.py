@@ -255,7 +255,7 @@ class BackedUp:
                 return
             self._restoring = name, chosen
         name, moment = self._restoring
-        wanted, accept = Selection("shardforge", "", name), [Omitted.SUBSCRIPTIONS]
+        wanted, accept = Selection("shardforge", "", name), [Omitted.SUBSCRIPTIONS, Omitted.INDEXES]
         await ends_well(restore(asked(client), self._archive, moment, 0, wanted, accept=accept), *FORGOTTEN)
         self._restored[name] = moment
         self._restoring = None

@@ -209,7 +209,7 @@ class Scheduled(BackedUp):
         for time_us in () if wrong else sorted({end for span in record.spans for end in span}):
             name, (moment, _) = f"listed{time_us}", await moment_of(self._archive, as_time(time_us))
             if moment is not None and name not in self._restored:
-                wanted, accept = Selection("shardforge", "", name), [Omitted.SUBSCRIPTIONS]
+                wanted, accept = Selection("shardforge", "", name), [Omitted.SUBSCRIPTIONS, Omitted.INDEXES]
                 await restore(LocalCluster(session.instance), self._archive, moment, 0, wanted, accept=accept)
                 self._restored[name] = moment
         return wrong
