@@ -16,6 +16,10 @@ from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
 OLDEST_TOLD: Final = 15
 _VERSION: Final = "shardforge.postgresql_version"
 _OWN: Final = "FROM pg_database d WHERE datname = current_database()"
+_SETTINGS: Final = f"""SELECT setdatabase <> 0, rolname, rolsuper, unnest(setconfig)
+    FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole
+    WHERE setdatabase IN (0, (SELECT d.oid {_OWN})) ORDER BY setdatabase"""
+_HAS_CITEXT: Final = "SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'citext')"
 _OF_SERVER: Final = """
     timezone timezone_abbreviations datestyle intervalstyle extra_float_digits bytea_output
     lc_monetary lc_numeric lc_time
@@ -42,7 +46,7 @@ def connect(cluster: Server, name: str) -> Server:
 def create(source: Server, cluster: Server, name: str, *, anyhow: bool) -> list[Finding]:
     """Make a database with the source's locale, or return why not. `anyhow`: then make it with the default."""
     statement, locale, notices = f"CREATE DATABASE {quote_identifier(name)}", _locale(source), list[str]()
-    if source.value("SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'citext')"):
+    if source.value(_HAS_CITEXT):
         # A database with ASCII's letters refuses citext. `notes` reports the other locale.
         locale = re.sub(r"(LC_CTYPE|BUILTIN_LOCALE) '(C|POSIX)'", r"\1 'C.UTF-8'", locale)
     cluster.connection.add_notice_handler(lambda notice: notices.append(notice.message_primary or ""))
@@ -78,10 +82,20 @@ def _in_byte_order(locale: str) -> bool:
     return "'icu'" not in locale and bool(re.match(r"LC_COLLATE '(C|POSIX|C\.[\w-]+)'", locale))
 
 
+def _has_ascii_letters(locale: str) -> bool:
+    return bool(re.search(rf"{'BUILTIN_LOCALE' if 'BUILTIN_LOCALE' in locale else 'LC_CTYPE'} '(C|POSIX)'", locale))
+
+
+def changes_comparisons(there: str, here: str, *, has_citext: bool) -> bool:
+    """Whether stored texts may compare differently under two unequal locales."""
+    has_other_letters = _has_ascii_letters(there) != _has_ascii_letters(here)
+    return not (_in_byte_order(there) and _in_byte_order(here)) or (has_citext and has_other_letters)
+
+
 def notes(source: Server, target: Server) -> Iterator[Finding]:
     """How the database here will differ."""
     if (there := _locale(source)) != (here := _locale(target)):
-        loss = "" if _in_byte_order(here) and _in_byte_order(there) else "locale"
+        loss = "locale" if changes_comparisons(there, here, has_citext=source.value(_HAS_CITEXT)) else ""
         yield Finding("the database here", f"it has {here}, and the source has {there}", blocks=False, loss=loss)
     if _VERSION in _own_defaults(target) and target.version != max(source.version, OLDEST_TOLD):
         why = (
@@ -129,12 +143,17 @@ def _own_defaults(server: Server) -> dict[str, str]:
     return {name.lower(): value for name, _, value in (text.partition("=") for (text,) in server.rows(query))}
 
 
+def described_settings(server: Server) -> Iterator[tuple[str, str, str]]:
+    """Each setting's holder, its words and its value. Of two for one role, the later one counts."""
+    for _, role, _, setting in server.rows(_SETTINGS):
+        name, _, value = setting.partition("=")
+        if name != "default_transaction_read_only":  # that is how the source's writes are stopped
+            yield role or "the database", f"setting {name.lower()} of", value
+
+
 def own_settings(source: Server, target: Server, known: set[str]) -> Iterator[Definition]:
     """The settings of the database and of roles. Those of superusers are often a provider's, and may stay behind."""
-    query = f"""SELECT setdatabase <> 0, rolname, rolsuper, unnest(setconfig)
-        FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole
-        WHERE setdatabase IN (0, (SELECT d.oid {_OWN})) ORDER BY setdatabase"""
-    for in_database, role, superuser, setting in source.rows(query):
+    for in_database, role, superuser, setting in source.rows(_SETTINGS):
         name, _, value = setting.partition("=")
         whose = f"DATABASE {_name(target)}"
         if role is not None:

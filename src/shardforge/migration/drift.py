@@ -1,4 +1,4 @@
-"""Finds the changes of the schema that one side has and the other lacks, since no subscription carries them.
+"""Finds the changes of definitions, roles and settings that only one side has, since no subscription carries them.
 
 The two servers may print one definition differently. So only those are compared that the source has changed since the
 move began, and the way back compares only names.
@@ -7,25 +7,28 @@ move began, and the way back compares only names.
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from hashlib import blake2b
 from typing import Final
 
+from shardforge.migration import database, roles
 from shardforge.migration.servers import Connection, Server
 from shardforge.migration.sides import Sides
-from shardforge.sql.catalog.quoting import quote_qualified
+from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.replication.moves import MOVE
 
 KIND: Final = "definitions"
 _OF_TABLE: Final = "JOIN pg_class c ON c.oid = {}".format
 _PARTS: Final = (
     ("CASE WHEN relkind = 'S' THEN 'sequence' WHEN relkind IN ('v', 'm') THEN 'view' ELSE 'table' END",
-     "concat(relacl, relrowsecurity, relforcerowsecurity,"
-     " CASE WHEN relkind IN ('v', 'm') THEN pg_get_viewdef(c.oid) END)",
+     "concat(pg_get_userbyid(relowner), relacl, relrowsecurity, relforcerowsecurity, pg_get_expr(relpartbound, c.oid),"
+     " CASE WHEN relkind = 'v' THEN reloptions END, CASE WHEN relkind IN ('v', 'm') THEN pg_get_viewdef(c.oid) END,"
+     " (SELECT concat_ws(' ', seqincrement, seqmin, seqmax, seqcycle) FROM pg_sequence WHERE seqrelid = c.oid))",
      "pg_class c WHERE relkind IN ('r', 'p', 'v', 'm', 'S')"),
     ("'column ' || attname || ' of'",
-     "concat(format_type(atttypid, atttypmod), attnotnull, pg_get_expr(adbin, adrelid), attacl)",
+     "concat(format_type(atttypid, atttypmod), attnotnull, attidentity, pg_get_expr(adbin, adrelid), attacl)",
      f"pg_attribute {_OF_TABLE('attrelid')} LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum"
-     " WHERE attnum > 0 AND NOT attisdropped AND relkind IN ('r', 'p')"),
+     " WHERE attnum > 0 AND NOT attisdropped AND relkind IN ('r', 'p', 'c')"),
     ("'index ' || i.relname || ' of'", "pg_get_indexdef(indexrelid)",
      f"pg_index {_OF_TABLE('indrelid')} JOIN pg_class i ON i.oid = indexrelid WHERE indisvalid"),
     ("'constraint ' || conname || ' of'", "pg_get_constraintdef(k.oid)",
@@ -40,6 +43,14 @@ _PARTS: Final = (
      f"pg_policy {_OF_TABLE('polrelid')} WHERE true"),
 )  # fmt: skip
 """The words for a part of a relation, its definition, and where it is listed."""
+_BY_NAME: Final = (
+    ("extension", "pg_extension", "ext"),
+    ("collation", "pg_collation", "coll"),
+    ("operator", "pg_operator", "opr"),
+    ("text search configuration", "pg_ts_config", "cfg"),
+    ("text search dictionary", "pg_ts_dict", "dict"),
+)
+"""The objects of which only names are compared, each with its catalog and the prefix of that one's columns."""
 
 
 def _of_users(namespace: str, catalog: str) -> str:
@@ -55,55 +66,83 @@ _QUERIES: Final = (
         f"SELECT c.relnamespace, c.relname, {what}, {text} FROM {where} AND {_of_users('relnamespace', 'pg_class')}"
         for what, text, where in _PARTS
     ),
-    f"""SELECT pronamespace, proname, 'routine of (' || oidvectortypes(proargtypes) || ')', concat(proacl,
-            CASE WHEN prokind <> 'a' THEN pg_get_functiondef(c.oid) END)
+    f"""SELECT pronamespace, proname, 'routine of (' || oidvectortypes(proargtypes) || ')',
+            concat(pg_get_userbyid(proowner), proacl, CASE WHEN prokind <> 'a' THEN pg_get_functiondef(c.oid) END)
         FROM pg_proc c WHERE {_of_users("pronamespace", "pg_proc")}""",
-    f"""SELECT typnamespace, typname, 'type',
-            concat((SELECT array_agg(enumlabel ORDER BY enumsortorder) FROM pg_enum WHERE enumtypid = c.oid))
+    # The cluster gets a domain's NOT VALID checks only when the move ends.
+    f"""SELECT typnamespace, typname, 'type', concat(typnotnull, typdefault,
+                (SELECT array_agg(enumlabel ORDER BY enumsortorder) FROM pg_enum WHERE enumtypid = c.oid),
+                (SELECT array_agg(pg_get_constraintdef(k.oid) ORDER BY conname) FROM pg_constraint k
+                    WHERE contypid = c.oid AND contype = 'c' AND convalidated))
         FROM pg_type c WHERE typtype IN ('c', 'd', 'e', 'r')
             AND typrelid NOT IN (SELECT oid FROM pg_class WHERE relkind <> 'c')
             AND {_of_users("typnamespace", "pg_type")}""",
+    f"""SELECT c.oid, NULL, 'schema', concat(pg_get_userbyid(nspowner), nspacl)
+        FROM pg_namespace c WHERE {_of_users("oid", "pg_namespace")}""",
+    *(
+        f"SELECT {prefix}namespace, {prefix}name, '{what}', '' FROM {catalog} c"
+        f" WHERE {_of_users(f'{prefix}namespace', catalog)}"
+        for what, catalog, prefix in _BY_NAME
+    ),
 )
 
 _Digests = dict[str, dict[str, str]]
 """A digest of each definition, by the name of its object and the words for its part."""
 
 
-def digests_of(server: Server) -> _Digests:
-    """The definitions that a server has now."""
+def _definitions(server: Server) -> Iterator[tuple[str, str, str]]:
     schemas = dict(server.rows("SELECT oid, nspname FROM pg_namespace"))
-    found: _Digests = {}
     for query in _QUERIES:
-        for schema, name, what, text in server.rows(query):
-            digest = blake2b((text or "").encode(), digest_size=8).hexdigest()
-            found.setdefault(quote_qualified(schemas[schema], name), {})[what] = digest
+        for oid, name, what, text in server.rows(query):
+            yield quote_qualified(schemas[oid], name) if name else quote_identifier(schemas[oid]), what, text or ""
+
+
+_READERS: Final = {KIND: _definitions, "roles": roles.described, "settings": database.described_settings}
+"""What is compared, by its kind of loss."""
+
+
+def _digests(server: Server, kind: str) -> _Digests:
+    found: _Digests = {}
+    for name, what, text in _READERS[kind](server):
+        found.setdefault(name, {})[what] = blake2b(text.encode(), digest_size=8).hexdigest()
     return found
 
 
-def note_beginning(connection: Connection, digests: _Digests) -> None:
+def digests_of(server: Server) -> dict[str, _Digests]:
+    """The definitions, roles and settings that a server has now."""
+    return {kind: _digests(server, kind) for kind in _READERS}
+
+
+def note_beginning(connection: Connection, digests: dict[str, _Digests]) -> None:
     """Store the source's definitions as the move has copied them."""
     connection.execute(f"INSERT INTO {MOVE}.defined VALUES (%s)", [json.dumps(digests)])
 
 
 def report_changes(sides: Sides) -> None:
     """Report what the source has created, altered or dropped since the move began, unless the cluster has too."""
-    before = _flat(sides, json.loads(sides.target.value(f"SELECT digests FROM {MOVE}.defined") or "{}"))
-    now = _flat(sides, digests_of(sides.source))
-    if changed := {what for what, _ in before.items() ^ now.items()}:
-        here = _flat(sides, digests_of(sides.target))
-        for what in sorted(changed):
-            if here.get(what) != now.get(what):
-                sides.losses.add(KIND, f"{what} has changed at the source, and differs here")
+    stored = sides.target.value(f"SELECT digests FROM {MOVE}.defined")  # earlier releases stored none
+    beginning: dict[str, _Digests] = json.loads(stored) if stored else {KIND: {}}
+    for kind, digests in beginning.items():
+        before, now = _flat(sides, kind, digests), _flat(sides, kind, _digests(sides.source, kind))
+        changed = sorted({what for what, _ in before.items() ^ now.items()})
+        here = _flat(sides, kind, _digests(sides.target, kind)) if changed else {}
+        for what in changed:
+            # Each server salts a new password differently, so any change of it here counts as the same one.
+            is_salted = what.startswith(roles.PASSWORD) and what in now and here.get(what) != before.get(what)
+            if not is_salted and here.get(what) != now.get(what):
+                sides.losses.add(kind, f"{what} has changed at the source, and differs here")
 
 
 def report_additions(sides: Sides) -> None:
     """Report what the cluster has and the old database lacks."""
-    for what in sorted(_flat(sides, digests_of(sides.target)).keys() - _flat(sides, digests_of(sides.source)).keys()):
+    here, there = (_flat(sides, KIND, _digests(server, KIND)) for server in (sides.target, sides.source))
+    for what in sorted(here.keys() - there.keys()):
         sides.losses.add(KIND, f"the old database has no {what}")
 
 
-def _flat(sides: Sides, digests: _Digests) -> dict[str, str]:
+def _flat(sides: Sides, kind: str, digests: _Digests) -> dict[str, str]:
     """Without what is left out. A table that one side lacks has its own error and option."""
-    apart = sides.there.keys() ^ sides.here.keys()
-    moving = (item for item in sides.left_out.others(digests).items() if item[0] not in apart)
-    return {f"{what} {name}": digest for name, parts in moving for what, digest in parts.items()}
+    if kind == KIND:
+        apart = (sides.there.keys() ^ sides.here.keys()) | sides.left_out.schemas
+        digests = {name: parts for name, parts in sides.left_out.others(digests).items() if name not in apart}
+    return {f"{what} {name}": digest for name, parts in digests.items() for what, digest in parts.items()}

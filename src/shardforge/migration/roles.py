@@ -9,6 +9,7 @@ from shardforge.migration.findings import Definition, Finding
 from shardforge.migration.servers import Server
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
 
+PASSWORD: Final = "password of role"
 _ATTRIBUTES: Final = {
     "rolsuper": "SUPERUSER",
     "rolinherit": "INHERIT",
@@ -71,6 +72,18 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
             remedy = f"REVOKE {quote_identifier(role)} FROM {quote_identifier(member)}"
             remedy += f"; {_grant(source, role, member, options)}" if options else ""
             yield _here(f"membership of {member} in {role}", why, remedy)
+
+
+def described(server: Server) -> Iterator[tuple[str, str, str]]:
+    """Each role's name, the words for one of its parts, and that part's value."""
+    valid_until = dict(server.rows("SELECT rolname, rolvaliduntil::text FROM pg_roles"))
+    for name, words in _attributes(server).items():
+        yield name, "role", f"{words} {valid_until.get(name)}"
+    for (role, member), options in _memberships(server).items():
+        yield member, f"membership in {role} of role", str(options)
+    for name, verifier in (_verifiers(server) or {}).items():
+        # A digest of an MD5 hash, which has no random salt, would let its reader guess the password.
+        yield name, PASSWORD, verifier if verifier.startswith("SCRAM") else ""
 
 
 def _here(what: str, why: str, remedy: str) -> Finding:

@@ -319,7 +319,7 @@ def test_a_migration_and_its_rollback(postgres, programs, fresh):
     with psycopg.connect(postgres.dsn, autocommit=True) as old, fresh.connect() as new:
         fill(old, names)
         old.execute("ALTER DATABASE shardforge SET extra_float_digits = -5")
-        accepting({"replication"}, *migrate)
+        accepting({"locale", "replication"}, *migrate)
         fill(old, names, 100)
         accepting(set(), *migrate, "--finish", "--reverse")
         assert contents(fresh.dsn, names) == contents(postgres.dsn, names)

@@ -57,7 +57,7 @@ def moved(postgres, programs, definitions):
         closing(Server("the cluster", node.dsn)) as target,
     ):
         write(source, definitions)
-        sides = Sides(source, target, print, Selection(), skip_errors=False)
+        sides = Sides(source, target, print, Selection(), skip_errors=False, accept=["locale"])
         Move(sides).run(programs / "pg_dump", (), data_only=False)
         yield sides
 
