@@ -357,6 +357,27 @@ def test_a_recovered_standby_refuses_reads_until_it_has_compared() -> None:
     on_a_pair(a_recovered_standby_is_read)()
 
 
+async def a_recovered_standby_is_promoted(pair: Pair) -> None:
+    await followed(pair)
+    await lose_rows(pair)
+    await asyncio.sleep(1)
+    earlier = f"SET shardforge.as_of_system_time = '{iso(pair.standby.instance.clock.wall_us())}'"
+    await pair.restart(STANDBY, recovered=True)
+    await pair.until(lambda record: bool(record.compared))
+    await pair.promote()
+    for case in ("in the same process", "after a restart"):
+        client = pair.nodes[STANDBY].connect()
+        await client.log_in()
+        await client.execute("SELECT count(*) FROM t")
+        await client.execute(earlier)
+        assert await SceneClient(client).outcome("SELECT count(*) FROM t") == "57P03", case
+        await pair.restart(STANDBY)
+
+
+def test_a_promoted_cluster_refuses_the_past_before_its_comparison() -> None:
+    on_a_pair(a_recovered_standby_is_promoted)()
+
+
 @pytest.mark.mutant
 def test_a_build_whose_recovered_standby_answers_is_noticed() -> None:
     with mutated(guard_reads, "= _check_rows", "= None"), pytest.raises(AssertionError, match="before the comparison"):

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from shardforge.backup.standby.history import Doubt, own_doubt
-from shardforge.backup.standby.record import RECORD_KEY, Record, record_in
+from shardforge.backup.standby.record import PROMOTED_KEY, RECORD_KEY, Record, record_in
 from shardforge.config.live import ClusterRole
 from shardforge.errors import ConsensusError
 
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 def guard_reads(instance: Instance, cluster_id: str) -> None:
     """Give a new instance its cluster's id. Only `recover` changes that, so the newest rows need one good check."""
     instance.cluster_id = cluster_id
+    instance.check_snapshot, instance.guarded_us = _check_snapshot, instance.clock.wall_us()
     if instance.live.role is ClusterRole.STANDBY:
         instance.check_rows = _check_rows
 
@@ -36,11 +37,19 @@ async def _check_rows(instance: Instance, older: Transaction | None) -> None:
                 "this standby was recovered, and has not compared its rows with a backup yet",
                 hint="`shardforge cluster status` shows what it waits for.",
             )
+        if record is None:  # a promotion leaves the older versions in place
+            timestamp, stored = await instance.store.coordinator.newest(PROMOTED_KEY)
+            record = record_in(stored)
         if record is None or not record.compared:
             instance.check_rows = None
             return
         instance.rows_checked_at = timestamp
-    if older is not None and _is_uncompared(record_in(await older.get(RECORD_KEY)), instance):
+    if older is not None:
+        await _check_snapshot(instance, older)
+
+
+async def _check_snapshot(instance: Instance, transaction: Transaction) -> None:
+    if _is_uncompared(record_in(await transaction.get(RECORD_KEY)), instance):
         raise ConsensusError(
             "this standby was recovered, and the snapshot is older than the comparison of its rows",
             hint="Begin a new transaction, or read a later time.",

@@ -5,8 +5,6 @@ Source: PostgreSQL 15, src/backend/commands/lockcmds.c.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.bind.definitions import relation_of, select_of
 from shardforge.sql.bind.inheritance import children_of
@@ -16,6 +14,7 @@ from shardforge.sql.catalog.privileges import Access, access_of
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, missing
+from shardforge.sql.parse import range_vars
 
 
 async def lock_table(ddl: Ddl, node: Node) -> str:
@@ -83,7 +82,7 @@ class _Locking:
             if view.has_option("security_invoker")
             else access_of(ddl.catalog, ddl.catalog.role_by_id(view.owner))
         )
-        for node in _range_vars(select_of(view)):
+        for node in range_vars(select_of(view)):
             found = relation_of(ddl.catalog, node, ddl.catalog.session_path((), ddl.ctx.session_id))
             if isinstance(found, View) or (isinstance(found, Table) and found.query is None):
                 await self._lock(found, access, below=bool(node.get("inh")))
@@ -94,12 +93,3 @@ def _rights(mode: TableLockMode) -> str:
     if mode is TableLockMode.ACCESS_SHARE:
         return "r"
     return "awdD" if mode is TableLockMode.ROW_EXCLUSIVE else "wdD"
-
-
-def _range_vars(node: object) -> Iterator[Node]:
-    if isinstance(node, dict):
-        if "RangeVar" in node:
-            yield node["RangeVar"]
-        node = list(node.values())
-    for child in node if isinstance(node, list) else ():
-        yield from _range_vars(child)

@@ -17,6 +17,7 @@ from shardforge.sql.parse.statements import (
     parse,
     parse_expression,
     parse_type_name,
+    range_vars,
 )
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
@@ -36,4 +37,5 @@ __all__ = [
     "parse",
     "parse_expression",
     "parse_type_name",
+    "range_vars",
 ]

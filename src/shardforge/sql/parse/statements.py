@@ -7,7 +7,7 @@ cached by it. Raises QueryError 42601 with PostgreSQL's message and position for
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from json import JSONDecoder
@@ -300,3 +300,16 @@ def parse_type_name(text: str) -> Node:
     except (QueryError, ValueError, KeyError, IndexError):
         raise QueryError(f'invalid type name "{abridged(text)}"', "42601") from None
     return name
+
+
+def range_vars(tree: Node) -> Iterator[Node]:
+    """Yield each RangeVar of a parse tree: the name of a relation, or of a WITH query."""
+    waiting: list[object] = [tree]
+    while waiting:
+        part = waiting.pop()
+        if isinstance(part, dict):
+            if "RangeVar" in part:
+                yield part["RangeVar"]
+            waiting.extend(reversed(part.values()))
+        elif isinstance(part, list):
+            waiting.extend(reversed(part))

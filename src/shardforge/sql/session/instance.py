@@ -114,6 +114,10 @@ class Instance:
     """Set by the node: the time up to which a standby cluster has the commits of the one that it follows, or 0."""
     check_rows: Callable[[Instance, Transaction | None], Awaitable[None]] | None = None
     """Set by the node if a standby may have wrong rows. It raises if the newest ones or a transaction's may be."""
+    check_snapshot: Callable[[Instance, Transaction], Awaitable[None]] | None = None
+    """Set by the node. It raises if the cluster was a standby with wrong rows at a transaction's snapshot."""
+    guarded_us: int = 0
+    """When the node set these checks. Only reads of earlier times need `check_snapshot`."""
     rows_checked_at: int = 0
     """Snapshots from this timestamp on need no `check_rows`. It is 0 before the first successful check."""
     process_ids: ProcessIds = field(default_factory=ProcessIds)

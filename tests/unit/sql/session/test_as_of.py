@@ -214,3 +214,23 @@ async def test_a_name_that_a_dropped_table_shadowed_is_refused(session: Session)
     await run(session, f"SET shardforge.as_of_system_time = '{before}'")
     assert (await refusal(session, "SELECT * FROM t"))[0] == "0A000"
     assert await run(session, "SELECT sum(v) FROM public.t") == [(30,)]
+
+
+@pytest.mark.parametrize(
+    ("name", "change", "schema"),
+    [
+        ("t", "DROP SCHEMA tenant CASCADE", "public"),
+        ("t", "ALTER SCHEMA tenant RENAME TO former", "public"),
+        ("next", "ALTER TABLE next RENAME TO t", "tenant"),
+    ],
+)
+async def test_a_name_that_the_search_path_found_elsewhere_is_refused(
+    session: Session, name: str, change: str, schema: str
+) -> None:
+    await run(session, f"CREATE SCHEMA tenant CREATE TABLE {name} (id int)")
+    await run(session, "SET search_path = tenant, public")
+    before = await now(session)
+    await run(session, change)
+    await run(session, f"SET shardforge.as_of_system_time = '{before}'")
+    assert (await refusal(session, "SELECT * FROM t"))[0] == "0A000"
+    await run(session, f"SELECT count(*) FROM {schema}.t")

@@ -9,22 +9,25 @@ that meant another table then, because statements are bound to the catalog of to
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.ids import INFINITY, Timestamp
 from shardforge.shard.timeline.timeline import Timeline
 from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Table, View
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Relation
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
+from shardforge.sql.parse import range_vars
+from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.types import oids
 from shardforge.sql.types.datetime.interval_text import parse_interval
 from shardforge.sql.types.registry import input_function
+from shardforge.txn.transaction import Transaction
 
 NAME = "shardforge.as_of_system_time"
 
@@ -65,7 +68,7 @@ def check_tables(store: CatalogStore, catalog: CatalogSnapshot, prepared: Prepar
             raise unsupported(f'reading table "{name}" as of a time before its definition changed')
 
 
-def check_names(catalog: CatalogSnapshot, past: CatalogSnapshot, prepared: Prepared) -> None:
+def check_names(catalog: CatalogSnapshot, past: CatalogSnapshot, prepared: Prepared, path: Sequence[str]) -> None:
     """Raise 0A000 if a name of the statement meant another relation in the past, as after a swap by RENAME.
 
     One view may replace another, since views always have their present definitions.
@@ -76,9 +79,23 @@ def check_names(catalog: CatalogSnapshot, past: CatalogSnapshot, prepared: Prepa
         schema = catalog.schema_by_id(schema_id)
         if schema is None or schema.temporary_session:
             continue
-        found, former_schema = catalog.relation_in(schema, name), past.schema_by_name(schema.name)
-        former = None if former_schema is None else past.relation_in(former_schema, name)
-        if former is None or (isinstance(former, View) and isinstance(found, View)):
-            continue
-        if found is None or found.id != former.id:
-            raise unsupported(f'reading "{name}" as of a time when that name meant another relation')
+        former_schema = past.schema_by_name(schema.name)
+        if former_schema is not None:
+            _check_same(name, catalog.relation_in(schema, name), past.relation_in(former_schema, name))
+    unqualified = {one["relname"] for one in range_vars(prepared.statement.node) if "schemaname" not in one}
+    for name in sorted(unqualified & {name for _, name in names}):
+        _check_same(name, catalog.relation(None, name, path), past.relation(None, name, path))
+
+
+def _check_same(name: str, found: Relation | None, former: Relation | None) -> None:
+    if former is None or (isinstance(former, View) and isinstance(found, View)):
+        return
+    if found is None or found.id != former.id:
+        raise unsupported(f'reading "{name}" as of a time when that name meant another relation')
+
+
+async def check_rows(instance: Instance, transaction: Transaction) -> None:
+    """Raise 57P03 if the cluster was a standby with wrong rows then. `Instance.check_rows` covers later times."""
+    time_us = transaction.coordinator.oracle.timeline.time_of(transaction.as_of)
+    if instance.check_snapshot is not None and time_us < instance.guarded_us:
+        await instance.check_snapshot(instance, transaction)

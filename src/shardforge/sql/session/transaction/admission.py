@@ -145,7 +145,10 @@ async def _admitted_to_past(
             as_of.check_tables(store, session.catalog, prepared, timestamp)
             if prepared.locks and store.changed > timestamp:
                 catalog = session.catalog
-                as_of.check_names(catalog, await store.past.at(catalog, await transaction.read_timestamp()), prepared)
+                former = await store.past.at(catalog, await transaction.read_timestamp())
+                as_of.check_names(catalog, former, prepared, session.search_path)
+            if prepared.locks:
+                await as_of.check_rows(session.instance, transaction)
         if not prepared.locks:
             return prepared
         past = past or await session.past_catalog()
