@@ -171,6 +171,16 @@ async def test_a_key_that_would_expire_before_the_commit_is_refused(session: Ses
     assert await value(session) == 0
 
 
+async def test_a_key_that_is_set_in_a_transaction_of_its_own_is_refused(session: Session) -> None:
+    call = "set_config('shardforge.commit_key', 'a', true)"
+    assert (await failure(session, f"SELECT {call}")).sqlstate == "25P01"
+    await block(session, f"SELECT {call}")
+    await run(session, f"DO $$ BEGIN PERFORM {call}; {ADD} AND v < 0; END $$")
+    for _ in range(2):
+        await run(session, f"DO $$ BEGIN PERFORM {call}; {ADD}; END $$")
+    assert await value(session) == 1
+
+
 async def test_a_discarded_block_leaves_nothing(session: Session) -> None:
     await block(session, KEY, ADD)
     await block(session, KEY, "SET work_mem = '1MB'", "DECLARE c CURSOR WITH HOLD FOR SELECT 1")

@@ -13,7 +13,7 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 
 from shardforge.encoding.keys import commit_key_record
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, TransactionError
 from shardforge.ids import Timestamp
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.settings.values import COMMIT_KEY
@@ -42,6 +42,15 @@ async def announce(session: SessionState) -> None:
             detail=_when(found.timestamp),
             hint="COMMIT will discard what this one does.",
         )
+
+
+def check_used(session: SessionState, transaction: Transaction | None) -> None:
+    """Raises: 25P01 if a statement outside a block has only set a key. The client takes it for that of the next one."""
+    if not session.settings.commit_key or session.shares_transaction or session.lock_owner.held:
+        return
+    if transaction is None or not transaction.has_written:
+        message = f"{COMMIT_KEY} was set in a transaction that ends without using a table"
+        raise TransactionError(message, "25P01", hint="Set it after BEGIN.")
 
 
 async def committed_before(session: SessionState, transaction: Transaction) -> bool:

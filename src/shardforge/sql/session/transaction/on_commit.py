@@ -27,6 +27,7 @@ async def before_commit(session: SessionState, transaction: Transaction | None) 
 
     Raises: 23503 and similar errors; the transaction is then to be rolled back.
     """
+    commit_key.check_used(session, transaction)
     if transaction is not None and await commit_key.committed_before(session, transaction):
         await transaction.rollback()
         return False
