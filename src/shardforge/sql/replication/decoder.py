@@ -85,6 +85,8 @@ class Decoder:
         self._form_of = partial(_form_of, shown, options.binary, session.context())
         self._encoding = session.settings.client_encoding
         self._described: dict[int, bytes] = {}
+        self._former_names: Mapping[int, journal.Renamed] = {}
+        """The names by which subscribers know the tables that the current transaction has changed and renamed."""
         self._messages: list[bytes] = []
         self._timestamp = slot.kept
         self._now_us = 0
@@ -165,7 +167,7 @@ class Decoder:
                 for hint in each(hints):
                     if self._is_piece(hint[1]):
                         replacements.read(hint)
-        replaced = deque(replacements.in_order())
+        replaced, self._former_names = deque(replacements.in_order()), replacements.names
         followed = old.storages.copy()
         for oid in replacements.unpublished & set(old.tables) if replacements.unpublished else ():
             del followed[storage_number(old.tables[oid])]
@@ -207,6 +209,7 @@ class Decoder:
         origins |= {one.table.id: Origin(True, (timestamp, b"")) for one in refilled}
         async for _ in self._send_storages(followed, new, origins, behind(timestamp)):
             yield self._take_messages()
+        self._former_names = {}
         self._commit()
 
     async def _rows(
@@ -281,11 +284,10 @@ class Decoder:
 
     async def _send_replaced(self, followed: Container[int], replacement: Replacement) -> AsyncIterator[None]:
         """Send the changes in the storages that a statement has taken from their tables, and then its TRUNCATE."""
-        entry, era, origins, end = replacement
+        entry, era, emptied, origins, end = replacement
         async for _ in self._send_storages(followed, era, origins, end):
             yield
-        emptied = [oid for oid, cause in entry.tables.items() if cause is journal.Cause.TRUNCATE and oid in era.tables]
-        self._send_truncate([era.sent(oid) for oid in emptied], restart=entry.restarts_identity)
+        self._send_truncate(emptied, restart=entry.restarts_identity)
         yield
 
     async def _send_storages(
@@ -392,6 +394,8 @@ class Decoder:
     def _describe(self, oid: int, description: bytes) -> None:
         """Send BEGIN and the table's description, unless the consumer already has them."""
         self._begin()
+        if (former := self._former_names.get(oid)) is not None:
+            description = pgoutput.renamed(description, encode(f"{former.schema}\0{former.name}\0", self._encoding))
         if self._timestamp > self._start and self._described.get(oid) != description:
             self._described[oid] = description
             self._put(0, description)  # a replay describes tables at other places, so this takes no position

@@ -11,9 +11,10 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.shard.leader.watches import Hint
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.replication import journal
-from shardforge.sql.catalog.replication.journal import Cause, Definition, Replaced
+from shardforge.sql.catalog.replication.journal import Cause, Definition, Renamed, Replaced
 from shardforge.sql.catalog.snapshot import Change
 from shardforge.sql.replication.eras import Era
+from shardforge.sql.replication.tables import SentTable
 
 
 class Origin(NamedTuple):
@@ -29,6 +30,8 @@ class Replacement(NamedTuple):
 
     entry: Replaced
     era: Era
+    emptied: list[SentTable]
+    """The tables whose TRUNCATE is for the consumer."""
     origins: dict[int, Origin]
     """Those of the replaced storages, by their tables."""
     end: Hint
@@ -41,6 +44,8 @@ class Replacements:
         self._old, self._new, self._start = old, new, (timestamp, b"")
         self.unpublished: set[int] = set()
         """The tables that have left the consumer's publications unchanged. Their versions are not for it."""
+        self.names: dict[int, Renamed] = {}
+        """The names under which renamed tables were first changed."""
         self._reader = journal.EntryReader()
         self._entries: list[tuple[Replaced, Hint]] = []
         self._definitions: dict[int, deque[Definition]] = defaultdict(deque)
@@ -55,6 +60,8 @@ class Replacements:
                 self._entries.append((entry, (timestamp, key + b"\x00")))
             elif isinstance(entry, Definition):
                 self._definitions[journal.writer_of(key)].append(entry)
+            elif isinstance(entry, Renamed):
+                self.names.setdefault(entry.table, entry)
 
     def in_order(self) -> Iterator[Replacement]:
         """Yield the statements, once all pieces are read. Meanwhile `origin` follows them."""
@@ -73,11 +80,29 @@ class Replacements:
                 stay = self._new.tables if Cause.MOVE in causes else ()
                 self.unpublished.update(oid for oid in entry.tables if oid not in era.tables and oid not in stay)
                 continue
-            yield Replacement(entry, era, {oid: self.origin(oid) for oid in entry.tables}, end)
-            for oid, cause in entry.tables.items():
+            tables = {oid: cause for oid, cause in entry.tables.items() if not self._is_transient(oid)}
+            senders = {oid: self._sender(era, oid) for oid in tables}
+            truncated = [oid for oid, cause in tables.items() if cause is Cause.TRUNCATE]
+            emptied = [sender.sent(oid) for oid in truncated if (sender := senders[oid])]
+            yield Replacement(entry, era, emptied, {oid: self.origin(oid) for oid in tables}, end)
+            for oid, cause in tables.items():
                 # The statement's triggers write before its entry, so the steps may begin behind the entry before it.
                 steps_from = self._last[oid][1] if oid in self._last else self._start
-                self._last[oid] = Origin(cause is not Cause.REWRITE, steps_from), end
+                # Subscribers that get no TRUNCATE keep their rows, and inserts would collide with those.
+                is_hidden = senders[oid] is None and oid in self._old.tables
+                self._last[oid] = Origin(cause is not Cause.REWRITE and not is_hidden, steps_from), end
+
+    def _is_transient(self, oid: int) -> bool:
+        """Whether the transaction has created and dropped a table. Its rows would stop a subscriber, which lacks it."""
+        return self._old.catalog.table_by_id(oid) is None and self._new.catalog.table_by_id(oid) is None
+
+    def _sender(self, era: Era, oid: int) -> Era | None:
+        """Return the era that publishes a table at a statement. A detached partition counts if it comes back."""
+        if oid in era.tables:
+            return era
+        first, table = self._old.tables.get(oid), era.catalog.table_by_id(oid)
+        has_moved = first and table and (first.bound, first.schema_id) != (table.bound, table.schema_id)
+        return self._new if has_moved and oid in self._new.tables else None
 
     def has(self, oid: int) -> bool:
         """Whether an entry names a table."""

@@ -56,6 +56,13 @@ SENT = {
     "ALTER TABLE bare REPLICA IDENTITY FULL; UPDATE bare SET id = 2; ALTER TABLE bare REPLICA IDENTITY DEFAULT": (
         "U bare [1] 2"
     ),
+    "ALTER PUBLICATION p DROP TABLE t; TRUNCATE t; INSERT INTO t VALUES (1); ALTER PUBLICATION p ADD TABLE t;"
+    "INSERT INTO t VALUES (3)": "I t 3",
+    "INSERT INTO t VALUES (3); ALTER TABLE t RENAME TO old; INSERT INTO bare VALUES (2); ALTER TABLE bare RENAME TO t;"
+    "ALTER TABLE old RENAME TO bare; DELETE FROM bare WHERE id = 1; TRUNCATE bare": "D t [1], I t 3, I bare 2, T t",
+    "ALTER TABLE t RENAME TO u; INSERT INTO u VALUES (3); SAVEPOINT s; ALTER TABLE u RENAME TO w; ROLLBACK TO s": (
+        "I u 3"
+    ),
 }
 
 
@@ -160,3 +167,61 @@ async def test_a_transaction_cannot_filter_its_earlier_changes_by_altering_their
         await made.run("INSERT INTO t VALUES (3); ALTER PUBLICATION p ADD TABLE bare; ALTER TABLE t RENAME id TO k")
         await made.run("ALTER PUBLICATION p SET TABLE t WHERE (k > 4); INSERT INTO t VALUES (4), (5)")
         assert await told(made.client) == "I t 3, I t 5"
+
+
+LEAVE, RETURN = "ALTER PUBLICATION p DROP TABLE t", "ALTER PUBLICATION p ADD TABLE t"
+INSERT, PUBLISH = "INSERT INTO t VALUES (3)", "ALTER PUBLICATION p SET (publish = '{}')".format
+MISREPORTED = [
+    f"{PUBLISH('insert')}; DELETE FROM t; {PUBLISH('insert, delete')}",
+    f"{INSERT}; {LEAVE}; {RETURN} WHERE (id > 5)",
+    f"{INSERT}; {LEAVE}; DELETE FROM t WHERE id = 1; {RETURN}",
+    f"{INSERT}; {LEAVE}; DO 'BEGIN DELETE FROM t; END'",
+    f"TRUNCATE t; {INSERT}; {LEAVE}",
+]
+
+
+@pytest.mark.parametrize("text", MISREPORTED, ids=range(len(MISREPORTED)))
+async def test_a_transaction_cannot_reveal_or_lose_changes_by_altering_their_publication(text):
+    async with source(FILLED) as made:
+        with pytest.raises(asyncpg.FeatureNotSupportedError, match="has changed"):
+            await made.run(text)
+
+
+async def test_a_changed_table_may_leave_its_publication_and_return():
+    async with source(FILLED, "FOR TABLE t, bare") as made:
+        await made.run(
+            f"BEGIN; {INSERT}; SAVEPOINT s; {LEAVE}; ROLLBACK TO s; INSERT INTO t VALUES (4); {LEAVE}; TABLE t;"
+            f"INSERT INTO bare VALUES (2); {RETURN}; INSERT INTO t VALUES (5); {PUBLISH('insert,update,delete')}; END"
+        )
+        assert sorted((await told(made.client)).split(", ")) == ["I bare 2", "I t 3", "I t 4", "I t 5"]
+
+
+async def test_changes_go_out_under_the_name_that_the_subscriber_knows():
+    attach = "ALTER TABLE root ATTACH PARTITION leaf DEFAULT"
+    async with source(f"{FILLED}; {attach}", "FOR ALL TABLES") as made:
+        via_root = "ALTER PUBLICATION p SET (publish_via_partition_root)"
+        with pytest.raises(asyncpg.FeatureNotSupportedError, match="has changed"):
+            await made.run(f"INSERT INTO root VALUES (2); {via_root}")
+        await made.run(f"{via_root}; INSERT INTO root VALUES (3); ALTER TABLE root RENAME TO top")
+        await made.run("CREATE TABLE next AS TABLE bare; DROP TABLE bare; ALTER TABLE next RENAME TO bare")
+        await made.run("INSERT INTO bare VALUES (4)")
+        assert await told(made.client) == "I root 3, I next 1, I bare 4"
+        await made.run("INSERT INTO bare VALUES (5); ALTER SCHEMA public RENAME TO former")
+        sent = [data for (data,) in await made.client.fetch(f"SELECT data FROM {CHANGES}")]
+        assert [b"public\0bare" in data for data in sent if data[0] == pgoutput.RELATION] == [True]
+
+
+async def test_a_partition_that_is_reloaded_while_it_is_detached_is_truncated_first():
+    attach, detach = "ALTER TABLE root ATTACH PARTITION leaf DEFAULT", "ALTER TABLE root DETACH PARTITION leaf"
+    async with source(f"{FILLED}; {attach}", "FOR TABLE root") as made:
+        await made.run(f"{detach}; TRUNCATE leaf; INSERT INTO leaf VALUES (1); {attach}")
+        assert await told(made.client) == "T leaf, I leaf 1"
+
+
+async def test_a_migration_s_scratch_table_is_not_sent():
+    async with source(FILLED, "FOR ALL TABLES") as made:
+        await made.run(
+            "CREATE TABLE scratch AS TABLE bare; TRUNCATE scratch; INSERT INTO scratch VALUES (2); "
+            "ALTER TABLE bare ADD n int; INSERT INTO bare TABLE scratch; DROP TABLE scratch"
+        )
+        assert await told(made.client) == "I bare 2"

@@ -95,7 +95,15 @@ class Definition(msgspec.Struct, frozen=True, array_like=True, tag=3):
     row: bytes | None
 
 
-Entry: TypeAlias = Step | Message | Replaced | Definition
+class Renamed(msgspec.Struct, frozen=True, array_like=True, tag=4):
+    """The name that a table had when the transaction changed its rows. It is written from version 0.7 on."""
+
+    table: int
+    schema: str
+    name: str
+
+
+Entry: TypeAlias = Step | Message | Replaced | Definition | Renamed
 
 _decode: Final = msgspec.msgpack.Decoder(Entry).decode
 

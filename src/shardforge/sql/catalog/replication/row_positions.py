@@ -4,7 +4,7 @@ A transaction ends at its timestamp, and the next one may end a microsecond late
 two. They are counted instead, and the count follows the timestamps at a distance, which is room for large transactions.
 To a consumer each transaction looks like one of PostgreSQL that has written its rows a while before its commit.
 
-Invariants: no two rows of a slot have the same position. A row ends before its commit, so to confirm a row never
+Invariants: no two rows of a slot have the same position. A row lies before its commit, so to confirm a row never
 confirms its transaction. A stream that begins where a slot's versions are kept gives each row the same position again.
 """
 

@@ -10,15 +10,16 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from shardforge.errors import serialization_failure, unsupported
+from shardforge.errors import serialization_failure
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.descriptors import Schema, Table
 from shardforge.sql.catalog.keyspace import storage_number
-from shardforge.sql.catalog.replication.journal import Cause, Definition, Replaced
+from shardforge.sql.catalog.replication.journal import Cause, Definition, Renamed, Replaced
 from shardforge.sql.catalog.replication.publishing import Coverage, Published, publications, with_partitions
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
 from shardforge.sql.ddl.context import Ddl
+from shardforge.sql.ddl.replication.earlier_changes import check_same_rules, note_withdrawal
 from shardforge.sql.execute.dml.journal import write_entries
 from shardforge.versions import ClusterVersion, too_early
 
@@ -45,14 +46,21 @@ class _Publications:
 def note_storages(ddl: Ddl, began_with: CatalogSnapshot, *, loaded: bool = False) -> None:
     """Note which storages a statement has replaced, dropped, published or unpublished. `loaded`: it was a bulk load.
 
-    Raises: 0A000 if it has altered how the transaction's earlier changes are filtered.
+    Raises: 0A000 if it has altered how the transaction's earlier changes are sent (`earlier_changes`).
     """
+    _note_names(ddl, began_with)
     replaced, regrouped = dict(_replaced(ddl, loaded=loaded)), _regrouped(ddl, began_with)
     if not (replaced or regrouped):
         return
     transaction, committed = ddl.transaction, ddl.store.current(ddl.catalog.database.name)
     first, before, now = map(_Publications, (committed, began_with, ddl.catalog))
-    _check_filters(ddl, before, now, regrouped & transaction.changed_published)
+    for oid in each(sorted(regrouped & transaction.changed_published)):
+        later = now.sending(oid)
+        for name, old in (first.sending(oid) | before.sending(oid)).items():
+            if name in later:
+                check_same_rules(ddl, old, later[name])
+            else:
+                note_withdrawal(ddl, committed, oid, old)
     kept = [oid for oid in regrouped if oid not in replaced and committed.table_by_id(oid)]
     joined = {oid for oid in each(kept) if now.of(oid) - before.of(oid)}
     left = [oid for oid in each(kept) if before.of(oid) - now.of(oid) and oid not in transaction.changed_published]
@@ -68,19 +76,19 @@ def note_storages(ddl: Ddl, began_with: CatalogSnapshot, *, loaded: bool = False
     _write(ddl, dict.fromkeys(left, Cause.UNPUBLISH if is_dropped else Cause.MOVE), ddl.catalog)
 
 
-def _check_filters(ddl: Ddl, before: _Publications, now: _Publications, changed: set[int]) -> None:
-    """A decoder filters all changes of a storage alike, so it would lose earlier ones, or show hidden rows."""
-    for oid in changed:
-        later = now.sending(oid)
-        for name, old in before.sending(oid).items():
-            if (new := later.get(name)) is None or old.shown.id in ddl.former:  # RENAME COLUMN rewrites a filter
-                continue
-            conditions = {one.listed.condition if one.listed else None for one in (old, new)}
-            if len(conditions) > 1 or not set(old.publication.actions) <= set(new.publication.actions):
-                what = (
-                    f'altering what "{name}" publishes of table "{old.shown.name}", which this transaction has changed,'
-                )
-                raise unsupported(what, hint="Alter the publication first, or in a transaction of its own.")
+def _note_names(ddl: Ddl, began_with: CatalogSnapshot) -> None:
+    """Note the former names of the tables that the transaction has changed, and that the statement has renamed."""
+    changed, catalog = ddl.transaction.changed_published, ddl.catalog
+    if not changed or ddl.store.coordinator.cluster_version < _SINCE:
+        return
+    schemas = [oid for oid, old in ddl.former.items() if isinstance(old, Schema)]
+    oids = {*ddl.former, *(one.id for schema in schemas for one in began_with.relations_of_schema(schema))}
+    for oid in each(sorted(oids)):
+        old, new = began_with.table_by_id(oid), catalog.table_by_id(oid)
+        if old is None or new is None or (name := began_with.qualified_name(old)) == catalog.qualified_name(new):
+            continue
+        if not changed.isdisjoint(with_partitions(began_with, [oid])):
+            write_entries(ddl.transaction, catalog.database.id, [Renamed(oid, *name)])
 
 
 def _write(ddl: Ddl, tables: dict[int, Cause], catalog: CatalogSnapshot) -> None:
