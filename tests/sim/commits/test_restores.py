@@ -126,5 +126,5 @@ def test_a_second_cluster_restores_everything_through_all_faults(seed: int) -> N
 @pytest.mark.slow
 @pytest.mark.mutant
 def test_a_restore_of_everything_that_forgets_the_roles_is_noticed() -> None:
-    with mutated(Planner.plan_with_same_oids, "for oid in contents.roles}", "for oid in contents.roles if oid == 10}"):
+    with mutated(Planner.plan_with_same_oids, "(found, self._roles)", "(found, {10: 10})"):
         assert_noticed(3, minutes=0.05, workload="recovery", faults=(), nodes=1, by="has lost its privilege")

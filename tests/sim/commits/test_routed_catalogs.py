@@ -109,8 +109,11 @@ async def the_catalog_of_the_leader_lags_behind_a_query(s: Stage) -> None:
 
 
 async def a_process_without_a_lease_inserts_a_row(s: Stage) -> None:
-    s.cluster[CLIENT].store.membership.give_up_lease()
     calls = calls_of(s)
+    await s.client.run("INSERT INTO t VALUES (998)", "INSERT INTO t VALUES (999)")
+    assert ChangeRow in calls, "with a lease, it sends the row to the leader"
+    calls.clear()
+    s.cluster[CLIENT].store.membership.give_up_lease()
     await s.client.run("INSERT INTO t VALUES (1000)")
     assert ChangeRow not in calls
 
