@@ -6,13 +6,12 @@ Passwords are kept only as SCRAM-SHA-256 verifiers. Source: PostgreSQL 15, src/b
 from __future__ import annotations
 
 import re
-from itertools import chain
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import CompositeType, Role, Table
+from shardforge.sql.catalog.descriptors import CompositeType, Role, Table, UserType
 from shardforge.sql.catalog.passwords import is_empty, secret_of, utc_text
 from shardforge.sql.catalog.roles import OPTIONS_SINCE, PREDEFINED
 from shardforge.sql.catalog.tablelocks import TableLockMode
@@ -201,13 +200,22 @@ def _refuse_beside_stored_acls(ddl: Ddl) -> None:
     """A stored aclitem has roles by name, so it would go on naming the old role, or a later one of that name."""
     for database in ddl.store.databases():
         catalog = ddl.catalog if database.id == ddl.database_id else ddl.store.current(database.name)
-        rows = (found for found in catalog.types() if isinstance(found, CompositeType))
-        for holder in chain[Table | CompositeType](catalog.tables(), rows):
-            if any(not one.dropped and innermost(one.type_oid) == oids.ACLITEM for one in holder.columns):
-                raise unsupported(
-                    f'renaming a role while "{holder.name}" in database "{database.name}" stores aclitem values',
-                    hint="Change that column's type to text or text[] first.",
-                )
+        wanted = (oids.ACLITEM,)
+        for holder in (*catalog.referring(wanted, _stored_types), *catalog.types_referring(wanted, _field_types)):
+            raise unsupported(
+                f'renaming a role while "{holder.name}" in database "{database.name}" stores aclitem values',
+                hint="Change that column's type to text or text[] first.",
+            )
+
+
+def _stored_types(found: object) -> set[int]:
+    columns = found.columns if isinstance(found, Table | CompositeType) else ()
+    return {innermost(column.type_oid) for column in columns if not column.dropped} & {oids.ACLITEM}
+
+
+def _field_types(found: UserType) -> set[int]:
+    """Types have an index of their own, and the function is the key of an index."""
+    return _stored_types(found)
 
 
 async def comment_on_role(ddl: Ddl, name: str, text: str | None) -> None:
