@@ -216,7 +216,7 @@ async def test_an_interrupted_restore_says_how_to_go_on_after_a_newer_backup(sit
         with patch.object(site.cluster, "write", side_effect=StorageError("cut")), pytest.raises(StorageError):
             await recovery.restore(site.cluster, archive, wanted=wanted)
         await site.back_up()
-        moment = await moment_of(archive, datetime.fromisoformat(warned.call_args.args[1]))
+        moment = await moment_of(archive, datetime.fromisoformat(warned.call_args.args[1].removeprefix("--to ")))
         await recovery.restore(site.cluster, archive, *moment, wanted)
     [interrupted, again] = [call.args[0] for call in begun.call_args_list]
     assert again == interrupted
