@@ -147,6 +147,23 @@ async def test_a_minority_reads_the_past_and_writes_nothing(cluster: Cluster) ->
     assert await (await cluster.session(3)).value(reads[0]) == 200
 
 
+@given_by(run_scene, shards=1)
+async def test_a_minority_grants_no_advisory_lock_and_hides_old_sequences(cluster: Cluster) -> None:
+    holder = await cluster.session(1)
+    await holder.run("CREATE SEQUENCE s START 7", "SELECT pg_advisory_lock(1)")
+    await asyncio.sleep(1.5)
+    cluster.cut(3)
+    await holder.run("SELECT setval('s', 500)")
+    await until(lambda: cluster[3].standby)
+    past = await cluster.session(3)
+    locks = "SELECT pg_try_advisory_lock(1)", "SELECT pg_advisory_xact_lock_shared(1)"
+    reads = "SELECT last_value FROM s", "SELECT last_value FROM pg_sequences", "SELECT pg_sequence_last_value('s')"
+    assert [await past.outcome(sql) for sql in (*locks, *reads)] == ["57P03"] * 5
+    await past.run("SET shardforge.consistency_level = eventual", "SELECT pg_advisory_unlock_all()")
+    assert await past.value(reads[0]) == 7
+    assert [await past.outcome(sql) for sql in locks] == ["57P03"] * 2
+
+
 @pytest.mark.parametrize("seed", range(2))
 def test_a_node_that_stops_shares_out_its_shards_and_nobody_waits_for_it(seed: int) -> None:
     async def scene(cluster: Cluster) -> None:

@@ -178,11 +178,11 @@ class StaleReads:
         store = self._opened()
         return defaults_of(store, user, database) if store is not None and store.ready(None) else {}
 
-    async def ready(self, level: str) -> Instance | None:
-        """The instance for a session of that level, "bounded" or "eventual"; None where there is none."""
+    async def ready(self, level: str, least: int = 1) -> Instance | None:
+        """The instance for a "bounded" or "eventual" session, at the timestamp `least` or later; None without one."""
         store = self._opened()
         age_us_max = None if level == "eventual" else self._live.now.replication.max_staleness_ms * 1000
-        if store is None or not await store.wait_ready(age_us_max) or self._store is not store:
+        if store is None or not await store.wait_ready(age_us_max, least) or self._store is not store:
             return None
         if self.instance is None and self._has_catalog(store):
             self.instance = self._made(store, standby=False)

@@ -53,7 +53,9 @@ async def follower_of(sessions: Sessions, user: str, database: str, given: Mappi
     level = level_for(given, stale_reads.defaults(user, database), cluster)
     if level == "strong":
         return None
-    instance = await stale_reads.ready(level)
+    instance, present = await stale_reads.ready(level), sessions.instance
+    if instance is not None and present is not None and _has_changed(instance, present, user, database):
+        instance = await stale_reads.ready(level, present.catalog.changed)  # an old password must not log in
     if instance is None:
         return None
     role = instance.catalog.role_named(user)
@@ -63,3 +65,11 @@ async def follower_of(sessions: Sessions, user: str, database: str, given: Mappi
     if level_for(given, session_defaults(found, role), cluster) != level:
         return None
     return instance
+
+
+def _has_changed(past: Instance, present: Instance, user: str, database: str) -> bool:
+    """Whether a login's role or database was altered or dropped after the timestamp of follower reads."""
+    role, found = past.catalog.role_named(user), past.catalog.database_named(database)
+    if role is None or found is None:
+        return False
+    return role != present.catalog.role_named(user) or found != present.catalog.database_named(database)

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from shardforge.errors import DatabaseError
 from shardforge.sql.copy.feed_guard import FeedGuard
 from shardforge.sql.session.reading.stale_reads import StaleReading
 from shardforge.sql.session.session import Session
@@ -66,6 +67,27 @@ async def a_follower_obeys_a_revocation_at_once(cluster: Cluster) -> None:
     assert outcomes == ["42501"] * 3
 
 
+async def a_follower_obeys_it_for_functions_sequences_and_catalogs(cluster: Cluster) -> None:
+    root = await administrator(cluster)
+    await root.run("CREATE FUNCTION total() RETURNS bigint SECURITY DEFINER LANGUAGE sql AS 'SELECT sum(id) FROM t'")
+    await root.run("CREATE SEQUENCE s", "ALTER ROLE dev SUPERUSER")
+    reads = "SELECT total()", "SELECT last_value FROM s", "SELECT rolpassword FROM pg_authid"
+    readers = {sql: await follower(cluster) for sql in reads}
+    assert [await reader.outcome(sql) for sql, reader in readers.items()] == ["ok"] * 3
+    await root.run("BEGIN", "REVOKE ALL ON FUNCTION total FROM PUBLIC", "ALTER ROLE dev NOSUPERUSER", "COMMIT")
+    assert await asyncio.gather(*(reader.start(sql) for sql, reader in readers.items())) == ["42501"] * 3
+
+
+async def a_follower_refuses_a_login_at_once(cluster: Cluster) -> None:
+    root = await administrator(cluster)
+    for change in ("REVOKE CONNECT ON DATABASE shardforge FROM PUBLIC", "ALTER ROLE dev NOLOGIN"):
+        await root.run("GRANT CONNECT ON DATABASE shardforge TO PUBLIC")
+        await follower(cluster)
+        await root.run(change)
+        with pytest.raises(DatabaseError):
+            await cluster.session(3, user="dev", database="shardforge", **{"shardforge.consistency_level": "eventual"})
+
+
 async def a_follower_waits_for_a_new_policy(cluster: Cluster) -> None:
     root = await administrator(cluster)
     await root.run(GRANT, "INSERT INTO t VALUES (2)", "CREATE POLICY p ON t USING (id = 2)")
@@ -81,6 +103,8 @@ async def a_follower_waits_for_a_new_policy(cluster: Cluster) -> None:
         a_feed_shows_no_row_of_a_time_without_rights,
         a_new_grant_does_not_open_the_past,
         a_follower_obeys_a_revocation_at_once,
+        a_follower_obeys_it_for_functions_sequences_and_catalogs,
+        a_follower_refuses_a_login_at_once,
         a_follower_waits_for_a_new_policy,
     ],
 )

@@ -232,6 +232,8 @@ class Introspection:
     def sequence_positions(self, sequences: Sequence[SequenceDescriptor]) -> list[Position]:
         """Return the present positions of these sequences."""
         positions = self._positions
+        if sequences and self.session.stale is not None:
+            self.session.stale.check_standby()
 
         async def read() -> None:
             for sequence in sequences:

@@ -38,7 +38,7 @@ def prepare_sent(session: SessionState, request: Request, statement: Statement) 
         return _prepare_missing(session, request, checked(statement))
     except QueryError as error:
         if session.stale is not None and error.sqlstate in _UNDEFINED:
-            session.stale.check_names()
+            session.stale.check_standby()
         if not _may_lack_definitions(session):
             raise
     takes_long()

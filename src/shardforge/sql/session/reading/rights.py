@@ -58,7 +58,7 @@ def require(
 
     `tables` are the oids of all tables that the statement reaches, partitions and children included.
     """
-    reads = [need for need in needs if need.right == "r" and isinstance(bound.relation_by_id(need.oid), Table | View)]
+    reads = [need for need in needs if _reads_rows(need, bound)]
     if not reads:
         return
     try:
@@ -72,6 +72,20 @@ def require(
     except QueryError as error:
         error.hint = "Reading the past needs the privileges and the policies of both that time and the present."
         raise
+
+
+def require_others(reader: Reader, needs: Sequence[Need], bound: CatalogSnapshot, present: CatalogSnapshot) -> None:
+    """Raise 42501 unless the `present` catalog allows the rest of a statement: functions, sequences and catalogs."""
+    others = tuple(need for need in needs if need.kind != "c" and not _reads_rows(need, bound))
+    if others:
+        require_role(reader, present)
+        access = access_of(present, present.role_by_id(reader.acting))
+        if access is not None:
+            access.check(others)
+
+
+def _reads_rows(need: Need, catalog: CatalogSnapshot) -> bool:
+    return need.right == "r" and isinstance(catalog.relation_by_id(need.oid), Table | View)
 
 
 def require_role(reader: Reader, catalog: CatalogSnapshot) -> Role:

@@ -108,15 +108,13 @@ class StaleReading:
                 detail=detail if self._instance.standby else "",
                 hint=self.hint,
             )
-        if prepared.locks and self._instance.standby:
-            self._check_standby()
+        if prepared.locks:
+            self.check_standby()
 
-    def check_names(self) -> None:
-        """Raise 57P03 if a standby's catalog is too old for the session. Call this when a name was not found."""
-        if self._instance.standby:
-            self._check_standby()
-
-    def _check_standby(self) -> None:
+    def check_standby(self) -> None:
+        """Raise 57P03 if a standby is too old for the session to read a table or a sequence, or to miss a name."""
+        if not self._instance.standby:
+            return
         level, age_us_max = self._settings.show(LEVEL), self._age_us_max()
         age_us = self._store.age_us
         if level == "strong" or (age_us_max is not None and age_us > age_us_max):
@@ -151,6 +149,7 @@ class StaleReading:
             return QueryError(f'database "{bound.database.name}" does not exist', "3D000")
         try:
             rights.require(reader, prepared.needs, [use.table for use in prepared.locks], bound, present, is_past=False)
+            rights.require_others(reader, prepared.needs, bound, present)
         except QueryError as error:
             return error
         return None
@@ -162,7 +161,8 @@ class StaleReading:
 
         Raises: 57P03 if no closed timestamp is recent enough for the session, and 42501.
         """
-        if not prepared.locks and (transaction.isolation is Isolation.READ_COMMITTED or self._instance.standby):
+        may_skip = transaction.isolation is Isolation.READ_COMMITTED or self._instance.standby
+        if not prepared.locks and may_skip and (not prepared.needs or self.refusal(prepared) is None):
             return prepared
         if self._keeps_timestamp(transaction):
             self.schema = self._catalog_at_timestamp

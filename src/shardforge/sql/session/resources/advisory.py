@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
+from shardforge.errors import ConsensusError
 from shardforge.ids import TxnId
 from shardforge.scheduler.yielding import ROWS, each, run_preemptible, wait_here, yield_now
 from shardforge.shard.locks.locks import LockStrength
@@ -54,6 +55,11 @@ class SessionLocks:
 
         Raises: 53200; 40P01, 55P03 as row locks do; 57P03 without a controller.
         """
+        if self._session.instance.standby:  # its client has not asked for a follower, whose locks are local
+            raise ConsensusError(
+                "this node cannot reach a majority of the cluster, which an advisory lock needs",
+                hint="Connect to another node.",
+            )
         key = self._key(number)
         granted = self._client.try_take(self._number, key, _STRENGTHS[shared])
         if granted is None or (waits and not granted):
