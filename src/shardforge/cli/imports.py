@@ -36,6 +36,7 @@ class Accept(StrEnum):
     """The losses that have no option of their own."""
 
     ROUNDING = "rounding"
+    TRUNCATION = "truncation"
 
 
 def _advance(bar: Progress, task: TaskID, done: int) -> None:

@@ -51,6 +51,9 @@ class ArrowSource:
                 raise FileError(f"{file.name}: {error.message}", error.detail) from None
         self.notes: list[str] = []
         self.losses: list[Loss] = []
+        if reader.lacks_end:
+            what = f"the stream has no end marker, so rows after the first {self.size} may be missing"
+            self.losses.append(Loss("truncation", what, "--accept truncation"))
         self.columns: list[Column] = []
         self._conversions: list[TextsOf] = []
         for name, field in zip(column_names(reader.schema.names, targets), reader.schema, strict=True):

@@ -30,13 +30,10 @@ def delimited_sheet(file: Path, encoding: str, choices: Choices) -> Sheet:
         raise FileError("--separator takes one character, and neither a quote nor the end of a line")
     skip = choices.skip or 0
     spaced = _is_spaced(file, encoding, separator, skip)
-    rows = partial(_rows, file, encoding, separator, skip, spaced=spaced)
-    return Sheet(file.name, partial(rows, all_quoted=_is_all_quoted(file, encoding, separator, skip)), choices)
+    return Sheet(file.name, partial(_rows, file, encoding, separator, skip, spaced=spaced), choices)
 
 
-def _rows(
-    file: Path, encoding: str, separator: str, skip: int, *, spaced: bool, all_quoted: bool = False
-) -> Iterator[Row]:
+def _rows(file: Path, encoding: str, separator: str, skip: int, *, spaced: bool) -> Iterator[Row]:
     record: list[str] = []
 
     def lines() -> Iterator[str]:
@@ -47,7 +44,7 @@ def _rows(
     reader = csv.reader(lines(), delimiter=separator, skipinitialspace=spaced, strict=True)
     try:
         for cells in reader:
-            yield skip + reader.line_num, _with_nulls(cells, "" if spaced else "".join(record), all_quoted=all_quoted)
+            yield skip + reader.line_num, _with_nulls(cells, "" if spaced else "".join(record))
             record.clear()
     except csv.Error as error:
         line = skip + reader.line_num - len(record) + 1
@@ -55,14 +52,14 @@ def _rows(
         raise FileError(f"{file.name}, line {line}: {error}", hint) from None
 
 
-def _with_nulls(cells: list[str], record: str, *, all_quoted: bool) -> Cells:
-    """As in COPY, nothing is NULL and "" is an empty text. A writer that quotes every cell cannot tell them apart."""
+def _with_nulls(cells: list[str], record: str) -> Cells:
+    """As in COPY, nothing is NULL and "" is an empty text."""
     quoted, start = [], 0
     if '""' in record and "" in cells:
         for cell in cells:
             quoted.append(record.startswith('"', start))
             start += len(cell) + (cell.count('"') + 3 if quoted[-1] else 1)
-    if not quoted or (all_quoted and all(quoted)):
+    if not quoted:
         return [cell or None for cell in cells]
     return [cell if cell or in_quotes else None for cell, in_quotes in zip(cells, quoted, strict=True)]
 
@@ -90,13 +87,6 @@ def _separator(file: Path, encoding: str, skip: int) -> str:
         names = " or ".join(_SEPARATORS[separator] for separator in likely)
         raise FileError(f"{file.name}: its cells may be separated by {names}", "Choose with --separator.")
     return likely[0] if likely else ","
-
-
-def _is_all_quoted(file: Path, encoding: str, separator: str, skip: int) -> bool:
-    """Whether the first lines have nothing outside quotes but separators, and no cell without quotes."""
-    sample = "".join(islice(lines_of(file, encoding), skip, skip + SAMPLE_ROWS))
-    outside = sample.split('"')[::2]
-    return all(part == separator or not part.strip("\r\n") for part in outside)
 
 
 def _is_spaced(file: Path, encoding: str, separator: str, skip: int) -> bool:

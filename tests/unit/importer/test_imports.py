@@ -215,7 +215,26 @@ def test_an_empty_text_is_not_null_where_the_file_tells_them_apart(saved):
         ["z,", "", "", "2"],
     ]
     assert rows(saved('note\nx\n""\n')) == [["x"], [""]]
-    assert rows(saved('"a","b"\r\n"x ""y""",""\r\n')) == [['x "y"', None]]
+
+
+def test_a_fully_quoted_file_keeps_its_empty_texts(saved):
+    file = saved('"a","b"\r\n"x ""y""",""\r\n"","1"\r\n')
+    assert rows(file) == [['x "y"', None], ["", "1"]]
+    assert rows(file, nulls=[""]) == [['x "y"', None], [None, "1"]]
+
+
+@pytest.mark.parametrize("batches", [0, 1, 2])
+@pytest.mark.parametrize("legacy", [False, True])
+def test_an_arrow_stream_without_its_end_marker_may_be_truncated(tmp_path, batches, legacy):
+    file, batch = tmp_path / "cut.arrow", pa.record_batch({"n": [0]})
+    options = pa.ipc.IpcWriteOptions(use_legacy_format=legacy)
+    with pa.ipc.new_stream(str(file), batch.schema, options=options) as stream:
+        for _ in range(batches):
+            stream.write_batch(batch)
+    assert not opened(file).losses
+    file.write_bytes(file.read_bytes()[: -4 if legacy else -8])
+    assert [loss.option for loss in opened(file).losses] == ["--accept truncation"]
+    assert rows(file) == [["0"]] * batches
 
 
 def test_blanks_belong_to_values_if_the_header_has_none(saved):

@@ -22,6 +22,7 @@ STEP_ROWS: Final = 500
 _BUFFER_BYTES: Final = 64 << 10
 _WRAPPING_MICROS: Final = (1 << 63) // 1000
 _END_OF_STREAM: Final = b"\xff\xff\xff\xff\0\0\0\0"
+_LEGACY_END: Final = b"\0\0\0\0"
 _MAGIC: Final = b"ARROW1\0\0"
 """Arrow's file format begins with this. It is read by its index: what polars writes before that is no stream."""
 
@@ -114,12 +115,14 @@ class FileReader:
         self._form = form
         self.truncated: set[str] = set()
         """The INT96 columns whose nanoseconds the batches lack."""
+        self.lacks_end = False
+        """Whether the batches were those of a stream without its end marker. The format allows that."""
         try:
             if form == "parquet":
                 unit, self.truncated = _int96_unit(file)
                 self.schema, self._batches = _opened_parquet(file, unit)
             else:
-                self.schema, self._batches = _opened_arrow(file)
+                self.schema, self._batches = self._opened_arrow(file)
         except (pa.ArrowException, OSError) as error:
             raise self._broken(error) from error
 
@@ -132,6 +135,25 @@ class FileReader:
         except (pa.ArrowException, OSError) as error:
             raise self._broken(error) from error
 
+    def _opened_arrow(self, file: Any) -> tuple[pa.Schema, Iterable[pa.RecordBatch]]:
+        indexed = file.read(len(_MAGIC)) == _MAGIC
+        file.seek(0)
+        if indexed:
+            reader = pa.ipc.open_file(file)
+            return reader.schema, map(reader.get_batch, range(reader.num_record_batches))
+        stream = pa.ipc.open_stream(file)
+        return stream.schema, self._only_stream(stream, file)
+
+    def _only_stream(self, stream: Iterable[pa.RecordBatch], file: Any) -> Iterator[pa.RecordBatch]:
+        batch_end = file.tell()
+        for batch in stream:
+            batch_end = file.tell()
+            yield batch
+        if file.read(1):
+            raise pa.ArrowInvalid("More data follows the end of the stream.")
+        file.seek(max(batch_end, file.tell() - len(_END_OF_STREAM)))
+        self.lacks_end = file.read() not in (_END_OF_STREAM, _LEGACY_END)
+
     def _broken(self, error: Exception) -> QueryError:
         name = "a Parquet file" if self._form == "parquet" else "an Arrow stream or file"
         return QueryError(f"the data is not {name}, or is corrupt", "22P04", detail=str(error))
@@ -140,22 +162,6 @@ class FileReader:
 def _opened_parquet(file: Any, int96_unit: str) -> tuple[pa.Schema, Iterable[pa.RecordBatch]]:
     parquet = _parquet(file, int96_unit)
     return parquet.schema_arrow, _parquet_batches(parquet)
-
-
-def _opened_arrow(file: Any) -> tuple[pa.Schema, Iterable[pa.RecordBatch]]:
-    indexed = file.read(len(_MAGIC)) == _MAGIC
-    file.seek(0)
-    if indexed:
-        reader = pa.ipc.open_file(file)
-        return reader.schema, map(reader.get_batch, range(reader.num_record_batches))
-    stream = pa.ipc.open_stream(file)
-    return stream.schema, _only_stream(stream, file)
-
-
-def _only_stream(stream: Iterable[pa.RecordBatch], file: Any) -> Iterator[pa.RecordBatch]:
-    yield from stream
-    if file.read(1):
-        raise pa.ArrowInvalid("More data follows the end of the stream.")
 
 
 def _parquet(file: Any, int96_unit: str) -> pq.ParquetFile:
