@@ -14,6 +14,7 @@ from typing import Final
 from shardforge.migration import database, roles
 from shardforge.migration.servers import Connection, Server
 from shardforge.migration.sides import Sides
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.replication.moves import MOVE
 
@@ -53,12 +54,15 @@ _BY_NAME: Final = (
 """The objects of which only names are compared, each with its catalog and the prefix of that one's columns."""
 
 
-def _of_users(namespace: str, catalog: str) -> str:
+def _is_no_member(catalog: str) -> str:
     """A condition on the object `c`. Each server has its own files for an extension."""
+    kinds = "'e'" if catalog == "pg_class" else "'e', 'i'"  # constructors and casts come with their range types
+    return f"c.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype IN ({kinds}) AND classid = '{catalog}'::regclass)"
+
+
+def _of_users(namespace: str, catalog: str) -> str:
     schemas = f"SELECT oid FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$|{MOVE}$)'"
-    kinds = "'e'" if catalog == "pg_class" else "'e', 'i'"  # constructors come with their range types
-    members = f"SELECT objid FROM pg_depend WHERE deptype IN ({kinds}) AND classid = '{catalog}'::regclass"
-    return f"c.{namespace} IN ({schemas}) AND c.oid NOT IN ({members})"
+    return f"c.{namespace} IN ({schemas}) AND {_is_no_member(catalog)}"
 
 
 _QUERIES: Final = (
@@ -85,6 +89,26 @@ _QUERIES: Final = (
         for what, catalog, prefix in _BY_NAME
     ),
 )
+_RIGHTS: Final = """(
+    SELECT array_agg(concat_ws(' ', grantee::regrole, privilege_type, is_grantable)
+        ORDER BY grantee::regrole::text COLLATE "C", privilege_type COLLATE "C", is_grantable)
+    FROM aclexplode(CASE WHEN cardinality(acl) > 0 THEN acl END))"""
+_OF_DATABASE: Final = (
+    f"""SELECT 0, NULL, 'rights on', concat(pg_get_userbyid(datdba), {_RIGHTS})
+        FROM (SELECT datdba, coalesce(datacl, acldefault('d', datdba)) AS acl
+            FROM pg_database WHERE datname = current_database()) d""",
+    f"""SELECT defaclnamespace, NULL, concat('default privileges of ', pg_get_userbyid(defaclrole), ' for ',
+            CASE defaclobjtype WHEN 'r' THEN 'tables' WHEN 'S' THEN 'sequences' WHEN 'f' THEN 'routines'
+                WHEN 'T' THEN 'types' WHEN 'n' THEN 'schemas' ELSE 'large objects' END, ' in'), {_RIGHTS}::text
+        FROM (SELECT *, defaclacl AS acl FROM pg_default_acl) d""",
+    f"""SELECT 0, NULL, concat('cast from ', castsource::regtype, ' to ', casttarget::regtype, ' in'),
+            concat(castfunc::regprocedure, castcontext, castmethod)
+        FROM pg_cast c WHERE oid >= {FIRST_USER_OID} AND {_is_no_member("pg_cast")}""",
+    f"""SELECT 0, NULL, concat('event trigger ', evtname, ' of'),
+            concat(evtevent, evtfoid::regproc, evtenabled, evttags)
+        FROM pg_event_trigger c WHERE {_is_no_member("pg_event_trigger")}""",
+)
+"""Like `_QUERIES`, for what may lie in no schema."""
 
 _Digests = dict[str, dict[str, str]]
 """A digest of each definition, by the name of its object and the words for its part."""
@@ -92,9 +116,10 @@ _Digests = dict[str, dict[str, str]]
 
 def _definitions(server: Server) -> Iterator[tuple[str, str, str]]:
     schemas = dict(server.rows("SELECT oid, nspname FROM pg_namespace"))
-    for query in _QUERIES:
+    for query in (*_QUERIES, *_OF_DATABASE):
         for oid, name, what, text in server.rows(query):
-            yield quote_qualified(schemas[oid], name) if name else quote_identifier(schemas[oid]), what, text or ""
+            holder = quote_identifier(schemas[oid]) if oid else "the database"
+            yield quote_qualified(schemas[oid], name) if name else holder, what, text or ""
 
 
 _READERS: Final = {KIND: _definitions, "roles": roles.described, "settings": database.described_settings}
@@ -129,7 +154,11 @@ def report_changes(sides: Sides) -> None:
         for what in changed:
             # Each server salts a new password differently, so any change of it here counts as the same one.
             is_salted = what.startswith(roles.PASSWORD) and what in now and here.get(what) != before.get(what)
-            if not is_salted and here.get(what) != now.get(what):
+            if is_salted or here.get(what) == now.get(what):
+                continue
+            if what.startswith(roles.LOGIN) and what not in now:  # that is how the source's writes are stopped
+                sides.say(f"Note: the {what} is withdrawn at the source, and stays here.")
+            else:
                 sides.losses.add(kind, f"{what} has changed at the source, and differs here")
 
 

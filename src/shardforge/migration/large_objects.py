@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from functools import reduce
 from hashlib import sha256
 from itertools import count
+from operator import xor
 from typing import Final, NamedTuple
 
 import psycopg
@@ -18,9 +21,10 @@ from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
 
 KIND: Final = "large-objects"
 MIRRORED: Final = "large_objects"
-"""Is remembered once one side's objects are copies of the other's. Until then none is replaced or removed."""
+"""Remembers the checksum of the objects as the last copy has left them. Only those may be replaced or removed."""
 PIECE_BYTES: Final = 1 << 20
 _AT_ONCE: Final = 100
+_SNAPSHOT: Final = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"
 _OBJECTS: Final = """
     SELECT m.oid, pg_get_userbyid(lomowner), description, lomacl IS NULL FROM pg_largeobject_metadata m
     LEFT JOIN pg_description ON objoid = m.oid AND classoid = 'pg_largeobject'::regclass"""
@@ -53,29 +57,44 @@ def obstacles(source: Server) -> Iterator[Finding]:
 
 def mirror(sides: Sides, origin: Server, goal: Server, *, at_rest: bool) -> None:
     """Give one side the large objects of the other, or report the loss. Raises: 55000 for a write while `at_rest`."""
+    hashes: dict[int, int] = {}
     with origin.connect() as reader, goal.connect() as writer:
-        reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+        reader.execute(_SNAPSHOT)
         wanted = _listing(reader)
         try:
             if wanted or sides.recall(MIRRORED):
-                _update(sides, reader, writer, wanted)
+                hashes = _hashes(reader, wanted, wanted)
+                _update(sides, reader, writer, wanted, hashes)
         except psycopg.errors.InsufficientPrivilege as error:
             sides.losses.add(KIND, f"large objects are not copied: {reason_of(error)}")
-    if at_rest and (origin.rows(_BEING_WRITTEN) or _listing(origin.connection) != wanted):
+    if at_rest and not _is_at_rest(origin, wanted, hashes):
         hint = "Stop all that writes there, end its open transactions, and run the command again."
         raise QueryError(f"{origin.side} still writes to large objects", "55000", hint=hint)
 
 
-def _update(sides: Sides, reader: Connection, writer: Connection, wanted: dict[int, _Metadata]) -> None:
-    present = _listing(writer)
-    stale = sorted(present.keys() - _equal(reader, writer, [oid for oid in present if wanted.get(oid) == present[oid]]))
-    if not sides.recall(MIRRORED):
-        if stale:
-            others = listed([str(oid) for oid in stale])
-            sides.losses.add(KIND, f"large objects are not copied: their destination has others already ({others})")
+def _is_at_rest(origin: Server, wanted: dict[int, _Metadata], hashes: dict[int, int]) -> bool:
+    """Hash the objects again, because a write in place changes nothing else that their owner can see."""
+    if hashes:
+        with origin.connect() as reader:
+            reader.execute(_SNAPSHOT)
+            if _listing(reader) != wanted or _hashes(reader, hashes, wanted) != hashes:
+                return False
+    return not origin.rows(_BEING_WRITTEN) and _listing(origin.connection) == wanted
+
+
+def _update(
+    sides: Sides, reader: Connection, writer: Connection, wanted: dict[int, _Metadata], hashes: dict[int, int]
+) -> None:
+    listing = _listing(writer)
+    present = _hashes(writer, listing, listing)
+    changed = sorted({oid for oid, _ in present.items() ^ hashes.items()})
+    checksum = reduce(xor, present.values(), 0)
+    if sides.recall(MIRRORED) != f"{checksum:x}":
+        if stale := [str(oid) for oid in changed if oid in present]:
+            why = f"their destination was written to. Remove those that differ there ({listed(stale)})"
+            sides.losses.add(KIND, f"large objects are not copied: {why}")
             return
-        sides.remember(MIRRORED, "on")
-    changed = sorted({*stale, *(wanted.keys() - present.keys())})
+        sides.remember(MIRRORED, f"{checksum:x}")
     for some in _batches(changed):
         with writer.transaction():
             for oid in some:
@@ -83,8 +102,10 @@ def _update(sides: Sides, reader: Connection, writer: Connection, wanted: dict[i
                     writer.execute("SELECT lo_unlink(%s::oid)", [oid])
                 if oid in wanted:
                     _copy(reader, writer, oid, wanted[oid])
-    copied = [oid for oid in changed if oid in wanted]
-    if changed and (_listing(writer) != wanted or len(_equal(reader, writer, copied)) < len(copied)):
+                checksum ^= present.get(oid, 0) ^ hashes.get(oid, 0)
+        sides.remember(MIRRORED, f"{checksum:x}")
+    copied = {oid: hashes[oid] for oid in changed if oid in wanted}
+    if changed and (_listing(writer) != wanted or _hashes(writer, copied, wanted) != copied):
         raise QueryError("the large objects differ after their copy", "55000", hint="Let nobody else write to them.")
     sides.say(f"All {len(wanted)} large objects are equal, and {len(copied)} were copied.")
 
@@ -108,12 +129,14 @@ def _listing(connection: Connection) -> dict[int, _Metadata]:
     return found
 
 
-def _equal(one: Connection, other: Connection, oids: Sequence[int]) -> set[int]:
-    """The objects that have the same bytes at both sides."""
-    found: set[int] = set()
-    for some in _batches(oids):
-        first, second = _digests(one, some), _digests(other, some)
-        found.update(oid for oid in some if first[oid] == second[oid])
+def _hashes(connection: Connection, oids: Iterable[int], listing: dict[int, _Metadata]) -> dict[int, int]:
+    """A hash of each object's number, metadata and bytes."""
+    found = {}
+    for some in _batches(list(oids)):
+        for oid, digest in _digests(connection, some).items():
+            owner, comment, grants = listing[oid]
+            described = json.dumps([oid, owner, comment, sorted(grants)]).encode()
+            found[oid] = int.from_bytes(sha256(described + digest).digest())
     return found
 
 

@@ -10,6 +10,7 @@ from shardforge.migration.servers import Server
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
 
 PASSWORD: Final = "password of role"
+LOGIN: Final = "login of role"
 _ATTRIBUTES: Final = {
     "rolsuper": "SUPERUSER",
     "rolinherit": "INHERIT",
@@ -78,7 +79,9 @@ def described(server: Server) -> Iterator[tuple[str, str, str]]:
     """Each role's name, the words for one of its parts, and that part's value."""
     valid_until = dict(server.rows("SELECT rolname, rolvaliduntil::text FROM pg_roles"))
     for name, words in _attributes(server).items():
-        yield name, "role", f"{words} {valid_until.get(name)}"
+        yield name, "role", f"{[word for word in words if not word.endswith('LOGIN')]} {valid_until.get(name)}"
+        if "LOGIN" in words:
+            yield name, LOGIN, ""
     for (role, member), options in _memberships(server).items():
         yield member, f"membership in {role} of role", str(options)
     for name, verifier in (_verifiers(server) or {}).items():

@@ -207,7 +207,7 @@ def test_large_objects_and_later_definitions_arrive_or_fail_the_switch(postgres,
         md5(lo_get(oid)) FROM pg_largeobject_metadata ORDER BY 1"""
     with psycopg.connect(postgres.dsn, autocommit=True) as old, fresh.connect() as new:
         old.execute(f"""
-            CREATE ROLE ann; CREATE TABLE t (id int PRIMARY KEY, n int CHECK (n > 0)); CREATE PUBLICATION feed;
+            CREATE ROLE ann LOGIN; CREATE TABLE t (id int PRIMARY KEY, n int CHECK (n > 0)); CREATE PUBLICATION feed;
             SELECT lo_create(7), lo_from_bytea(8, 'gone'), lo_create(9), lo_put(9, {PIECE_BYTES}, 'far');
             ALTER LARGE OBJECT 9 OWNER TO ann; GRANT SELECT ON LARGE OBJECT 9 TO PUBLIC;
             COMMENT ON LARGE OBJECT 7 IS 'empty'""")
@@ -220,9 +220,16 @@ def test_large_objects_and_later_definitions_arrive_or_fail_the_switch(postgres,
         old.execute(f"SELECT lo_unlink(8), lo_put(9, {PIECE_BYTES}, 'F'), lo_from_bytea(10, 'late')")
         changes = """CREATE SEQUENCE s; CREATE UNIQUE INDEX ON t (n); ALTER TABLE t DROP CONSTRAINT t_n_check;
             CREATE VIEW v AS TABLE t; CREATE FUNCTION f(a int) RETURNS int LANGUAGE sql AS 'SELECT 1';
-            CREATE POLICY p ON t TO ann USING (n > 1)"""
+            CREATE POLICY p ON t TO ann USING (n > 1); CREATE CAST (point AS date) WITH INOUT;
+            ALTER DEFAULT PRIVILEGES FOR ROLE ann GRANT SELECT ON TABLES TO PUBLIC;
+            REVOKE TEMPORARY ON DATABASE shardforge FROM PUBLIC"""
         old.execute(changes)
-        assert typed("--finish", status=2).count("has changed at the source") == 6
+        old.execute("""
+            CREATE FUNCTION noted() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';
+            CREATE EVENT TRIGGER noting ON sql_drop EXECUTE FUNCTION noted()""")
+        said = typed("--finish", status=2)
+        assert (said.count("has changed at the source"), "event trigger noting" in said) == (11, True)
+        old.execute("DROP FUNCTION noted CASCADE; ALTER ROLE ann NOLOGIN")
         new.execute(changes)
         with psycopg.connect(postgres.dsn) as late:
             late.execute("SELECT lo_put(7, 0, 'open')")
@@ -232,6 +239,9 @@ def test_large_objects_and_later_definitions_arrive_or_fail_the_switch(postgres,
 
         new.execute("SELECT lo_unlink(7), lo_put(10, 0, 'L'), lo_from_bytea(0, 'new'); CREATE SEQUENCE added")
         assert "has no sequence public.added" in typed("--back", status=2)
+        old.execute("SELECT lo_put(10, 0, 'old')")
+        assert typed("--back", "--accept", "definitions", status=2).count("--accept large-objects") == 1
+        assert old.execute("SELECT lo_get(10), lo_unlink(7), lo_unlink(10)").fetchall() == [(b"olde", 1, 1)]
         typed("--back", "--accept", "definitions")
         assert new.execute(objects).fetchall() == old.execute(objects).fetchall()
 

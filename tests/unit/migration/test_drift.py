@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
 from shardforge.embedded import EmbeddedClient
-from shardforge.migration import database, drift, workspace
+from shardforge.errors import QueryError
+from shardforge.migration import database, drift, large_objects, workspace
 from shardforge.migration.selection import Selection
 from shardforge.migration.servers import Server
 from shardforge.migration.sides import Sides
 
 BEFORE = """
-    CREATE ROLE ann LOGIN PASSWORD 'old'; CREATE ROLE bob; CREATE ROLE admins ROLE ann; CREATE SCHEMA app;
+    CREATE ROLE ann LOGIN PASSWORD 'old'; CREATE ROLE bob; CREATE ROLE shop LOGIN;
+    CREATE ROLE admins ROLE ann; CREATE SCHEMA app;
     GRANT USAGE ON SCHEMA app TO ann; CREATE SEQUENCE app.s; CREATE VIEW app.v AS SELECT 1; CREATE DOMAIN app.d AS int;
     CREATE TABLE app.t (a int, b int); CREATE TYPE app.pair AS (a int); CREATE SCHEMA provider"""
 CHANGES = {
     "ALTER ROLE ann PASSWORD 'new'": ("roles", "password of role ann"),
     "REVOKE admins FROM ann": ("roles", "membership in admins of role ann"),
-    "ALTER ROLE bob LOGIN": ("roles", "role bob"),
+    "ALTER ROLE bob LOGIN": ("roles", "login of role bob"),
     "ALTER ROLE ann SET search_path = app, public": ("settings", "setting search_path of ann"),
     "ALTER DATABASE shardforge SET timezone = 'Asia/Tokyo'": ("settings", "setting timezone of the database"),
     "REVOKE USAGE ON SCHEMA app FROM ann": ("definitions", "schema app"),
@@ -30,15 +32,28 @@ CHANGES = {
     "ALTER TYPE app.pair ADD ATTRIBUTE b int": ("definitions", "column b of app.pair"),
     "CREATE EXTENSION hstore SCHEMA app": ("definitions", "extension app.hstore"),
     'CREATE COLLATION app.c FROM "C"': ("definitions", "collation app.c"),
-}
-HARMLESS = "ALTER DATABASE shardforge SET default_transaction_read_only = on; GRANT USAGE ON SCHEMA provider TO bob"
+    "REVOKE TEMPORARY ON DATABASE shardforge FROM PUBLIC": ("definitions", "rights on the database"),
+    "ALTER DEFAULT PRIVILEGES FOR ROLE ann GRANT SELECT ON TABLES TO bob":
+        ("definitions", "default privileges of ann for tables in the database"),
+    "ALTER DEFAULT PRIVILEGES FOR ROLE ann IN SCHEMA app GRANT USAGE ON TYPES TO bob":
+        ("definitions", "default privileges of ann for types in app"),
+    "CREATE CAST (app.pair AS integer) WITH INOUT": ("definitions", "cast from app.pair to integer in the database"),
+}  # fmt: skip
+HARMLESS = """
+    ALTER DATABASE shardforge SET default_transaction_read_only = on; ALTER ROLE shop NOLOGIN;
+    GRANT USAGE ON SCHEMA provider TO bob; ALTER DEFAULT PRIVILEGES IN SCHEMA provider GRANT SELECT ON TABLES TO bob"""
+
+
+@contextmanager
+def two_servers():
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(EmbeddedClient(None, "shardforge", "")) for _ in range(2)]
+        yield [stack.enter_context(closing(Server("a side", node.dsn))) for node in nodes]
 
 
 @pytest.mark.costly
 def test_roles_settings_and_definitions_must_change_at_both_sides():
-    with ExitStack() as stack:
-        nodes = [stack.enter_context(EmbeddedClient(None, "shardforge", "")) for _ in range(2)]
-        source, target = (stack.enter_context(closing(Server("a side", node.dsn))) for node in nodes)
+    with two_servers() as (source, target):
 
         def losses():
             sides = Sides(source, target, print, Selection(frozenset({"provider"})), skip_errors=False)
@@ -53,6 +68,35 @@ def test_roles_settings_and_definitions_must_change_at_both_sides():
         assert losses() == set(CHANGES.values())
         target.rows("; ".join(CHANGES))
         assert not losses()
+
+
+@pytest.mark.costly
+def test_large_objects_that_have_changed_at_their_destination_are_kept():
+    with two_servers() as (source, target):
+
+        def mirror(origin, goal):
+            sides = Sides(source, target, print, Selection(), skip_errors=False)
+            large_objects.mirror(sides, origin, goal, at_rest=True)
+            return [loss.kind for loss in sides.losses.found], goal.value("SELECT lo_get(7)")
+
+        source.rows("SELECT lo_from_bytea(7, 'a')")
+        assert mirror(source, target) == ([], b"a")
+        target.rows("SELECT lo_put(7, 0, 'b')")
+        assert mirror(source, target) == (["large-objects"], b"b")
+        assert mirror(target, source) == ([], b"b")
+        source.rows("SELECT lo_put(7, 0, 'c')")
+        assert mirror(target, source) == (["large-objects"], b"c")
+        source.rows("SELECT lo_unlink(7)")
+        assert mirror(target, source) == ([], b"b")
+
+
+@pytest.mark.costly
+def test_a_large_object_that_is_overwritten_during_the_comparison_fails_the_switch():
+    with two_servers() as (source, target):
+        source.rows("SELECT lo_from_bytea(7, 'a')")
+        sides = Sides(source, target, lambda _: source.rows("SELECT lo_put(7, 0, 'b')"), Selection(), skip_errors=False)
+        with pytest.raises(QueryError, match="still writes to large objects"):
+            large_objects.mirror(sides, source, target, at_rest=True)
 
 
 def test_other_letters_are_a_loss_if_citext_compares_by_them():
