@@ -34,6 +34,8 @@ class Ballot(NamedTuple):
     shard: ShardId
     last: tuple[int, int]
     """The term and the index of the candidate's last entry."""
+    floored: int = 0
+    """The voter's `History.floored` at that time. A later takeover changes the history's."""
 
 
 class Conflict(NamedTuple):
@@ -94,6 +96,5 @@ def unsafe_ballots(before: History, after: History) -> list[Ballot]:
     """Return the new ballots that a node has cast after a rollback, and before it had floors."""
     if not after.lost:
         return []
-    safe_from = float("inf") if after.is_behind else after.floored
     known = set(before.ballots)
-    return [one for one in after.ballots if after.lost < one.run < safe_from and one not in known]
+    return [one for one in after.ballots if one.floored <= after.lost < one.run and one not in known]

@@ -36,11 +36,18 @@ def test_histories_that_arrive_in_any_order_show_only_real_rollbacks() -> None:
         assert merged(lost, restored).is_behind
         assert unsafe_ballots(lost, merged(lost, restored)) == list(restored.ballots)
     assert not unsafe_ballots(early, merged(early, restored))
-    floored = merged(late, History((Run(10, 1), Run(30)), restored.ballots, floored=30))
+    floored = merged(late, History((Run(10, 1), Run(30)), (Ballot(30, 1, (2, 7), 30),), floored=30))
     assert (floored.is_behind, unsafe_ballots(late, floored)) == (False, [])
     for began in range(40, 40 + RUNS_MAX):
         late = late.with_run(Run(began))
     assert not merged(early, late).is_behind, "the old run was dropped, and not lost"
+
+
+def test_a_later_takeover_leaves_the_votes_since_the_first_floors_safe() -> None:
+    missed = History((Run(10, 3), Run(20)))
+    early, safe = Ballot(30, 1, (2, 7)), Ballot(50, 1, (3, 9), floored=40)
+    moved = History((Run(10, 1), *map(Run, (30, 40, 50, 60))), (early, safe), floored=60)
+    assert unsafe_ballots(missed, merged(missed, moved)) == [early]
 
 
 async def bounce(cluster: Cluster, number: int) -> None:

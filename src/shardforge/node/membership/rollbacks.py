@@ -220,7 +220,8 @@ class RollbackWatch:
     def _note_vote(self, shard: ShardId, last: tuple[int, int]) -> None:
         if shard not in self._voted or last < self._voted[shard]:
             self._voted[shard] = last
-            self._revise(replace(self._own, ballots=(*self._own.ballots, Ballot(self._began, shard, last))))
+            ballot = Ballot(self._began, shard, last, self._floored)
+            self._revise(replace(self._own, ballots=(*self._own.ballots, ballot)))
 
     def _end_ballots(self) -> None:
         """Drop the ballots once every member has seen them. None can object to this run afterwards."""
