@@ -63,6 +63,8 @@ class Record(msgspec.Struct, frozen=True):
     """Why the directory never starts again; empty if it may."""
     histories: Mapping[NodeId, History] = {}
     """Those of all members' disks. They wait for cluster version 0.7."""
+    founded: bool = False
+    """Whether the node has founded its cluster. Its identity says so only until it gives a shard away."""
 
 
 class Account(NamedTuple):

@@ -30,7 +30,7 @@ from shardforge.node.membership.admission import AdmissionService
 from shardforge.node.membership.identity import LocalIdentity
 from shardforge.node.membership.own_address import OwnAddress
 from shardforge.node.membership.rotation import ROTATE_KEY, KeyRotation
-from shardforge.node.membership.second_cluster import objection_of_callers
+from shardforge.node.membership.second_cluster import ForeignCalls
 from shardforge.node.membership.takeover import Claimant
 from shardforge.node.memory import memory_metrics
 from shardforge.node.metrics import MetricValues, NodeMetrics
@@ -144,10 +144,11 @@ class Parts:
         network.cluster_version = lambda: peering.gate.version
         if local.book is not None:
             peering.learn(local.book)
-        self._claimant = Claimant(self.host, peering, local, clock)
-        objection = partial(objection_of_callers, network, peering, live.now.security, self._identity.founder)
+        self._claimant = Claimant(self.host, peering, local, clock, founder=self._identity.founder)
+        start_job = partial(self.host.jobs.start, owner=self._tasks)
+        calls = ForeignCalls(network, peering, clock, live.now.security, self._claimant.has_founded, start_job)
         self._announcer = AddressAnnouncer(
-            peering, network, clock, self._controller, self._claimant, address, live.now.cluster.seeds, objection
+            peering, network, clock, self._controller, self._claimant, address, live.now.cluster.seeds, calls.objection
         )
         keyring = Keyring(local.key, peering.calls, local.keep_key, partial(environment.token, SECRET_BYTES))
         self.admitting = AdmissionService(

@@ -28,6 +28,8 @@ async def start_occasional_jobs(node):
     [other] = await node.services.oracle.ask(Join(2, 0))
     await node.services.oracle.ask(Leave(other))
     node.services.network.forget(2)
+    node.services.network.last_foreign_caller = "127.0.0.1:1"  # it has proved nothing, so it is not dialled
+    await node.parts._announcer._objection()
     source = f"'host=127.0.0.1 port={node.address[1]} user=shardforge'"
     for sql in (
         "CREATE EXTENSION vector",

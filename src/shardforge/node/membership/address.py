@@ -88,7 +88,7 @@ class AddressAnnouncer:
                 if unheard:
                     await self._find_members()
             await self._claimant.check(seeds=unheard)
-            await self._claimant.supersede(await self._objection())
+            await self._claimant.stop_if(await self._objection())
             await self._clock.sleep(TICK_SECONDS)
 
     async def _find_members(self) -> None:

@@ -52,6 +52,7 @@ def read_record(directory: DataDirectory | MemoryDisk) -> Record:
         dict(zip(map(NodeId, found["nodes"]), found["claims"], strict=True)),
         found["superseded"],
         msgspec.json.decode(found.get("histories", "{}"), type=dict[NodeId, History]),
+        bool(found.get("founded")),
     )
 
 
@@ -77,6 +78,8 @@ def write_record(directory: DataDirectory | MemoryDisk, record: Record) -> None:
     }
     if record.histories:
         values["histories"] = msgspec.json.encode(record.histories).decode()
+    if record.founded:
+        values["founded"] = 1
     directory.write_claims(values)
 
 

@@ -2,37 +2,84 @@
 
 A first node that comes back with an empty disk, while the other members are down, cannot tell that from a first start.
 It learns of its mistake when they dial it. It then stops for good, and keeps its data.
+Where the calls do not prove the mistake, a job fails while they last, so that the status shows them.
 Invariant: a caller that has proved nothing stops no node.
 """
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from shardforge.cluster.founding import is_second_cluster
 from shardforge.cluster.members import machine_count
 from shardforge.config import SecurityConfig
+from shardforge.errors import ConsensusError
 from shardforge.node.agent import NodeAgent
 from shardforge.node.membership.discovery import WHO, survey
+from shardforge.ports import Clock
+from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.server.peer.endpoint import Endpoint
 from shardforge.server.peer.opening import Standing
 
+QUIET_NS: Final = 20 * 10**9
+"""The calls have ended after this long without one. Members redial much sooner."""
 
-async def objection_of_callers(network: Endpoint, peering: NodeAgent, security: SecurityConfig, founder: bool) -> str:
-    """Return why this node must stop, given the members of other clusters that have dialled it; or else ""."""
-    callers, network.foreign_callers = network.foreign_callers, {}
-    # A node that was given no key or certificate can check only that the caller would be its superuser anyway.
-    least = Standing.PROVEN if security.cluster_key_file or security.tls_ca else Standing.TRUSTED
-    believed = {address: cluster for address, (cluster, standing) in callers.items() if standing >= least}
-    if not believed:
+
+class ForeignCalls:
+    """The calls that one node gets from members of other clusters."""
+
+    def __init__(
+        self,
+        network: Endpoint,
+        peering: NodeAgent,
+        clock: Clock,
+        security: SecurityConfig,
+        founder: bool,
+        start_job: Callable[[Job], asyncio.Task[None]],
+    ) -> None:
+        self._network = network
+        self._peering = peering
+        self._clock = clock
+        # A node that was given no key or certificate can check only that the caller would be its superuser anyway.
+        self._least = Standing.PROVEN if security.cluster_key_file or security.tls_ca else Standing.TRUSTED
+        self._founder = founder
+        self._start_job = start_job
+        self._caller, self._called_ns = "", 0
+        self._alarm: asyncio.Task[None] | None = None
+
+    async def objection(self) -> str:
+        """Return why this node must stop, given the calls since the last time; or else ""."""
+        network, book = self._network, self._peering.book
+        self._raise_alarm()
+        callers, network.foreign_callers = network.foreign_callers, {}
+        believed = {address: cluster for address, (cluster, standing) in callers.items() if standing >= self._least}
+        if not believed or not book.machines_ever:  # only the controller's book counts the former machines
+            return ""
+        ask = partial(network.ask, method=WHO.name, body=b"", timeout=WHO.seconds, proves=False)
+        answers, _ = await survey(ask, believed)
+        machines = max(machine_count(book.members), book.machines_ever)
+        for address, caller in sorted(answers.items()):
+            is_mistake = is_second_cluster(caller, network.node, self._founder, machines)
+            if caller.cluster_id == believed[address] and is_mistake:
+                return (
+                    f"it has founded a second cluster with an empty data directory, and the node at {address} expects"
+                    " a member of the first one here. What was written since is kept in this directory"
+                )
         return ""
-    ask = partial(network.ask, method=WHO.name, body=b"", timeout=WHO.seconds, proves=False)
-    answers, _ = await survey(ask, believed)
-    machines = max(machine_count(peering.book.members), peering.book.machines_ever)
-    for address, caller in sorted(answers.items()):
-        if caller.cluster_id == believed[address] and is_second_cluster(caller, network.node, founder, machines):
-            return (
-                f"it has founded a second cluster with an empty data directory, and the node at {address} expects"
-                " a member of the first one here. What was written since is kept in this directory"
+
+    def _raise_alarm(self) -> None:
+        caller, self._network.last_foreign_caller = self._network.last_foreign_caller, ""
+        if caller and self._founder:
+            self._caller, self._called_ns = caller, self._clock.monotonic_ns()
+            if self._alarm is None or self._alarm.done():
+                self._alarm = self._start_job(Job("second cluster", Lifetime.PROCESS, self._require_quiet, None))
+
+    async def _require_quiet(self) -> None:
+        if self._clock.monotonic_ns() - self._called_ns < QUIET_NS:
+            raise ConsensusError(
+                f"a node of another cluster, which gives its address as {self._caller!r}, expects a member here."
+                " If this node has lost its disk, it has founded a second cluster: stop it, and join the first one"
             )
-    return ""

@@ -56,14 +56,15 @@ log = logging.getLogger("shardforge.cluster")
 class Claimant:
     """One process's claim to its node's id. Its methods raise SupersededError."""
 
-    def __init__(self, host: Host, peering: NodeAgent, local: LocalIdentity, clock: Clock) -> None:
+    def __init__(self, host: Host, peering: NodeAgent, local: LocalIdentity, clock: Clock, *, founder: bool) -> None:
         network, record, files = local.network, read_record(local.disk), name_of_files(local.disk)
         self._node = host.node
         self._host = host
         self._peering = peering
         self._network = network
         self._clock = clock
-        self._record = self._written = record
+        self.has_founded = founder or record.founded
+        self._record, self._written = replace(record, founded=self.has_founded), record
         self._write = local.keep_record
         self._writing = asyncio.Lock()
         self._files = files
@@ -121,7 +122,7 @@ class Claimant:
         testimonies: dict[str, Testimony] = {}
         while True:
             testimonies |= await self._inquire(self._everywhere() - testimonies.keys(), moves=True, takes_over=True)
-            await self._stop_if(objection(self._node, self._claims.own, testimonies.values()))
+            await self.stop_if(objection(self._node, self._claims.own, testimonies.values()))
             if not self._waits_for(self._awaited(testimonies)):
                 break
             await self._clock.sleep(PAUSE_SECONDS)
@@ -156,7 +157,7 @@ class Claimant:
     async def _look_at_home(self) -> None:
         """Ask who answers at the node's last address."""
         there, claims = await who_answers(self._network, self._home, self._node), self._claims
-        await self._stop_if(runs_elsewhere(self._node, self._home) if is_rival(there, claims.run, claims.own) else "")
+        await self.stop_if(runs_elsewhere(self._node, self._home) if is_rival(there, claims.run, claims.own) else "")
         self._is_at_home = there is not None and there.run == claims.run
 
     async def _look_round(self) -> dict[str, Testimony]:
@@ -172,7 +173,7 @@ class Claimant:
             self._silent_since = inf
         own = accounts_of(self._host, self._node)
         why = objection(self._node, self._claims.own, testimonies.values(), self._peering.address())
-        await self._stop_if(why or lost_commits(self._node, own, testimonies.values()))
+        await self.stop_if(why or lost_commits(self._node, own, testimonies.values()))
         return testimonies
 
     def _everywhere(self) -> set[str]:
@@ -238,11 +239,7 @@ class Claimant:
         addresses = {address for node, address in nodes if node != self._node and not network.is_clear(node)}
         if addresses:
             testimonies = await self._inquire(addresses.union(self._seeds) if seeds else addresses)
-            await self._stop_if(objection(self._node, self._claims.own, testimonies.values()))
-
-    async def supersede(self, why: str) -> None:
-        """Stop for good, unless `why` is empty."""
-        await self._stop_if(why)
+            await self.stop_if(objection(self._node, self._claims.own, testimonies.values()))
 
     async def note_place(self) -> None:
         """Write down where this node is, for its next start. A lone node has nobody to be confused by a copy."""
@@ -273,7 +270,8 @@ class Claimant:
         self._places.update(address for one in found.values() for address in one.addresses)
         return found
 
-    async def _stop_if(self, why: str) -> None:
+    async def stop_if(self, why: str) -> None:
+        """Stop for good, unless `why` is empty."""
         if not why:
             return
         self._claims.holds, self._record = False, replace(self._record, superseded=why)

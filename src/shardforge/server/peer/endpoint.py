@@ -52,6 +52,8 @@ class Endpoint(Network):
         """The addresses of the first members of any cluster that have dialled this node."""
         self.foreign_callers: dict[str, tuple[str, Standing]] = {}
         """The cluster and the standing of members of other clusters that have dialled this node, by address."""
+        self.last_foreign_caller = ""
+        """The address of the last one, even if it has proved nothing."""
         self.greetings_failed = 0
         self._operations: set[str] = set()
         self._key = ClusterKey()
@@ -66,7 +68,8 @@ class Endpoint(Network):
         self._key = key
 
     def note_foreign(self, address: str, cluster_id: str, standing: Standing) -> None:
-        """Remember that a member of another cluster has dialled this node, unless it has proved nothing."""
+        """Remember that a member of another cluster has dialled this node."""
+        self.last_foreign_caller = address
         if standing is not Standing.UNKNOWN and len(self.foreign_callers) < CALLERS_MAX:
             self.foreign_callers[address] = cluster_id, standing
 
