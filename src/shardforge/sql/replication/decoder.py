@@ -15,6 +15,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Iterable, Mapping, Sequence
+from contextlib import aclosing
 from functools import partial
 from itertools import groupby
 from operator import attrgetter, itemgetter
@@ -68,6 +69,7 @@ class Decoder:
     _feed: Feed
 
     def __init__(self, session: SessionState, options: Options, slot: Slot, asked: Timestamp) -> None:
+        self._session, self._publications, self._slot = session, options.publications, slot
         self.position = slot.kept
         """All commits up to this position are decoded."""
         self.positions = Positions(slot)
@@ -76,6 +78,8 @@ class Decoder:
 
         They are decoded, because positions count their rows.
         """
+        self._is_start_checked = asked <= slot.confirmed
+        """Whether `_start` is known to be no row's position plus its size, which may lie beyond that row's commit."""
         self._is_piece = partial(journal.is_piece, slot.database)
         self._coordinator, self._clock = session.coordinator, session.instance.clock
         self._wants_emitted = options.messages
@@ -96,13 +100,17 @@ class Decoder:
     @classmethod
     async def open(cls, session: SessionState, options: Options, slot: Slot, asked: Timestamp) -> Decoder:
         """Open a decoder that sends a slot's changes after `asked`. Raises: 72000 if they are no longer kept."""
-        decoder, since = cls(session, options, slot, asked), slot.kept
+        decoder = cls(session, options, slot, asked)
+        await decoder._open_feed()
+        return decoder
+
+    async def _open_feed(self) -> None:
+        session, since = self._session, self.position
         await session.coordinator.past(since, await session.coordinator.oracle.next())
         await session.instance.catalog.catch_up()
         catalog = await session.instance.catalog.past.at(session.catalog, since)
-        decoder._era = Era(catalog, options.publications, decoder._form_of)
-        decoder._feed = await Feed.open(session.coordinator, decoder._era.spans, session.instance.spill, since)
-        return decoder
+        self._era = Era(catalog, self._publications, self._form_of)
+        self._feed = await Feed.open(session.coordinator, self._era.spans, session.instance.spill, since)
 
     @property
     def sent(self) -> Timestamp:
@@ -110,6 +118,8 @@ class Decoder:
 
         PeerDB comes back with a keepalive's position plus one, so that position has to be decoded too.
         """
+        if not self._is_start_checked:
+            return self._slot.confirmed
         return max(Timestamp(self.position - 1), self.positions.last_commit, self._start)
 
     def close(self) -> None:
@@ -122,6 +132,30 @@ class Decoder:
 
     async def messages(self, last: Timestamp = INFINITY) -> Batches:
         """Yield, in batches, all that was committed before this call, up to `last`."""
+        while True:
+            is_checked = self._is_start_checked
+            async with aclosing(self._decode_until(last if is_checked else self._start)) as batches:
+                async for batch in batches:
+                    yield batch
+            if is_checked:
+                return
+            await self._check_start()
+
+    async def _check_start(self) -> None:
+        """Rewind if the consumer has resumed at the end of a large row. Everything up to `_start` is decoded."""
+        slot, positions = self._slot, self.positions
+        start = max(slot.confirmed, Timestamp(positions.meant_by(self._start)))
+        if start < self._start != positions.last_commit:
+            kept, numbering = positions.restart(slot.confirmed, self.position)
+            if kept > slot.kept:  # the slot may have released the versions before that
+                slot = replace(slot, kept=kept, numbering=numbering)
+            self._start, self.position, self.positions = start, slot.kept, Positions(slot)
+            former = self._feed
+            await self._open_feed()
+            former.close()
+        self._is_start_checked = True
+
+    async def _decode_until(self, last: Timestamp) -> Batches:
         feed, until = self._feed, min(await self._coordinator.oracle.next(), max(last, self.position))
         await feed.fill(until)
         while due := await feed.due(until):

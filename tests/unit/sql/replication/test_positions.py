@@ -53,6 +53,20 @@ async def test_to_confirm_a_large_row_by_its_end_leaves_its_transaction_unconfir
     assert await sent(both.port, client) == [one]
 
 
+async def test_to_resume_at_a_large_row_s_end_skips_no_transaction(both, monkeypatch):
+    monkeypatch.setattr(row_positions, "ROOM", 50)
+    client = await both.connect()
+    await client.execute("CREATE TABLE t (a text); CREATE PUBLICATION p FOR TABLE t")
+    await client.execute(CREATE)
+    for value in ("'before'", "repeat('x', 100)", "'after'"):
+        await client.execute(f"INSERT INTO t VALUES ({value})")
+    _, large, after = await sent(both.port, client)
+    [(position, message)] = large.rows
+    assert await sent(both.port, client, position=large.end) == [after]
+    for end in (position + len(message), position + len(message) + 1):
+        assert await sent(both.port, client, position=end, confirm=end) == [large, after]
+
+
 @pytest.mark.parametrize("seed", range(10))
 def test_a_stream_begins_again_wherever_its_consumer_has_confirmed(monkeypatch, seed):
     monkeypatch.setattr(row_positions, "ROOM", 500)  # so that some rows find none
