@@ -58,7 +58,6 @@ _ROW_ERROR_CLASSES: Final = ("21", "22", "23", "44", "P0")
 """The classes of SQLSTATE that the contents of rows can cause, such as a violated constraint or a RAISE."""
 
 _NO_IDS: Final[frozenset[int]] = frozenset()
-_NO_PAIRS: Final[frozenset[tuple[int, int]]] = frozenset()
 
 
 class Definitions(Protocol):
@@ -98,8 +97,12 @@ class Transaction(Reader):
         """Whether it has called `pg_logical_emit_message`. Slots must then get its later changes after the message."""
         self.changed_published: frozenset[int] = _NO_IDS
         """The tables whose rows it has changed while they were published."""
-        self.withdrawn: frozenset[tuple[int, int]] = _NO_PAIRS
-        """Those of them that it has then dropped from a publication, each with that publication."""
+        self.withdrawn: frozenset[int] = _NO_IDS
+        """The tables that it has taken out of a publication."""
+        self.written_since_ddl: frozenset[int] = _NO_IDS
+        """The published or withdrawn tables that it has written since its last DDL statement."""
+        self.publishing_history: object = None
+        """What `sql.ddl.replication.earlier_changes` has recorded about its earlier writes."""
         self.journaled: frozenset[int] = _NO_IDS
         """The storages that it has rewritten or published. Slots learn of its changes there only from the journal."""
         self.rewritten_unnoted: frozenset[int] = _NO_IDS

@@ -225,3 +225,94 @@ async def test_a_migration_s_scratch_table_is_not_sent():
             "ALTER TABLE bare ADD n int; INSERT INTO bare TABLE scratch; DROP TABLE scratch"
         )
         assert await told(made.client) == "I bare 2"
+
+
+ATTACH, DETACH = "ALTER TABLE root ATTACH PARTITION leaf DEFAULT", "ALTER TABLE root DETACH PARTITION leaf"
+PARTED = (
+    "CREATE TABLE root (id int PRIMARY KEY, a int, b int) PARTITION BY LIST (id);"
+    "CREATE TABLE leaf PARTITION OF root DEFAULT; INSERT INTO root VALUES (1), (2);"
+    "CREATE TABLE t (LIKE root INCLUDING ALL)"
+)
+VIA_ROOT = "WITH (publish_via_partition_root)"
+ADD, RETYPE = "INSERT INTO root VALUES (3)", "ALTER TABLE {} ALTER a TYPE bigint".format
+SWAP = "ALTER TABLE root RENAME a TO x; ALTER TABLE root RENAME b TO a; ALTER TABLE root RENAME x TO b"
+NINTH = "CREATE TABLE nine PARTITION OF root FOR VALUES IN (9); INSERT INTO root VALUES (9)"
+REFUSED = {
+    "FOR TABLE root": [
+        f"{ADD}; {DETACH}; DELETE FROM leaf",
+        f"{ADD}; {SWAP}",
+        f"{ADD}; ALTER TABLE root DROP a; ALTER TABLE root RENAME b TO a",
+        f"{ADD}; ALTER PUBLICATION p SET TABLE root, leaf (id)",
+        f"TRUNCATE leaf; {ADD}; {DETACH}",
+        f"{RETYPE('root')}; {ADD}; {DETACH}",
+        f"{NINTH}; ALTER TABLE root DETACH PARTITION nine",
+        f"{DETACH}; {ATTACH}; {ADD}; {DETACH}",
+        f"{RETYPE('root')}; {DETACH}; DELETE FROM leaf; {ATTACH}",
+        f"SAVEPOINT s; {DETACH}; ROLLBACK TO s; {ADD}; {DETACH}; DELETE FROM leaf",
+    ],
+    f"FOR TABLE root {VIA_ROOT}; CREATE PUBLICATION q FOR TABLE t": [
+        "INSERT INTO t VALUES (5); DELETE FROM t; ALTER PUBLICATION p ADD TABLE t",
+        "INSERT INTO t VALUES (5); DELETE FROM t; ALTER TABLE root ATTACH PARTITION t FOR VALUES IN (5)",
+        f"{DETACH}; TRUNCATE leaf; INSERT INTO leaf VALUES (1); {ATTACH}",
+    ],
+    f"FOR ALL TABLES {VIA_ROOT}": [
+        f"{ADD}; {DETACH}",
+        "INSERT INTO t VALUES (5); ALTER TABLE root ATTACH PARTITION t FOR VALUES IN (5)",
+        f"{DETACH}; TRUNCATE leaf; {ATTACH}",
+    ],
+}
+
+
+@pytest.mark.parametrize("published", REFUSED, ids=range(len(REFUSED)))
+async def test_a_transaction_whose_changes_would_be_misreported_cannot_commit(published):
+    async with source(PARTED, published) as made:
+        for text in REFUSED[published]:
+            with pytest.raises(asyncpg.FeatureNotSupportedError, match="separate transactions"):
+                await made.run(f"BEGIN; {text}; COMMIT")
+        assert await told(made.client) == ""
+
+
+async def test_copy_into_a_changed_and_detached_partition_cannot_commit():
+    async with source(PARTED, "FOR TABLE root") as made:
+        await made.run(f"BEGIN; {ADD}; {DETACH}")
+        await made.client.copy_records_to_table("leaf", records=[(4, 0, 0)])
+        with pytest.raises(asyncpg.FeatureNotSupportedError, match="has changed"):
+            await made.run("COMMIT")
+
+
+async def test_another_session_s_change_of_a_publication_does_not_fail_a_writer(both):
+    one, other = await both.connect(), await both.connect()
+    await one.execute(f"{PARTED}; CREATE PUBLICATION p FOR TABLE t")
+    await one.execute(f"BEGIN; {INSERT}; CREATE TABLE unrelated ()")
+    await other.execute("CREATE PUBLICATION q FOR ALL TABLES")
+    await one.execute("COMMENT ON TABLE unrelated IS 'x'; COMMIT")
+    assert await other.fetchval("SELECT id FROM t") == 3
+
+
+def split(key):
+    return (
+        f"{DETACH}; CREATE TABLE only{key} PARTITION OF root FOR VALUES IN ({key});"
+        f"WITH moved AS (DELETE FROM leaf WHERE id = {key} RETURNING *) INSERT INTO root TABLE moved; {ATTACH}"
+    )
+
+
+MIGRATIONS = {
+    f"{ADD}; {split(1)}; {split(2)}": "D root [1], D root [2], I root 1, I root 2, I root 3",
+    "ALTER TABLE root ADD c int; UPDATE root SET c = 7 WHERE id = 3; ALTER TABLE root DROP a;"
+    "ALTER TABLE root RENAME c TO a": "U root 3 7",
+    f"{RETYPE('root')}; UPDATE root SET a = 8 WHERE id = 3": "U root 3 8",
+    "CREATE TABLE five (LIKE root INCLUDING ALL); INSERT INTO five VALUES (5);"
+    "ALTER TABLE root ATTACH PARTITION five FOR VALUES IN (5)": "I root 5",
+    f"{SWAP}; DELETE FROM root WHERE id = 5": "D root [5]",
+    f"SAVEPOINT s; {SWAP}; DELETE FROM root; {DETACH}; ROLLBACK TO s; COMMENT ON TABLE root IS 'x'": "",
+}
+
+
+@pytest.mark.parametrize(
+    "published", [f"FOR TABLE root {VIA_ROOT}", f"FOR ALL TABLES {VIA_ROOT}; CREATE PUBLICATION q FOR TABLE root"]
+)
+async def test_ordinary_migrations_work_in_one_transaction(published):
+    async with source(PARTED, published) as made:
+        for text, expected in MIGRATIONS.items():
+            await made.run(f"BEGIN; {text}; COMMIT")
+            assert ", ".join(sorted((await told(made.client)).split(", "))) == expected

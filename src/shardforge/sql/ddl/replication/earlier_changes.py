@@ -1,58 +1,185 @@
-"""Refuses what would make a decoder misreport the changes that a transaction has made to a published table.
+"""Refuses the commit of a transaction whose changes a decoder would misreport.
 
-Versions do not tell which statement wrote them. So a decoder sends all changes of a storage by the same rules, and
-would lose earlier ones, or reveal those that were made while the publication excluded them.
+Versions do not record which statement wrote them, so a decoder sends all changes of a storage by one catalog. A
+transaction with DDL therefore records how each table was published when it was written. Its commit checks one rule:
+each publication sends those changes as it would have at that time, or not at all if it did not have the table.
+
+Two kinds of changes are exempt, because subscribers need them to stay equal. A table that the transaction has created
+is sent whole. A partition that is detached and attached again counts as never having left.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import Final
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final, NamedTuple, TypeAlias
 
 from shardforge.errors import unsupported
+from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.keyspace import storage_number
-from shardforge.sql.catalog.replication.publishing import Published, publications, published
+from shardforge.sql.catalog.replication.journal import Cause
+from shardforge.sql.catalog.replication.publishing import Coverage, Published, lineage, publications, sent_columns
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.ddl.context import Ddl
 from shardforge.txn.coordinator import Transaction
 
-_HINT: Final = "Alter the publication first, or in a transaction of its own."
+_HINT: Final = "Change the rows and the definitions in separate transactions."
 
 
-def check_same_rules(ddl: Ddl, old: Published, new: Published) -> None:
-    """Raises: 0A000 if a statement has altered which of a changed table's rows are sent, or as which table's."""
-    if old.shown.id in ddl.former:  # RENAME COLUMN rewrites a filter
+class Route(NamedTuple):
+    """How one catalog publishes a table."""
+
+    storage: int
+    schemas: dict[int, int]
+    """The schema of the table and of each ancestor, by their oids."""
+    sending: dict[str, Published]
+
+
+class Publications:
+    """The publications of one catalog."""
+
+    def __init__(self, catalog: CatalogSnapshot) -> None:
+        self.catalog = catalog
+        self.coverages = {one.name: Coverage(one) for one in publications(catalog)}
+
+    def route(self, oid: int) -> Route | None:
+        """Return how a table is published, or None if it does not exist."""
+        catalog = self.catalog
+        if (table := catalog.table_by_id(oid)) is None:
+            return None
+        sending = {name: how for name, one in self.coverages.items() if (how := one.of(catalog, table))}
+        return Route(storage_number(table), {one.id: one.schema_id for one in lineage(catalog, table)}, sending)
+
+    def of(self, oid: int) -> set[str]:
+        """Return the names of those that have a table."""
+        route = self.route(oid)
+        return set() if route is None else set(route.sending)
+
+
+class _Write(NamedTuple):
+    """Changes of a table's rows between two DDL statements."""
+
+    route: Route
+    needs_steps: bool
+    """Whether the storage was one of `Transaction.journaled`."""
+
+
+class Retirement(NamedTuple):
+    """A statement has taken a storage from its table. The route is the last one of that storage."""
+
+    route: Route
+    cause: Cause
+
+
+class Departure(NamedTuple):
+    """An unchanged table has left these publications, with an entry in the journal."""
+
+    names: set[str]
+    cause: Cause
+
+
+_Event: TypeAlias = _Write | Retirement | Departure
+
+
+class History:
+    """What a transaction has done to its published tables, in order."""
+
+    def __init__(self) -> None:
+        self.events: list[tuple[int, int, _Event]] = []
+        """Each has the number of catalog changes before it, and its table."""
+
+    def add(self, catalog: CatalogSnapshot, oid: int, event: _Event) -> None:
+        """Record an event. It lasts as long as the changes that have made this catalog."""
+        self.events.append((len(catalog.changes), oid, event))
+
+
+def history_until(transaction: Transaction, catalog: CatalogSnapshot) -> History:
+    """Return a transaction's history with its writes since its last DDL, which it has made under this catalog."""
+    history = transaction.publishing_history
+    if not isinstance(history, History):
+        history = transaction.publishing_history = History()
+    while history.events and history.events[-1][0] > len(catalog.changes):  # undone by a rollback to a savepoint
+        history.events.pop()
+    if written := transaction.written_since_ddl:
+        then, transaction.written_since_ddl = Publications(catalog), frozenset()
+        for oid in each(sorted(written)):
+            if route := then.route(oid):
+                history.add(catalog, oid, _Write(route, route.storage in transaction.journaled))
+    return history
+
+
+def check_history(transaction: Transaction, committed: CatalogSnapshot, catalog: CatalogSnapshot) -> None:
+    """Raises: 0A000 if a publication would send other changes than those that were made under it."""
+    by_table: dict[int, list[_Event]] = {}
+    for _, oid, event in each(history_until(transaction, catalog).events):
+        by_table.setdefault(oid, []).append(event)
+    if not by_table:
         return
-    before, now = old.publication, new.publication
-    conditions = {one.listed.condition if one.listed else None for one in (old, new)}
-    actions = (set(before.actions) ^ set(now.actions)) - {"truncate"}
-    if len(conditions) > 1 or actions or (before.via_root != now.via_root and old.shown.id != new.shown.id):
-        what = f'altering what "{now.name}" publishes of table "{old.shown.name}", which this transaction has changed,'
-        raise unsupported(what, hint=_HINT)
+    before, after = Publications(committed), Publications(catalog)
+    altered = {change.id for change in catalog.changes}
+    alters_publication = any(one.id in altered for one in (*publications(committed), *publications(catalog)))
+    for oid, events in each(list(by_table.items())):
+        first, final = before.route(oid), after.route(oid)
+        if not alters_publication and final is not None and altered.isdisjoint(final.schemas):
+            continue  # any difference is another transaction's doing
+        for name in after.coverages:
+            if _is_misreported(name, events, first, final, committed):
+                table = catalog.table_by_id(oid) or committed.table_by_id(oid)
+                which = f'table "{table.name}"' if table else "a dropped table"
+                what = f'altering how publication "{name}" sends {which}, which this transaction has changed,'
+                raise unsupported(what, hint=_HINT)
 
 
-def note_withdrawal(ddl: Ddl, committed: CatalogSnapshot, oid: int, old: Published) -> None:
-    """Remember it if ALTER PUBLICATION has dropped a changed table. Raises: 0A000 if no decoder follows its storage."""
-    publication = old.publication
-    if publication.id not in ddl.former or not _is_withdrawn(ddl.catalog, oid, publication.id):
-        return
-    table, first = ddl.existing_table(oid), committed.table_by_id(oid)
-    if first is not None and storage_number(first) != storage_number(table):
-        what = f'unpublishing table "{table.name}", which this transaction has changed and also truncated or rewritten,'
-        raise unsupported(what, hint=_HINT)
-    ddl.transaction.withdrawn |= {(oid, publication.id)}
+def _is_misreported(
+    name: str, events: Collection[_Event], first: Route | None, final: Route | None, committed: CatalogSnapshot
+) -> bool:
+    """Whether a publication would misreport a table, whose routes before and after the transaction are given."""
+    retirements = [event for event in events if isinstance(event, Retirement)]
+    last_routes = {route.storage: route for route in [*(one.route for one in retirements), final] if route}
+    initial = first.sending.get(name) if first else None
+    home = first.schemas if first and final and first.schemas == final.schemas else None
+    is_via_root = initial is not None and home is not None and initial.shown.id != next(iter(home))
+    if is_via_root and any(one.cause is Cause.TRUNCATE and one.route.schemas != home for one in retirements):
+        return True  # no message empties a part of the root
+    followed = first.storage if first and initial and not _has_departed(name, events, final) else None
+    for write in (event for event in events if isinstance(event, _Write)):
+        then = write.route
+        is_away = home is not None and then.schemas != home
+        wanted = initial if is_away else then.sending.get(name)
+        if first is None and (wanted is None or not any(map(committed.table_by_id, then.schemas))):
+            continue
+        sent = last_routes.get(then.storage, then).sending.get(name)
+        if then.storage == followed:
+            sent = sent or initial
+        elif not then.sending and (write.needs_steps or not is_away):  # an unpublished table has no steps
+            sent = None
+        if not (_is_sent_alike(wanted, sent, committed) if wanted and sent else wanted is sent):
+            return True
+    return False
 
 
-def check_not_withdrawn(transaction: Transaction, catalog: CatalogSnapshot, written: Collection[int]) -> None:
-    """Raises: 0A000 if a statement is to change a table that the transaction has changed and then unpublished."""
-    for oid, publication in transaction.withdrawn:
-        table = catalog.table_by_id(oid)
-        if table is not None and oid in written and _is_withdrawn(catalog, oid, publication):
-            what = f'changing table "{table.name}", which this transaction has changed and then unpublished,'
-            raise unsupported(what, hint=_HINT)
+def _has_departed(name: str, events: Iterable[_Event], final: Route | None) -> bool:
+    """Whether the journal makes a decoder skip the versions of a table."""
+    is_back = final is not None and name in final.sending
+    departures = (event for event in events if isinstance(event, Departure) and name in event.names)
+    return any(one.cause is Cause.UNPUBLISH or not is_back for one in departures)
 
 
-def _is_withdrawn(catalog: CatalogSnapshot, oid: int, publication: int) -> bool:
-    table = catalog.table_by_id(oid)
-    found = next((one for one in publications(catalog) if one.id == publication), None)
-    return table is not None and found is not None and published(catalog, found, table) is None
+def _is_sent_alike(old: Published, new: Published, committed: CatalogSnapshot) -> bool:
+    """Whether the same rows and values go to the same table and columns."""
+    if old.shown.id != new.shown.id or (set(old.publication.actions) ^ set(new.publication.actions)) - {"truncate"}:
+        return False
+    is_same_entry = old.listed and new.listed and old.listed.oid == new.listed.oid  # RENAME COLUMN rewrites a filter
+    if not is_same_entry and len({one.listed.condition if one.listed else None for one in (old, new)}) > 1:
+        return False
+    known = committed.table_by_id(old.shown.id)
+    if known is None:
+        return True
+    # Added and dropped columns do no harm. An unknown name stops a subscriber, but a reused one corrupts its rows.
+    kept = set.intersection(*({column.id for column in sent_columns(one)} for one in (known, old.shown, new.shown)))
+    before, after = _column_names(old), _column_names(new)
+    owners = {name: attnum for attnum, name in before.items()}
+    is_same_list = kept & before.keys() == kept & after.keys()
+    return is_same_list and all(owners.get(after[attnum], attnum) == attnum for attnum in kept & after.keys())
+
+
+def _column_names(how: Published) -> Mapping[int, str]:
+    return {column.id: column.name for column in sent_columns(how.shown, how.listed)}

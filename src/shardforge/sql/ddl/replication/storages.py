@@ -16,64 +16,52 @@ from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Schema, Table
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.replication.journal import Cause, Definition, Renamed, Replaced
-from shardforge.sql.catalog.replication.publishing import Coverage, Published, publications, with_partitions
+from shardforge.sql.catalog.replication.publishing import Coverage, publications, with_partitions
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
 from shardforge.sql.ddl.context import Ddl
-from shardforge.sql.ddl.replication.earlier_changes import check_same_rules, note_withdrawal
-from shardforge.sql.execute.dml.journal import write_entries
+from shardforge.sql.ddl.replication.earlier_changes import (
+    Departure,
+    Publications,
+    Retirement,
+    check_history,
+    history_until,
+)
+from shardforge.sql.execute.dml.journal import note_change, write_entries
 from shardforge.versions import ClusterVersion, too_early
 
 _SINCE = ClusterVersion.V0_7
 
 
-class _Publications:
-    """The publications of one catalog."""
-
-    def __init__(self, catalog: CatalogSnapshot) -> None:
-        self._catalog = catalog
-        self._coverages = {one.name: Coverage(one) for one in publications(catalog)}
-
-    def sending(self, oid: int) -> dict[str, Published]:
-        """Return those that have a table, by their names."""
-        table = self._catalog.table_by_id(oid)
-        return {name: how for name, one in self._coverages.items() if table and (how := one.of(self._catalog, table))}
-
-    def of(self, oid: int) -> set[str]:
-        """Return the names of those that have a table."""
-        return set(self.sending(oid))
-
-
 def note_storages(ddl: Ddl, began_with: CatalogSnapshot, *, loaded: bool = False) -> None:
-    """Note which storages a statement has replaced, dropped, published or unpublished. `loaded`: it was a bulk load.
-
-    Raises: 0A000 if it has altered how the transaction's earlier changes are sent (`earlier_changes`).
-    """
+    """Note which storages a statement has replaced, dropped, published or unpublished. `loaded`: it was a bulk load."""
+    history = history_until(ddl.transaction, began_with)
     _note_names(ddl, began_with)
     replaced, regrouped = dict(_replaced(ddl, loaded=loaded)), _regrouped(ddl, began_with)
     if not (replaced or regrouped):
         return
     transaction, committed = ddl.transaction, ddl.store.current(ddl.catalog.database.name)
-    first, before, now = map(_Publications, (committed, began_with, ddl.catalog))
-    for oid in each(sorted(regrouped & transaction.changed_published)):
-        later = now.sending(oid)
-        for name, old in (first.sending(oid) | before.sending(oid)).items():
-            if name in later:
-                check_same_rules(ddl, old, later[name])
-            else:
-                note_withdrawal(ddl, committed, oid, old)
+    first, before, now = map(Publications, (committed, began_with, ddl.catalog))
+    transaction.withdrawn |= {oid for oid in each(sorted(regrouped)) if before.of(oid) - now.of(oid)}
+    for oid, cause in replaced.items() if first.coverages or before.coverages or history.events else ():
+        if route := before.route(oid):
+            history.add(ddl.catalog, oid, Retirement(route, cause))
     kept = [oid for oid in regrouped if oid not in replaced and committed.table_by_id(oid)]
     joined = {oid for oid in each(kept) if now.of(oid) - before.of(oid)}
     left = [oid for oid in each(kept) if before.of(oid) - now.of(oid) and oid not in transaction.changed_published]
     rewritten = {oid for oid, cause in replaced.items() if cause is Cause.REWRITE}
     transaction.journaled |= {storage_number(ddl.existing_table(oid)) for oid in rewritten | joined}
-    transaction.changed_published |= set(replaced if loaded else ())
+    for oid in replaced if loaded else ():
+        note_change(transaction, oid)
     noted = {oid: cause for oid, cause in replaced.items() if first.of(oid) or before.of(oid) or now.of(oid)}
     if ddl.store.coordinator.cluster_version < _SINCE:
         noted, left = {}, []
     transaction.rewritten_unnoted |= rewritten - noted.keys()
     _write(ddl, noted, began_with)
     is_dropped = any(one.id in ddl.former for one in publications(began_with))
-    _write(ddl, dict.fromkeys(left, Cause.UNPUBLISH if is_dropped else Cause.MOVE), ddl.catalog)
+    cause = Cause.UNPUBLISH if is_dropped else Cause.MOVE
+    _write(ddl, dict.fromkeys(left, cause), ddl.catalog)
+    for oid in each(left):
+        history.add(ddl.catalog, oid, Departure(before.of(oid) - now.of(oid), cause))
 
 
 def _note_names(ddl: Ddl, began_with: CatalogSnapshot) -> None:
@@ -136,6 +124,7 @@ async def finish_journal(ddl: Ddl) -> None:
     """Complete what a transaction with DDL tells decoders, before its commit.
 
     Raises: 55000 or 40001 if it has rewritten a published table without an entry, and its changes might be lost.
+    0A000 if a decoder would misreport them (`earlier_changes`).
     """
     transaction, catalog = ddl.transaction, ddl.catalog
     if transaction.definitions_needed:
@@ -143,7 +132,7 @@ async def finish_journal(ddl: Ddl) -> None:
     if not publications(catalog):
         return
     committed = ddl.store.current(catalog.database.name)
-    before, now = _Publications(committed), _Publications(catalog)
+    before, now = Publications(committed), Publications(catalog)
     for oid in dict.fromkeys(change.id for change in catalog.changes):
         old, table = committed.table_by_id(oid), catalog.table_by_id(oid)
         if old is None or table is None or old.storage_id == table.storage_id:
@@ -156,6 +145,7 @@ async def finish_journal(ddl: Ddl) -> None:
         if now.of(oid) and storage_number(table) not in transaction.journaled:
             with ddl.permitted():
                 await ddl.put(replace(table, written_epoch=table.epoch))
+    check_history(transaction, committed, catalog)
 
 
 def _definitions(ddl: Ddl) -> Iterator[Definition]:

@@ -74,7 +74,8 @@ def _ordered_steps(updates: Sequence[_Update], freed: KeySet, free: KeySet, acco
 
 def note_change(transaction: Transaction, table: int) -> None:
     """Remember that a transaction changes rows of a published table. Its later DDL depends on that."""
-    if table not in transaction.changed_published:
+    if table not in transaction.written_since_ddl:
+        transaction.written_since_ddl |= {table}
         transaction.changed_published |= {table}
 
 

@@ -9,7 +9,6 @@ from shardforge.sql.bind.environment import Variables
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, View
 from shardforge.sql.catalog.snapshot import Relation
 from shardforge.sql.catalog.tablelocks import TableLockMode
-from shardforge.sql.ddl.replication.earlier_changes import check_not_withdrawn
 from shardforge.sql.parse import Statement
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.tables_used import TableUse
@@ -38,12 +37,12 @@ def would_wait(session: SessionState, uses: Sequence[TableUse]) -> bool:
     return False
 
 
-def _check_written(session: SessionState, uses: Sequence[TableUse]) -> None:
-    """Raises: 0A000 if a slot would get the statement's changes, although the transaction has unpublished the table."""
+def _note_written(session: SessionState, uses: Sequence[TableUse]) -> None:
+    """Record writes to the tables that the transaction has unpublished. Their writers no longer do so."""
     transaction = session.open_transaction
     if transaction is not None and transaction.withdrawn:
         written = [use.table for use in uses if use.mode == TableLockMode.ROW_EXCLUSIVE]
-        check_not_withdrawn(transaction, session.catalog, written)
+        transaction.written_since_ddl |= transaction.withdrawn.intersection(written)
 
 
 def try_lock_tables(session: SessionState, uses: Sequence[TableUse]) -> bool:
@@ -51,7 +50,7 @@ def try_lock_tables(session: SessionState, uses: Sequence[TableUse]) -> bool:
     if session.needs_row_check() or _first_blocked(session, uses) is not None:
         return False
     if session.overlay is not None:
-        _check_written(session, uses)
+        _note_written(session, uses)
     locks, owner = session.instance.catalog.locks, session.lock_owner
     for table, mode, _ in uses:  # noqa: SIM110 - a generator costs too much on this path
         if not locks.try_acquire(owner, table, mode):
@@ -67,7 +66,7 @@ async def lock_tables(session: SessionState, uses: Sequence[TableUse]) -> None:
     if session.needs_row_check() and any(use.table >= FIRST_USER_OID for use in uses):
         await session.check_rows()
     if session.overlay is not None:
-        _check_written(session, uses)
+        _note_written(session, uses)
     locks, owner, timeout_ms = session.instance.catalog.locks, session.lock_owner, session.settings.lock_timeout_ms
     blocked, releases = _first_blocked(session, uses), 0
     while blocked is not None and releases < RELEASES_MAX:
