@@ -104,7 +104,7 @@ class FollowerSessions(Protocol):
         """The settings of a role's sessions in a database, as far as this node can tell without waiting."""
         ...
 
-    async def ready(self, level: str) -> Instance | None:
+    async def ready(self, level: str, least: int = 1) -> Instance | None:
         """The instance for a session of that level; None where this node has nothing for it."""
         ...
 
