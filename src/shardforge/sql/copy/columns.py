@@ -142,6 +142,9 @@ class ColumnsIn:
             batches = file.batches()
             while (batch := on_thread(next, batches, None)) is not None:
                 await self._stream.feed(on_thread(as_csv, batch, places))
+            if file.lacks_end:  # the format allows that, but it is also all that shows a cut between two batches
+                hint = "Close the stream's writer, or use shardforge import --append --accept truncation."
+                raise QueryError("the Arrow stream has no end marker, so rows may be missing", "22P04", hint=hint)
         return await self._stream.finish()
 
     async def close(self) -> None:

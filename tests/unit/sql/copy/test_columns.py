@@ -349,3 +349,16 @@ async def test_wide_rows_are_exported_in_small_batches(session):
     table = await table_of(session, "SELECT g, repeat('x', 100000 + g) FROM generate_series(1, 150) g")
     assert table["g"].to_pylist() == list(range(1, 151))
     assert max(batch.nbytes for batch in table.to_batches()) <= BATCH_BYTES
+
+
+async def test_a_stream_that_is_cut_between_two_batches_is_refused(session):
+    await run(session, "CREATE TABLE cut (a bigint)")
+    batch, sink = pa.record_batch({"a": [1]}), io.BytesIO()
+    with pa.ipc.new_stream(sink, batch.schema) as stream:
+        stream.write_batch(batch)
+        first = sink.getvalue()
+        stream.write_batch(batch)
+    with pytest.raises(DatabaseError, match="no end marker"):
+        await copied(session, "COPY cut FROM STDIN (FORMAT arrow)", first)
+    await copied(session, "COPY cut FROM STDIN (FORMAT arrow)", sink.getvalue())
+    assert await run(session, "SELECT count(*) FROM cut") == [(2,)]
