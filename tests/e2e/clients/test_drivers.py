@@ -237,3 +237,9 @@ def test_only_the_simple_protocol_shows_the_many_rows_that_a_rule_selects(server
         assert (simple.statusmessage, len(simple.fetchall())) == ("INSERT 0 1", 3000)
         extended = connection.execute("INSERT INTO ruled VALUES (%s)", [2])
         assert (extended.statusmessage, extended.description) == ("INSERT 0 1", None)
+        connection.execute("CREATE RULE b AS ON INSERT TO ruled DO ALSO (SELECT 1 WHERE false; SELECT new.id, 'b')")
+        several = connection.execute("INSERT INTO ruled VALUES (3)")
+        results = [several.fetchall()]
+        while several.nextset():
+            results.append(several.fetchall())
+        assert (len(results[0]), results[1:], several.statusmessage) == (3000, [[], [(3, "b")]], "INSERT 0 1")

@@ -256,18 +256,23 @@ class Output:
             if self._size > WRITE_BYTES:
                 await self.drained()
 
+    async def send_rows(self, outcome: Outcome, columns: Sequence[OutputColumn], formats: Sequence[int]) -> int:
+        """All rows; returns their number."""
+        count = 0
+        if outcome.packed_batches is not None:
+            async for batch in outcome.packed_batches:
+                count += len(batch)
+                await self.rows(batch, columns, formats)
+        elif outcome.packed_rows is not None:
+            count = len(outcome.packed_rows)
+            await self.rows(outcome.packed_rows, columns, formats)
+        return count
+
     async def send_outcome(
         self, outcome: Outcome, columns: Sequence[OutputColumn] | None, formats: Sequence[int]
     ) -> str:
         """All rows and CommandComplete; returns the tag."""
-        count = 0
-        if outcome.packed_batches is not None and columns is not None:  # a rule's SELECT may be undescribed
-            async for batch in outcome.packed_batches:
-                count += len(batch)
-                await self.rows(batch, columns, formats)
-        elif outcome.packed_rows is not None and columns is not None:
-            count = len(outcome.packed_rows)
-            await self.rows(outcome.packed_rows, columns, formats)
+        count = 0 if columns is None else await self.send_rows(outcome, columns, formats)  # a rule's may be undescribed
         tag = outcome.complete(count)
         if outcome.packed_rows is not None and tag == "SELECT":
             tag = f"SELECT {count}"

@@ -189,6 +189,9 @@ class Simple:
             await conversation.copy(outcome)
         else:
             formats = (1,) if fetches_binary(session, prepared) else ()
+            for result in outcome.earlier:  # as in PostgreSQL, no CommandComplete comes between them
+                self._output.row_description(result.columns or (), formats)
+                await self._output.send_rows(result, result.columns or (), formats)
             if outcome.columns is not None:
                 self._output.row_description(outcome.columns, formats)
             await self._output.send_outcome(outcome, outcome.columns, formats)

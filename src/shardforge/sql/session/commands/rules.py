@@ -18,11 +18,15 @@ async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, p
     await session.audit_use(prepared.kind, prepared.needs)
     count, columns, spools = 0, prepared.columns, session.context().spools()
     rows: Sequence[Row] = []
+    earlier: list[Outcome] = []
     try:
         for step in prepared.steps or ():
             outcome = await session.runner.run(step.prepared, params)
             found = await spooled(outcome, spools)
             if prepared.columns is None and outcome.columns is not None:
+                if columns is not None:
+                    earlier.append(returned("SELECT", columns, len(rows), rows))
+                earlier += outcome.earlier
                 columns, rows = outcome.columns, found  # a rule's SELECT, which only the simple protocol shows
             if step.counts:
                 count = int(outcome.complete(len(found)).rsplit(" ", 1)[-1])
@@ -30,4 +34,6 @@ async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, p
     except BaseException:
         spools.close()
         raise
-    return returned(prepared.tag, columns, count, rows)
+    last = returned(prepared.tag, columns, count, rows)
+    last.earlier = tuple(earlier)
+    return last

@@ -88,7 +88,7 @@ class Outcome:
     reads `packed_rows` and `packed_batches` instead.
     """
 
-    __slots__ = ("columns", "copy_in", "copy_out", "is_counted", "packed_batches", "packed_rows", "tag")
+    __slots__ = ("columns", "copy_in", "copy_out", "earlier", "is_counted", "packed_batches", "packed_rows", "tag")
 
     def __init__(
         self,
@@ -108,6 +108,8 @@ class Outcome:
         self.copy_out = copy_out
         self.is_counted = is_counted
         """Whether the tag already includes the number of rows, although they come in `batches`."""
+        self.earlier: tuple[Outcome, ...] = ()
+        """The results of rules' SELECTs before the last one. Only the simple protocol can show several."""
 
     @property
     def waits(self) -> bool:
