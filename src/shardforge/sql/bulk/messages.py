@@ -9,7 +9,7 @@ import msgspec
 
 from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
 from shardforge.sql.stored.reg_values import UNCHANGED, RegMap
-from shardforge.sql.types.base import TypeSettings, reported_version, revision_of
+from shardforge.sql.types.base import TypeSettings, has_ascii_ctype, reported_version, revision_of
 from shardforge.sql.types.xml import option_of
 
 READS_A_SEEK: Final = 50
@@ -40,6 +40,7 @@ class Settings(msgspec.Struct):
     statement_us: int
     postgresql_version: int
     revision: int
+    ascii_ctype: bool
     named: dict[str, str]
     version: int = 0
     """It would grow with a change, and a worker makes none."""
@@ -67,6 +68,7 @@ def settings_of(settings: TypeSettings, transaction_us: int | None, statement_us
         statement_us,
         reported_version(settings),
         int(revision_of(settings)),
+        has_ascii_ctype(settings),
         {"xmloption": option_of(settings, "xmloption")},
     )
 

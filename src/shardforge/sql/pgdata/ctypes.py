@@ -27,6 +27,7 @@ _CLASSIFYING: Final = re.compile(
 """Those with a variant for `ASCII`, by pg_proc.prosrc. The last form is that of citext."""
 FINDING_WORDS: Final = re.compile(
     r"(jsonb?_)?to_tsvector|\w*to_tsquery|ts_(match_t[tq]|headline)|(strict_)?(word_)?similarity\w*|show_trgm"
+    r"|text2ltree|ltree_(addtext|textadd)"
 )
 """The names of the functions whose variant for `ASCII` is chosen by the database's LC_CTYPE."""
 INSPECTING_WORDS: Final = ("ts_debug", "ts_lexize", "ts_parse")

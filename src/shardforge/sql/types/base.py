@@ -132,6 +132,12 @@ def revision_of(settings: TypeSettings) -> int:
     return revision
 
 
+def has_ascii_ctype(settings: TypeSettings) -> bool:
+    """Whether a session's database has LC_CTYPE C. Settings without a session know the letters of Unicode."""
+    is_ascii: bool = getattr(settings, "ascii_ctype", False)
+    return is_ascii
+
+
 def invalid_input(type_name: str, text: str) -> QueryError:
     """22P02, as every input function words it."""
     return QueryError(f'invalid input syntax for type {type_name}: "{abridged(text)}"', "22P02")

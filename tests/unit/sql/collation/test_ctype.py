@@ -9,6 +9,7 @@ from msgspec.structs import replace as replace_struct
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
+from shardforge.sql.bulk.messages import settings_of
 from shardforge.sql.catalog.collations import locales_for_copy
 from shardforge.sql.catalog.descriptors import Database
 from shardforge.sql.functions import registry
@@ -16,7 +17,9 @@ from shardforge.sql.functions.textsearch.dictionaries import dictionaries
 from shardforge.sql.functions.textsearch.words import Configuration, under_c
 from shardforge.sql.pgdata import ctypes
 from shardforge.sql.stored.staleness import as_restored
-from tests.inprocess import MEMORY, failure, run, running_node, session_of
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import receive_function
+from tests.inprocess import MEMORY, failure, run, run_each, running_node, session_of
 
 SETUP = (
     "create extension pg_trgm",
@@ -147,3 +150,16 @@ def test_a_users_stop_words_have_the_letters_of_the_database() -> None:
     definition = ("simple", (("stopwords", "own"),), (("own.stop", "ÉTÉ\n"),))
     [known] = under_c(Configuration({1: dictionaries((definition,))})).values()
     assert [known.look_up(word).lexeme for word in ("ÉtÉ", "été")] == ["", "été"]
+
+
+async def test_the_labels_of_ltree_have_the_letters_of_their_database(node, session) -> None:
+    await run(session, "create database d template template0 locale 'C'")
+    plain = session_of(node, database="d")
+    for one in (session, plain):
+        await run_each(one, "create extension ltree", "create table t as select 'é' as w", "select 'a.b'::ltree || 'c'")
+    values = ("'é.b'::ltree", "'a.é'::lquery", "'a & é'::ltxtquery", "'{é}'::ltree[]", "w::ltree", "text2ltree(w)")
+    for value in (*values, "'a'::ltree || w", "w || 'a'::ltree"):
+        assert await run(session, f"select {value} from t")
+        assert (await failure(plain, f"select {value} from t")).sqlstate == "42601", value
+    with pytest.raises(QueryError, match="syntax error at character 3"):
+        receive_function(oids.LTREE, settings_of(plain.settings, None))("\x01a.é".encode())  # as a worker of COPY

@@ -10,7 +10,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.sql.functions.regex.engines import matcher
 from shardforge.sql.functions.registry import implements
-from shardforge.sql.types.contrib.ltree import holds, parse_path, query_pattern, text_query
+from shardforge.sql.types.contrib.ltree import holds, only_ascii, parse_path, query_pattern, text_query
 from shardforge.sql.types.values import Array
 
 
@@ -46,6 +46,9 @@ implements("ltree_addtext")(lambda path, text: _joined(path, parse_path(text)))
 implements("ltree_textadd")(lambda text, path: _joined(parse_path(text), path))
 implements("ltree2text")(str)
 implements("text2ltree")(parse_path)
+implements("ltree_addtext_ascii")(lambda path, text: _joined(path, parse_path(only_ascii(text))))
+implements("ltree_textadd_ascii")(lambda text, path: _joined(parse_path(only_ascii(text)), path))
+implements("text2ltree_ascii")(lambda text: parse_path(only_ascii(text)))
 implements("nlevel")(lambda path: len(_labels(path)))
 
 # ---------------------------------------------------------------- parts

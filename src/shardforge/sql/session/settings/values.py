@@ -112,6 +112,7 @@ class Settings:
         self._defaults_version = -1
         self.postgresql_version: int = DEFAULT_VERSION
         self.revision = 0
+        self.ascii_ctype = False
         self.restricted = False
         """Whether a table owner's code runs for this session's user: see `session.settings.restricted`."""
         self.changed: set[str] = set()
@@ -437,7 +438,8 @@ class Settings:
         self.force("in_hot_standby", "on" if is_barred else "off")
 
     def follow_database(self, database: Database) -> None:
-        """Take the revision of the session's database, and report the version of PostgreSQL that it has now."""
+        """Take the revision and the letters of the session's database, and report its version of PostgreSQL."""
+        self.ascii_ctype = database.letters.ascii_ctype
         self.revision, version = database.revision, database.postgresql_version
         if version != self.postgresql_version:
             self.postgresql_version = version

@@ -17,13 +17,14 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.types import oids
-from shardforge.sql.types.base import Codec, Input, Receive, Send, TypeSettings, bad_binary, plain
+from shardforge.sql.types.base import Codec, Input, Receive, Send, TypeSettings, bad_binary, has_ascii_ctype, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.strings import same
 from shardforge.sql.types.tokens import check_short
 
 LABELS_MAX: Final = 65535
 _PATH: Final = re.compile(r"[\w.]*+")
+_ASCII: Final = re.compile(r"[\x00-\x7f]*+")
 _LEVEL: Final = re.compile(r"(?:(\*)|(!?)(\w+[@%*]*(?:\|\w+[@%*]*)*))(?:\{([0-9]*)(,?)([0-9]*)\})?")
 _LABEL: Final = r"[^.]+\."
 _TOKEN: Final = re.compile(rf"[{WIDE_BLANKS}]*(?:([&|!()])|(\w+)([@%*]*))")
@@ -186,11 +187,21 @@ def holds(tree: tuple[Any, ...], path: str) -> bool:
 # ---------------------------------------------------------------- codecs
 
 
-def _codec(oid: int, parse: Input) -> Codec:
+def only_ascii(text: str, type_name: str = "ltree") -> str:
+    """A text to be parsed under LC_CTYPE C, where no label has other letters. Raises: 42601."""
+    if not text.isascii():
+        raise QueryError(f"{type_name} syntax error at character {sliced.run_end(_ASCII, text, 0) + 1}", "42601")
+    return text
+
+
+def _codec(oid: int, name: str, parse_any: Input) -> Codec:
     """Text, behind a version byte in binary form."""
 
+    def reader(settings: TypeSettings) -> Input:
+        return (lambda text: parse_any(only_ascii(text, name))) if has_ascii_ctype(settings) else parse_any
+
     def receiver(settings: TypeSettings) -> Receive:
-        read = text_receiver(settings)
+        read, parse = text_receiver(settings), reader(settings)
 
         def receive(data: bytes) -> str:
             if data[:1] != b"\x01":
@@ -204,11 +215,11 @@ def _codec(oid: int, parse: Input) -> Codec:
         write = text_sender(settings)
         return lambda value: b"\x01" + write(value)
 
-    return Codec(oid, plain(parse), plain(same), receiver, sender)
+    return Codec(oid, reader, plain(same), receiver, sender)
 
 
 CODECS = (
-    _codec(oids.LTREE, parse_path),
-    _codec(oids.LQUERY, _parse_query),
-    _codec(oids.LTXTQUERY, lambda text: shown(text_query(text))),
+    _codec(oids.LTREE, "ltree", parse_path),
+    _codec(oids.LQUERY, "lquery", _parse_query),
+    _codec(oids.LTXTQUERY, "ltxtquery", lambda text: shown(text_query(text))),
 )

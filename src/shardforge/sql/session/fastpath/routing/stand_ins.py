@@ -47,3 +47,4 @@ class RoutedSettings(_StandIn):
     def __init__(self, bound: Settings) -> None:
         self.timezone, self.datestyle, self.intervalstyle = bound.timezone, bound.datestyle, bound.intervalstyle
         self.user, self.postgresql_version, self.revision = bound.user, bound.postgresql_version, bound.revision
+        self.ascii_ctype = bound.ascii_ctype
