@@ -75,10 +75,6 @@ class Definition:
     def record_use(self, row: int, column: int) -> None:
         """Keep that the text names a column, if the definition is new."""
 
-    def knows(self, row: RowType) -> bool:
-        """Whether the text has recorded the columns of a row type."""
-        return row.id in self._rows
-
     def columns(self, row: RowType) -> list[tuple[str, Column | None]]:
         """The columns that the text knows, in their places and by its names for them. A dropped one is None."""
         known = self._rows.get(row.id)
@@ -169,6 +165,13 @@ class _StoredExpression(_StoredDefinition):
         super().__init__(stored.bindings)
         self.has_all_casts = stored.converted
         self._types = {oid for binding in stored.bindings.names for oid in binding.types}
+        self._former_names = dict(stored.former_names)
+
+    def names_of(self, row: RowType, aliases: Sequence[str] = ()) -> list[str]:
+        if row.id in self._rows:
+            return super().names_of(row, aliases)
+        former = self._former_names  # the row of a partition, a child or a copy of the table
+        return [former.get(one.name, "" if one.name in former.values() else one.name) for one in fields_of(row)]
 
     def recall(
         self, sort: Sort, written: Sequence[str], types: tuple[int, ...] = (), details: tuple[str, ...] = ()

@@ -225,7 +225,12 @@ def renamed(text: str, names: Mapping[str, str]) -> str:
     """An expression with bindings, after some columns of its table have got other names."""
     stored = unpacked(text)
     assert stored is not None, "the former spelling has its own writer"
-    if names.keys().isdisjoint(_column_names(text)):
+    if names and stored.bindings.rows and "" in _column_names(text):  # it may take a whole row apart
+        former = dict(stored.former_names)
+        now = {name: known for name, known in former.items() if name not in names}
+        now |= {new: former.get(old, old) for old, new in names.items()}
+        stored = replace(stored, former_names=tuple(sorted(now.items())))
+    elif names.keys().isdisjoint(_column_names(text)):
         return text
 
     def change(node: Node) -> Node | None:

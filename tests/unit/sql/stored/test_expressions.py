@@ -295,6 +295,24 @@ async def test_a_when_on_a_partition_follows_the_renamed_fields_of_a_whole_row(s
     assert [").c = 1" in text for (text,) in printed] == [True] * 3
 
 
+@pytest.mark.parametrize(
+    ("statements", "renamed"),
+    [
+        ("PARTITION BY LIST (k); CREATE TABLE u PARTITION OF t DEFAULT; {}; ALTER TABLE t DETACH PARTITION u", "u"),
+        ("; CREATE TABLE u () INHERITS (t); {}", "t"),
+        ("; {}; CREATE TABLE u (LIKE t INCLUDING ALL)", "u"),
+    ],
+)
+async def test_a_shared_check_follows_the_renamed_fields_of_a_whole_row(session, statements, renamed):
+    check = "ALTER TABLE t ADD CHECK ((coalesce(t, t)).a > 0); ALTER TABLE t RENAME a TO c"
+    await run_each(session, *f"CREATE TABLE t (a int, b int, k int) {statements.format(check)}".split(";"))
+    for rename in ("c TO d", "b TO a"):
+        await run(session, f"ALTER TABLE {renamed} RENAME {rename}")
+        assert [await answer(session, f"INSERT INTO u VALUES ({n}, {-n})") for n in (1, -1)] == [[], "23514"], rename
+    printed = await run(session, "SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = 'u'::regclass")
+    assert printed == [("CHECK (((COALESCE(u.*, u.*)).d > 0))",)]
+
+
 @pytest.mark.parametrize("when", ["new::text = '(1,2)'", "old = '(1,2)'::t", 'to_json(new)::text = \'{"a":1,"b":2}\''])
 async def test_a_when_on_a_partition_sees_whole_rows_in_its_tables_order(session, when):
     await run_each(

@@ -19,7 +19,6 @@ from shardforge.sql.bind.tree import (
     RowExpr,
     Subquery,
 )
-from shardforge.sql.catalog import descriptors
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types import oids
 
@@ -85,17 +84,4 @@ def known_fields(shared: Shared, expression: Expression) -> Fields | None:
     row = shared.recorded_row(expression) if fields else None
     if fields is None or row is None:
         return fields
-    return tuple((name, *field[1:]) for name, field in zip(_known_names(shared, row), fields, strict=True))
-
-
-def _known_names(shared: Shared, row: descriptors.RowType) -> list[str]:
-    """The text's name for each field. A partition shares the expressions of its table, which know only that one."""
-    definition, above = shared.definition, row
-    if not (definition.is_expression and definition.is_fixed):
-        return definition.names_of(row)
-    while not definition.knows(above) and isinstance(above, descriptors.Table) and above.bound is not None:
-        if (parent := shared.catalog.table_by_id(above.bound.parent)) is None:
-            break
-        above = parent
-    known = dict(zip((one.name for one in descriptors.fields_of(above)), definition.names_of(above), strict=True))
-    return [known.get(one.name, one.name) for one in descriptors.fields_of(row)]
+    return tuple((name, *field[1:]) for name, field in zip(shared.definition.names_of(row), fields, strict=True))

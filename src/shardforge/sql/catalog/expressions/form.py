@@ -34,6 +34,11 @@ class StoredExpression(msgspec.Struct, frozen=True, omit_defaults=True):
     """Those without a name record what the text only implies: see `stored.expressions`."""
     converted: bool = False
     """Whether the text comes from the former spelling, and so has its implicit casts written out."""
+    former_names: tuple[tuple[str, str], ...] = ()
+    """Each renamed column of the table, with the name by which the text selects it from a row of the table's type.
+
+    A partition, a child and a copy share the text under other column numbers, so these go by name.
+    """
 
 
 _decoder: Final = msgspec.json.Decoder(StoredExpression)
