@@ -9,13 +9,18 @@ from shardforge.sql.functions.registry import Implementation
 
 
 class Use(NamedTuple):
-    """A function with what one call says about it: the actual types, the collation, and a column definition list."""
+    """A function with what one call says about it: the actual types, the collation, and a column definition list.
+
+    The fields have the meanings of those of `tree.Call`.
+    """
 
     oid: int
     arg_types: tuple[int, ...]
     result_type: int
     collation: str = ""
     columns: tuple[tuple[str, int, int], ...] = ()
+    domain: int = 0
+    column_domains: tuple[int, ...] = ()
 
 
 def stored_routine(use: Use) -> Implementation:

@@ -13,6 +13,7 @@ from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.expressions.collation import ordered
+from shardforge.sql.bind.expressions.declared_domains import declared_domain
 from shardforge.sql.bind.expressions.polymorphic import enforce
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.bind.tree import Call, Collated, Param
@@ -48,9 +49,13 @@ def row_of(catalog: CatalogSnapshot, oid: int) -> pgdata.ProcRow:
     return found
 
 
-def _call(row: pgdata.ProcRow, types: Sequence[int], result: int) -> Call:
+def _call(row: pgdata.ProcRow, types: Sequence[int], result: int, declared: Sequence[int], element: int) -> Call:
+    """The call of a step, whose arguments the aggregate has `declared`. Its `anyelement` has the domain `element`."""
     args = tuple(Param(place, oid) for place, oid in enumerate(types))
-    return Call(row.oid, args, result, volatile=row.provolatile, strict=row.proisstrict, name=row.proname)
+    pairs = zip(row.proargtypes, declared, strict=False)
+    agrees = all(declared_domain(own, element) in (0, declared_domain(given, element)) for own, given in pairs)
+    call = Call(row.oid, args, result, volatile=row.provolatile, strict=row.proisstrict, name=row.proname)
+    return replace(call, domain=element) if element and agrees else call
 
 
 class _Step:
@@ -71,7 +76,7 @@ class _Step:
         self._evaluation, self._strict = caller.evaluation, call.strict
         self._computing: Computing | None = None
         if call.proc >= FIRST_USER_OID and all(isinstance(arg, Param) for arg in made.args):
-            use = Use(call.proc, tuple(arg.type for arg in made.args), call.type, made.collation)
+            use = Use(call.proc, tuple(arg.type for arg in made.args), call.type, made.collation, domain=call.domain)
             self._computing = caller.computing(use)
 
     def __call__(self, *values: Any) -> Any:
@@ -93,7 +98,8 @@ def _value_of(caller: Caller, routine: Routine, use: Use, last: GrowingFrame) ->
     declared = [parameter.type_oid for parameter in inputs(routine)]
     _, state_type = enforce(types, declared, aggregate.state_type)
     transition = row_of(caller.catalog, aggregate.transition)
-    step = _Step(_call(transition, (state_type, *types), state_type), use.collation, caller)
+    declared.insert(0, aggregate.state_type)
+    step = _Step(_call(transition, (state_type, *types), state_type, declared, use.domain), use.collation, caller)
     progress, frames = last.unfolded()
     state, begun = progress or (None, aggregate.initial is not None or not transition.proisstrict)
     if progress is None and aggregate.initial is not None:
@@ -111,6 +117,6 @@ def _value_of(caller: Caller, routine: Routine, use: Use, last: GrowingFrame) ->
     if not aggregate.final:
         return state
     extra = types if aggregate.final_extra else ()
-    call = _call(row_of(caller.catalog, aggregate.final), (state_type, *extra), use.result_type)
+    call = _call(row_of(caller.catalog, aggregate.final), (state_type, *extra), use.result_type, declared, use.domain)
     final = _Step(call, use.collation, caller)
     return final(state, *(None for _ in extra))

@@ -24,7 +24,7 @@ from shardforge.sql.routines.extra_checks import extra_check, is_on
 from shardforge.sql.routines.fragments import Rows, domain_of, value_of, with_collations
 from shardforge.sql.routines.frame import Frame
 from shardforge.sql.routines.syntax import Fragment, Into, Target
-from shardforge.sql.routines.variables import Variable, not_assigned, row_fields
+from shardforge.sql.routines.variables import Variable, domain_of_column, not_assigned, row_fields
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Record
 
@@ -49,13 +49,32 @@ def store(
 
 
 def in_domain(frame: Frame, variable: Variable, value: Any, domain: int = 0) -> Any:
-    """A value for a variable of a domain. NULL passes if it has that `domain` already. Raises: 23502, 23514."""
-    if value is None and domain == variable.domain:
-        return None
+    """A value for a variable of a domain. Raises: 23502, 23514.
+
+    NULL passes if it has that `domain` already, and so does an array over the domain, which may hold such NULLs.
+    """
+    if domain == variable.domain and (value is None or domain % 2):
+        return value
     rules = variable.rules
     if rules is None or not frame.host.holds(rules[1]):
         rules = variable.rules = frame.host.recorded(partial(_domain_rules, variable))
     return rules[0]((), Given(frame.context, (value,)))
+
+
+def with_checked_fields(frame: Frame, value: Any, columns: Sequence[OutputColumn] = ()) -> Any:
+    """A record that a body returns, under `Compiled.checked_fields`. It may come from a query's `columns`.
+
+    The caller reports a record with other types. Raises: 23502, 23514.
+    """
+    fields = frame.body.checked_fields
+    if not (fields and isinstance(value, Record) and value.types == tuple([one.type for one in fields])):
+        return value
+    sources = columns or value.columns
+    for place, variable in enumerate(fields):
+        if variable.domain:
+            domain = domain_of_column(frame.host.catalog, sources[place], checked=True) if sources else 0
+            in_domain(frame, variable, value[place], domain)
+    return value
 
 
 def _domain_rules(variable: Variable, environment: BindEnvironment) -> Function:

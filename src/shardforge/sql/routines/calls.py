@@ -35,7 +35,7 @@ from shardforge.sql.functions.routines import Use
 from shardforge.sql.parse import checked, parse
 from shardforge.sql.parse.backslashes import with_escapes
 from shardforge.sql.routines.aggregates import Caller, Computing, fold
-from shardforge.sql.routines.assignment import in_domain, put
+from shardforge.sql.routines.assignment import in_domain, put, with_checked_fields
 from shardforge.sql.routines.compilation import Types, compiled_for, read
 from shardforge.sql.routines.conversion import Given, converted
 from shardforge.sql.routines.fragments import Value, check_volatility, meaning_of, truth_of
@@ -543,7 +543,7 @@ def _as_result(frame: Frame, value: Any, type_oid: int) -> Any:
             raise QueryError("cannot return non-composite value from function returning composite type", "42804")
         return None if value is None else returned_row(frame, value, type_oid)
     if body.result in (oids.TRIGGER, oids.RECORD):
-        return value
+        return with_checked_fields(frame, value)
     return converted(value, type_oid, body.result, -1, frame.context)
 
 

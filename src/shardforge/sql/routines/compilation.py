@@ -17,6 +17,7 @@ from shardforge.sql.bind import BindEnvironment, resolve_type_name
 from shardforge.sql.bind.definitions import stored_definition
 from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.bind.expressions import polymorphic
+from shardforge.sql.bind.expressions.declared_domains import declared_domain
 from shardforge.sql.bind.typenames import WrittenType, array_type
 from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import Column, Routine, fields_of
@@ -81,7 +82,7 @@ class Types:
         reference = len(tokens) > 3 and tokens[-3].is_sign("%") and tokens[-2].is_word("type", "rowtype")
         if not reference:
             return Declared(*resolve_type_name(parse_type_name(written), self._environment))
-        parts = [token.text for token in tokens[:-3] if token.is_name]
+        parts = [token.text for token in tokens[:-3] if token.is_name or token.kind == "parameter"]
         if tokens[-2].is_word("rowtype"):
             return Declared(self._relation(parts), -1)
         found = names.find(parts)
@@ -206,13 +207,29 @@ def compiled(routine: Routine, arg_types: Sequence[int], result: int, environmen
 
 def compiled_for(routine: Routine, use: Use, environment: BindEnvironment) -> Compiled:
     """The routine for one call, with that call's collation and column definition list."""
-    body = compiled(routine, use.arg_types, use.result_type, environment)
+    body = compiled(_in_domain(routine, use.domain), use.arg_types, use.result_type, environment)
+    if use.domain:  # errors name the declared types
+        body.name = name_in_contexts(routine, environment)
     # PostgreSQL binds a body in standard SQL when it is created, so no call changes its collations.
     if not routine.standard_body and any(map(collatable, use.arg_types)):
         body.collation = use.collation
+    pairs = zip(use.columns, use.column_domains, strict=False)
+    listed = tuple(Variable(name, type_oid, domain=domain) for (name, type_oid, _), domain in pairs)
     if body.language == "sql":
-        body.fields = use.columns or body.fields
+        body.fields, body.checked = use.columns or body.fields, listed or body.checked
+    elif body.language == "plpgsql" and body.result == oids.RECORD:
+        fields = listed or tuple(body.variables[slot] for slot in body.outputs)
+        body.checked_fields = fields if any(one.domain for one in fields) else ()
     return body
+
+
+def _in_domain(routine: Routine, element: int) -> Routine:
+    """A polymorphic routine as if it had been declared for a domain (0: none)."""
+    if not element:
+        return routine
+    parameters = tuple(replace(p, domain=p.domain or declared_domain(p.type_oid, element)) for p in routine.parameters)
+    result = routine.result_domain or declared_domain(routine.result_type, element)
+    return replace(routine, parameters=parameters, result_domain=result)
 
 
 def read(body: Compiled, source: str, names: Names, type_of: TypeOf, settings: BindSettings) -> None:

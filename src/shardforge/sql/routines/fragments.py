@@ -185,7 +185,7 @@ def _naming_domains(frame: Frame, statement: Statement) -> Statement:
     """A query whose columns name their domains, if the body has a variable or a result that could take their NULLs."""
     body, select = frame.body, statement.node.get("SelectStmt")
     has_any = any(variable.domain or has_domains(frame.host.catalog, variable.type) for variable in body.variables)
-    if select is None or not (body.checked or has_any):
+    if select is None or not (body.checked or body.checked_fields or has_any):
         return statement
     return Statement({"SelectStmt": {**select, WITH_DOMAINS: True}}, statement.text, statement.offset, statement.marked)
 

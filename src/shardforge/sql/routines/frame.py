@@ -49,6 +49,8 @@ class Compiled:
     """Slot of FOUND."""
     checked: tuple[Variable, ...] = ()
     """Stand for the result, or for each field of its rows, where the rules of domains are to be checked."""
+    checked_fields: tuple[Variable, ...] = ()
+    """In PL/pgSQL, stand for the fields of a record that does not come from the OUT parameters, if one has a domain."""
     changes_current: bool = False
     """Whether it says WHERE CURRENT OF, so that its cursors have to know the keys of their rows."""
     preferred: str = ""

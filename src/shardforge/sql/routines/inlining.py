@@ -273,7 +273,8 @@ class _Inlining:
 
 
 def _use(call: tree.Call) -> Use:
-    return Use(call.proc, tuple(arg.type for arg in call.args), call.type, call.collation, call.columns)
+    types = tuple(arg.type for arg in call.args)
+    return Use(call.proc, types, call.type, call.collation, call.columns, call.domain, call.column_domains)
 
 
 def _passes_null(node: Any) -> bool:

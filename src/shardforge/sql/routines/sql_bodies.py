@@ -78,8 +78,10 @@ def _results(frame: Frame, found: Rows) -> Any:
         check_columns(body, found.columns)
         body.fitting = found.columns
     whole = returns_whole_row(body, found.columns)
-    if body.checked:
+    if body.checked and found.rows:
         frame.result_domains = [column.checked_domain for column in found.columns]
+    elif body.checked:  # the NULL that stands for no row is not checked
+        frame.result_domains = [variable.domain for variable in body.checked]
     rows = mapped(partial(_whole_row, frame, found) if whole else partial(_result, frame, found), found.rows)
     if body.returns_set:
         return rows

@@ -5,7 +5,7 @@ Source: PostgreSQL 15, src/pl/plpgsql/src/pl_exec.c.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -21,7 +21,15 @@ from shardforge.sql.catalog.descriptors import RowType, fields_of
 from shardforge.sql.execute.context import AS_FETCHED
 from shardforge.sql.execute.spilling.held_rows import batches_of, let_go
 from shardforge.sql.routines import cursors, syntax
-from shardforge.sql.routines.assignment import in_domain, put_into, put_row, record_of, rows_for, store
+from shardforge.sql.routines.assignment import (
+    in_domain,
+    put_into,
+    put_row,
+    record_of,
+    rows_for,
+    store,
+    with_checked_fields,
+)
 from shardforge.sql.routines.conditions import matches
 from shardforge.sql.routines.conversion import as_row, converted
 from shardforge.sql.routines.fragments import ONLY_COUNTED, domain_of, rows_of, value_of
@@ -353,7 +361,7 @@ async def _return_next(frame: Frame, statement: syntax.ReturnNext) -> Signal:
             results.append(returned_row(frame, value, type_oid))
     else:
         made = converted(value, type_oid, body.result, -1, frame.context)
-        results.append(_unless_refused_null(frame, domain_of(statement.value), made))
+        results.append(_unless_refused_null(frame, domain_of(statement.value), with_checked_fields(frame, made)))
     return None
 
 
@@ -373,7 +381,10 @@ async def _return_query(frame: Frame, statement: syntax.ReturnQuery) -> Signal:
     try:
         as_result = _as_result(frame, found.columns)
         for rows in batches_of(found.rows):
-            results.extend(map(as_result, each(rows)))
+            made: Iterable[Any] = map(as_result, each(rows))
+            if frame.body.checked_fields:
+                made = (with_checked_fields(frame, row, found.columns) for row in made)
+            results.extend(made)
     finally:
         let_go(found.rows)
     frame.count = len(found.rows)

@@ -19,7 +19,7 @@ async def test_a_null_that_return_query_never_checked_is_not_stored(node, query)
     assert await answer(session, f"INSERT INTO t {query}") == "23502"
 
 
-async def test_a_view_does_not_vouch_for_a_null_that_it_never_checked(node) -> None:
+async def test_only_the_null_of_an_outer_join_passes_through_a_view(node) -> None:
     session = session_of(node)
     await run_script(
         session,
@@ -34,6 +34,7 @@ async def test_a_view_does_not_vouch_for_a_null_that_it_never_checked(node) -> N
         "DECLARE r record; BEGIN FOR r IN SELECT * FROM {0} LOOP INSERT INTO t VALUES (r.v); END LOOP; END",
         "DECLARE r t; BEGIN SELECT * INTO r FROM {0}; INSERT INTO t VALUES (r.*); END",
         "DECLARE r {0}; BEGIN SELECT * INTO r FROM {0}; INSERT INTO t VALUES (r.*); END",
+        "DECLARE r {0}; BEGIN r := (SELECT u FROM {0} u); INSERT INTO t VALUES (r.v); END",
         "DECLARE r d := 1; BEGIN EXECUTE 'SELECT v FROM {0} ORDER BY v::text COLLATE \"C\"' INTO r; END",
     ):
         outcomes = [await answer(session, f"DO $$ {body.format(view)} $$") for view in ("unchecked", "joined")]
@@ -60,3 +61,61 @@ async def test_a_column_definition_list_checks_its_domains(node) -> None:
         "coalesce(ROW(-1, 2)) AS (v d, n int)": "23514",
     }
     assert {source: await answer(session, f"SELECT v FROM {source}") for source in expected} == expected
+
+
+DOMAIN = """CREATE DOMAIN d AS int NOT NULL CHECK (VALUE > 0); CREATE TABLE one AS SELECT 1::d AS v;
+    CREATE VIEW joined AS SELECT v FROM (SELECT) e LEFT JOIN one ON false"""
+
+
+def function(signature, body):
+    language = "sql IMMUTABLE" if body.startswith("SELECT") else "plpgsql"
+    return f"CREATE OR REPLACE FUNCTION {signature} LANGUAGE {language} AS $$ {body} $$"
+
+
+async def test_a_polymorphic_function_checks_the_domain_of_its_arguments(session) -> None:
+    """The answers are PostgreSQL 15's."""
+    await run_script(session, DOMAIN)
+    for number, (result, body, table, expected) in enumerate(
+        (
+            ("anyelement", "BEGIN RETURN NULL; END", "one", "23502"),
+            ("anyelement", "BEGIN RETURN $1; END", "joined", [(None,)]),
+            ("anyelement", "SELECT -$1", "one", "23514"),
+            ("anyelement", "SELECT $1", "joined", [(None,)]),
+            ("anyelement", "SELECT 1 WHERE false", "one", [(None,)]),
+            ("anyarray", "BEGIN RETURN ARRAY[-1]; END", "one", "23514"),
+            ("anyarray", "SELECT ARRAY[$1]", "joined", [("{NULL}",)]),
+            ("SETOF anyelement", "BEGIN RETURN NEXT NULL; END", "one", "23502"),
+            ("TABLE (a anyelement, b int)", "BEGIN a := -1; END", "one", "23514"),
+            ("int", "DECLARE x $1%TYPE := -1; BEGIN RETURN x; END", "one", "23514"),
+            ("text", "SELECT pg_typeof($1)::text", "one", [("d",)]),
+        )
+    ):
+        await run_script(session, function(f"f{number}(anyelement) RETURNS {result}", body))
+        assert await answer(session, f"SELECT f{number}(v)::text FROM {table}") == expected, body
+    await run_script(
+        session,
+        f"""{function("step(anyelement, anyelement) RETURNS anyelement", "SELECT -$2")};
+        CREATE AGGREGATE negated(anyelement) (sfunc = step, stype = anyelement);
+        CREATE OPERATOR @@@ (rightarg = anyelement, function = f2)""",
+    )
+    assert [await answer(session, f"SELECT {call} FROM one") for call in ("negated(v)", "@@@ v")] == ["23514"] * 2
+    assert await answer(session, "SELECT f2(v::int) FROM one") == [(-1,)]
+
+
+async def test_a_returned_record_keeps_to_the_domains_of_its_fields(session) -> None:
+    """PostgreSQL 15 fails in the same cases, but in PL/pgSQL with 42804."""
+    await run_script(session, DOMAIN)
+    for number, (result, body) in enumerate(
+        (
+            ("record", "SELECT {}, 1 FROM joined j"),
+            ("record", "DECLARE r record; BEGIN SELECT {}, 1 INTO r FROM joined j; RETURN r; END"),
+            ("SETOF record", "DECLARE r record; BEGIN SELECT {}, 1 INTO r FROM joined j; RETURN NEXT r; END"),
+            ("SETOF record", "BEGIN RETURN QUERY SELECT {}, 1 FROM joined j; END"),
+            ("TABLE (v d, n int)", "BEGIN RETURN QUERY SELECT {}, 1 FROM joined j; END"),
+        )
+    ):
+        listed = "" if result.startswith("TABLE") else "AS (v d, n int)"
+        for value, expected in {"j.v": [(None, 1)], "NULL::int": "23502", "-1": "23514"}.items():
+            await run_script(session, function(f"f{number}() RETURNS {result}", body.format(value)))
+            assert await answer(session, f"SELECT * FROM f{number}() {listed}") == expected, (body, value)
+    assert await answer(session, "SELECT * FROM coalesce(ROW(NULL::int, 2)) AS (v d, n int)") == "23502"

@@ -14,6 +14,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind.dispatch import bind, bind_in, binds, location_of
 from shardforge.sql.bind.expressions.calls import Arguments, complete_arguments, find_function
 from shardforge.sql.bind.expressions.casts import choose_common_type, coerce_boolean, coerce_to_common, resolve_unknown
+from shardforge.sql.bind.expressions.declared_domains import with_polymorphic_domain
 from shardforge.sql.bind.expressions.resolution import FunctionCandidate
 from shardforge.sql.bind.placement import CLAUSES, check_aggregate
 from shardforge.sql.bind.query.sorting import require_equality, require_order, sort_key
@@ -47,7 +48,8 @@ def folded(scope: Scope, found: FunctionCandidate, args: Sequence[Expression], r
     row = found.row
     types = Const(tuple(arg.type for arg in args), oids.INTERNAL)
     effects = scope.shared.effects_of(row.oid)
-    return Call(row.oid, (rows, types), result, volatile="s", strict=False, name=row.proname, effects=effects)
+    call = Call(row.oid, tuple(args), result, volatile="s", strict=False, name=row.proname, effects=effects)
+    return replace(with_polymorphic_domain(scope, call), args=(rows, types))
 
 
 def make_aggregate(

@@ -27,7 +27,7 @@ from shardforge.sql.bind.expressions.casts import (
 )
 from shardforge.sql.bind.expressions.coercion import category, element_of, pathway
 from shardforge.sql.bind.expressions.collation import COLLATION_FOR
-from shardforge.sql.bind.expressions.declared_domains import heeding_domain
+from shardforge.sql.bind.expressions.declared_domains import heeding_domain, with_polymorphic_domain
 from shardforge.sql.bind.expressions.domains import converted_to_domain, has_domains
 from shardforge.sql.bind.expressions.range_calls import range_constructor
 from shardforge.sql.bind.expressions.resolution import Ambiguous, FunctionCandidate, Missing, has_exact_function
@@ -312,7 +312,7 @@ def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, loca
         require_order(scope, element_of(result), location, comparison=True)
     if row.proretset:
         check_set_returning(scope, location)
-    return Call(
+    call = Call(
         row.oid,
         args,
         result,
@@ -326,6 +326,7 @@ def make_call(scope: Scope, found: FunctionCandidate, arguments: Arguments, loca
         variant=variant_of(scope.shared, row),
         effects=scope.shared.effects_of(row.oid),
     )
+    return with_polymorphic_domain(scope, call)
 
 
 def complete_arguments(

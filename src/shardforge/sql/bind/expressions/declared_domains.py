@@ -49,6 +49,20 @@ def heeding_domain(scope: Scope, call: Call) -> Expression:
     return tree.Case(((evaluated, Const(domain, oids.REGTYPE)),), None, oids.REGTYPE)
 
 
+def with_polymorphic_domain(scope: Scope, call: Call) -> Call:
+    """A call of a user's function with the domain that its polymorphic arguments have. Its body checks that."""
+    catalog: CatalogSnapshot | None = scope.shared.catalog  # stored text is also read without one
+    if call.proc < FIRST_USER_OID or catalog is None or scope.shared.env.keep_conversions:
+        return call
+    domain = Domains(scope).of_element(call)
+    return replace(call, domain=domain) if domain else call
+
+
+def declared_domain(declared: int, element: int) -> int:
+    """The domain of a parameter or result of this declared type, where `anyelement` has the domain `element`."""
+    return element if declared in _ELEMENTS else _array_over(element) if declared in _ARRAYS else 0
+
+
 def with_output_domains(scope: Scope, query: tree.Query) -> tree.Query:
     """A query whose output columns name their domains, and have the modifiers of those."""
     domains, columns = Domains(scope), []
@@ -94,7 +108,7 @@ class Domains:
     def __init__(self, scope: Scope, *, checked: bool = False) -> None:
         """With `checked`, a value has a domain only if it has passed the domain's rules.
 
-        A client's parameter, a column of a definition list, an OUT parameter and a polymorphic result may have not.
+        A client's parameter, a column of a definition list, and an OUT parameter may have not.
         """
         self._scope, self._shared, self._checked = scope, scope.shared, checked
         self._parameters = {} if checked else scope.shared.env.parameter_domains
@@ -223,17 +237,21 @@ class Domains:
 
     def _of_polymorphic(self, call: tree.Call | tree.AggregateCall | tree.WindowCall, result: int) -> int:
         """What a polymorphic result or OUT parameter has, if all polymorphic arguments agree on a domain."""
-        row = proc_row(self._shared, call.proc)
-        if row is None or result not in (*_ELEMENTS, *_ARRAYS) or (self._checked and call.proc >= FIRST_USER_OID):
+        is_checked = call.proc < FIRST_USER_OID or (isinstance(call, tree.Call) and call.domain != 0)
+        if result not in (*_ELEMENTS, *_ARRAYS) or (self._checked and not is_checked):
             return 0
-        domains = set()
-        for arg, wanted in zip(call.args, row.proargtypes, strict=False):
-            if wanted in polymorphic.TYPES:
+        return declared_domain(result, self.of_element(call))
+
+    def of_element(self, call: tree.Call | tree.AggregateCall | tree.WindowCall) -> int:
+        """The domain on which the polymorphic arguments of a call agree; 0 for none."""
+        row, domains = proc_row(self._shared, call.proc), set()
+        for arg, wanted in zip(call.args, () if row is None else row.proargtypes, strict=False):
+            if wanted in _ELEMENTS:
+                domains.add(self.of(arg))
+            elif wanted in polymorphic.TYPES:
                 domain = self.of(arg)
-                is_element = wanted in _ELEMENTS and not is_array(arg.type)
-                domains.add(domain if is_element else domain - 1 if domain % 2 and element_of(arg.type) else 0)
-        element = domains.pop() if len(domains) == 1 else 0
-        return _array_over(element) if result in _ARRAYS else element
+                domains.add(domain - 1 if domain % 2 and element_of(arg.type) else 0)
+        return domains.pop() if len(domains) == 1 else 0
 
     def _of_column(self, column: ColumnId) -> int:
         if column not in self._known and column not in self._sources:

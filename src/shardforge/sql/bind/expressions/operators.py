@@ -25,6 +25,7 @@ from shardforge.sql.bind.expressions.casts import (
     type_name,
 )
 from shardforge.sql.bind.expressions.coercion import array_type_of, can_coerce, common_type, element_of
+from shardforge.sql.bind.expressions.declared_domains import with_polymorphic_domain
 from shardforge.sql.bind.expressions.literal_rows import member_array
 from shardforge.sql.bind.expressions.resolution import MISSING, Ambiguous, Missing, resolve_among, resolve_operator
 from shardforge.sql.bind.extensions import sources
@@ -175,7 +176,8 @@ def _apply(
     if proc.proretset:
         raise scope.shared.unsupported("a set-returning operator", location)
     effects = scope.shared.effects_of(proc.oid)
-    return Call(proc.oid, args, result, -1, False, proc.provolatile, proc.proisstrict, proc.proname, effects=effects)
+    call = Call(proc.oid, args, result, -1, False, proc.provolatile, proc.proisstrict, proc.proname, effects=effects)
+    return with_polymorphic_domain(scope, call)
 
 
 def _distinct_test(

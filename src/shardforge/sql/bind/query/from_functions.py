@@ -109,17 +109,17 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
 def _declared(scope: Scope, record: Expression, fields: Fields, definitions: list[Node]) -> Expression:
     """An expression of type record, with the fields and the domains that a column definition list expects of it.
 
-    A built-in function makes new values. The NULL in another record may have its domain already, so it passes.
+    The NULL of a user's function may have its domain already. Only the body knows that, so it checks those.
     """
-    is_built_in = isinstance(record, Call) and record.proc < FIRST_USER_OID
+    is_own = isinstance(record, Call) and record.proc >= FIRST_USER_OID
+    domains = tuple(written_type(scope.shared, one["ColumnDef"]["typeName"]).domain for one in definitions)
     checks: list[Expression] = []
-    for place, (definition, (_, type_oid, typmod)) in enumerate(zip(definitions, fields, strict=True)):
+    for place, (domain, (_, type_oid, typmod)) in enumerate(zip(domains, fields, strict=True)):
         value = FieldSelect(Placeholder(oids.RECORD), place, type_oid, typmod)
-        domain = written_type(scope.shared, definition["ColumnDef"]["typeName"]).domain
         if (checked := in_domains(scope.shared, value, domain)) is not value:
-            checks.append(checked if is_built_in else passing_nulls(checked, EVERYWHERE, value))
+            checks.append(passing_nulls(checked, EVERYWHERE, value) if is_own else checked)
     if isinstance(record, Call):
-        record = replace(record, columns=tuple(fields))
+        record = replace(record, columns=tuple(fields), column_domains=domains if is_own and any(domains) else ())
         if not checks:
             return record
     return FieldChecks(record, tuple(type_oid for _, type_oid, _ in fields), tuple(checks), oids.RECORD)

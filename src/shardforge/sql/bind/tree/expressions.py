@@ -79,6 +79,10 @@ class Call(KeepsFacts):
     without a database, and still has to equal a query's."""
     effects: int | None = field(default=None, compare=False)
     """The summary of a user's function (`bind/effects.py`). None: only its declaration is known."""
+    domain: int = field(default=0, compare=False)
+    """The domain that the polymorphic types of a user's function stand for. It follows from the arguments."""
+    column_domains: tuple[int, ...] = ()
+    """The domain of each of `columns`, if a user's function has to check any."""
 
 
 @tree_node

@@ -47,7 +47,8 @@ def implementation_of(
 
 
 def _use(call: tree.Call) -> Use:
-    return Use(call.proc, tuple(map(_actual_type, call.args)), call.type, call.collation, call.columns)
+    types = tuple(map(_actual_type, call.args))
+    return Use(call.proc, types, call.type, call.collation, call.columns, call.domain, call.column_domains)
 
 
 def _actual_type(argument: tree.Expression) -> int:
