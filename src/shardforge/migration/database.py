@@ -11,7 +11,9 @@ from psycopg.conninfo import make_conninfo
 from shardforge.errors import QueryError
 from shardforge.migration.findings import Definition, Finding
 from shardforge.migration.servers import Server
+from shardforge.sql.catalog.collations import libc_order
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
+from shardforge.sql.types.collation.orders import FOR_LIBC
 
 OLDEST_TOLD: Final = 15
 _VERSION: Final = "shardforge.postgresql_version"
@@ -20,6 +22,10 @@ _SETTINGS: Final = f"""SELECT setdatabase <> 0, rolname, rolsuper, unnest(setcon
     FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole
     WHERE setdatabase IN (0, (SELECT d.oid {_OWN})) ORDER BY setdatabase"""
 _HAS_CITEXT: Final = "SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'citext')"
+_OF_LIBC: Final = f"""SELECT datcollate::text {_OWN} AND coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = 'c'
+    UNION SELECT collcollate::text FROM pg_collation
+    WHERE collprovider = 'c' AND oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass)"""
+"""The C library's locales by which the database or one of its objects orders texts."""
 _OF_SERVER: Final = """
     timezone timezone_abbreviations datestyle intervalstyle extra_float_digits bytea_output
     lc_monetary lc_numeric lc_time
@@ -45,11 +51,10 @@ def connect(cluster: Server, name: str) -> Server:
 
 def create(source: Server, cluster: Server, name: str, *, anyhow: bool) -> list[Finding]:
     """Make a database with the source's locale, or return why not. `anyhow`: then make it with the default."""
-    statement, locale, notices = f"CREATE DATABASE {quote_identifier(name)}", _locale(source), list[str]()
+    statement, locale = f"CREATE DATABASE {quote_identifier(name)}", _locale(source)
     if source.value(_HAS_CITEXT):
         # A database with ASCII's letters refuses citext. `notes` reports the other locale.
         locale = re.sub(r"(LC_CTYPE|BUILTIN_LOCALE) '(C|POSIX)'", r"\1 'C.UTF-8'", locale)
-    cluster.connection.add_notice_handler(lambda notice: notices.append(notice.message_primary or ""))
     try:
         cluster.rows(f"{statement} TEMPLATE template0 {locale}")
     except QueryError as error:
@@ -58,7 +63,7 @@ def create(source: Server, cluster: Server, name: str, *, anyhow: bool) -> list[
         if anyhow:
             cluster.rows(statement)
         return [Finding(locale, error.message)]
-    return [Finding(locale, notice, blocks=False) for notice in notices]
+    return []
 
 
 def _locale(server: Server) -> str:
@@ -97,6 +102,10 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
     if (there := _locale(source)) != (here := _locale(target)):
         loss = "locale" if changes_comparisons(there, here, has_citext=source.value(_HAS_CITEXT)) else ""
         yield Finding("the database here", f"it has {here}, and the source has {there}", blocks=False, loss=loss)
+    for (name,) in sorted(source.rows(_OF_LIBC)):
+        if (libc_order(name) or "").startswith(FOR_LIBC):
+            why = "it has ICU's order here, so some texts compare otherwise than by the C library"
+            yield Finding(f"locale {name}", why, blocks=False, loss="locale")
     if _VERSION in _own_defaults(target) and target.version != max(source.version, OLDEST_TOLD):
         why = (
             f"it is set to report version {target.version}, so CREATEROLE and GRANT ALL get the meaning of that version"
@@ -149,6 +158,9 @@ def described_settings(server: Server) -> Iterator[tuple[str, str, str]]:
         name, _, value = setting.partition("=")
         if name != "default_transaction_read_only":  # that is how the source's writes are stopped
             yield role or "the database", f"setting {name.lower()} of", value
+    for name, effective in _server_values(server).items():  # the database has those of its server too
+        if effective is not None:
+            yield "the database", f"setting {name} of", effective
 
 
 def own_settings(source: Server, target: Server, known: set[str]) -> Iterator[Definition]:

@@ -1,4 +1,4 @@
-"""Finds the changes of definitions, roles and settings that only one side has, since no subscription carries them.
+"""Finds the changes of definitions, comments, roles and settings that only one side has. No subscription carries them.
 
 The two servers may print one definition differently. So only those are compared that the source has changed since the
 move began, and the way back compares only names.
@@ -7,7 +7,8 @@ move began, and the way back compares only names.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from hashlib import blake2b
 from typing import Final
 
@@ -110,19 +111,41 @@ _OF_DATABASE: Final = (
 )
 """Like `_QUERIES`, for what may lie in no schema."""
 
+_COMMENTED: Final = (
+    ("pg_class", "c.relnamespace, c.relname",
+     "(SELECT ' column ' || attname || ' of' FROM pg_attribute WHERE attrelid = c.oid AND attnum = objsubid)"),
+    ("pg_proc", "c.pronamespace, c.proname", "' routine of (' || oidvectortypes(proargtypes) || ')'"),
+    ("pg_type", "c.typnamespace, c.typname", "' type'"),
+    ("pg_namespace", "c.oid, NULL", "' schema'"),
+    ("pg_constraint", "c.connamespace, (SELECT relname FROM pg_class WHERE oid = conrelid)",
+     "' constraint ' || conname || ' of'"),
+)  # fmt: skip
+"""The catalogs whose comments applications read, each with an object's name and the words for its part."""
+_COMMENTS: Final = tuple(
+    f"""SELECT {name}, concat('comment on', {what}), description
+        FROM pg_description JOIN {catalog} c ON c.oid = objoid AND classoid = '{catalog}'::regclass
+        WHERE {_of_users(name[2:].partition(",")[0], catalog)}"""
+    for catalog, name, what in _COMMENTED
+)
+
 _Digests = dict[str, dict[str, str]]
 """A digest of each definition, by the name of its object and the words for its part."""
 
 
-def _definitions(server: Server) -> Iterator[tuple[str, str, str]]:
+def _described(queries: Iterable[str], server: Server) -> Iterator[tuple[str, str, str]]:
     schemas = dict(server.rows("SELECT oid, nspname FROM pg_namespace"))
-    for query in (*_QUERIES, *_OF_DATABASE):
+    for query in queries:
         for oid, name, what, text in server.rows(query):
             holder = quote_identifier(schemas[oid]) if oid else "the database"
             yield quote_qualified(schemas[oid], name) if name else holder, what, text or ""
 
 
-_READERS: Final = {KIND: _definitions, "roles": roles.described, "settings": database.described_settings}
+_READERS: Final[dict[str, Callable[[Server], Iterator[tuple[str, str, str]]]]] = {
+    KIND: partial(_described, (*_QUERIES, *_OF_DATABASE)),
+    "comments": partial(_described, _COMMENTS),
+    "roles": roles.described,
+    "settings": database.described_settings,
+}
 """What is compared, by its kind of loss."""
 
 
@@ -134,7 +157,7 @@ def _digests(server: Server, kind: str) -> _Digests:
 
 
 def digests_of(server: Server) -> dict[str, _Digests]:
-    """The definitions, roles and settings that a server has now."""
+    """The definitions, comments, roles and settings that a server has now."""
     return {kind: _digests(server, kind) for kind in _READERS}
 
 
@@ -171,7 +194,7 @@ def report_additions(sides: Sides) -> None:
 
 def _flat(sides: Sides, kind: str, digests: _Digests) -> dict[str, str]:
     """Without what is left out. A table that one side lacks has its own error and option."""
-    if kind == KIND:
+    if kind in (KIND, "comments"):
         apart = (sides.there.keys() ^ sides.here.keys()) | sides.left_out.schemas
         digests = {name: parts for name, parts in sides.left_out.others(digests).items() if name not in apart}
     return {f"{what} {name}": digest for name, parts in digests.items() for what, digest in parts.items()}

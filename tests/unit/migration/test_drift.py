@@ -37,10 +37,16 @@ CHANGES = {
         ("definitions", "default privileges of ann for tables in the database"),
     "ALTER DEFAULT PRIVILEGES FOR ROLE ann IN SCHEMA app GRANT USAGE ON TYPES TO bob":
         ("definitions", "default privileges of ann for types in app"),
+    "ALTER SYSTEM SET lock_timeout = '7s'": ("settings", "setting lock_timeout of the database"),
+    "COMMENT ON TABLE app.t IS 'x'": ("comments", "comment on app.t"),
+    "COMMENT ON COLUMN app.t.a IS 'x'": ("comments", "comment on column a of app.t"),
+    "COMMENT ON DOMAIN app.d IS 'x'": ("comments", "comment on type app.d"),
+    "COMMENT ON SCHEMA app IS 'x'": ("comments", "comment on schema app"),
     "CREATE CAST (app.pair AS integer) WITH INOUT": ("definitions", "cast from app.pair to integer in the database"),
 }  # fmt: skip
 HARMLESS = """
     ALTER DATABASE shardforge SET default_transaction_read_only = on; ALTER ROLE shop NOLOGIN;
+    COMMENT ON SCHEMA provider IS 'x';
     GRANT USAGE ON SCHEMA provider TO bob; ALTER DEFAULT PRIVILEGES IN SCHEMA provider GRANT SELECT ON TABLES TO bob"""
 
 
@@ -64,9 +70,11 @@ def test_roles_settings_and_definitions_must_change_at_both_sides():
         [(verifier,)] = source.rows("SELECT rolpassword FROM pg_authid WHERE rolname = 'ann'")
         target.rows(f"{BEFORE.replace('old', verifier)}; {workspace.CREATE}")
         drift.note_beginning(target.connection, drift.digests_of(source))
-        source.rows("; ".join([*CHANGES, HARMLESS]))
+        for statement in (*CHANGES, HARMLESS):
+            source.rows(statement)
         assert losses() == set(CHANGES.values())
-        target.rows("; ".join(CHANGES))
+        for statement in CHANGES:
+            target.rows(statement)
         assert not losses()
 
 
@@ -97,6 +105,18 @@ def test_a_large_object_that_is_overwritten_during_the_comparison_fails_the_swit
         sides = Sides(source, target, lambda _: source.rows("SELECT lo_put(7, 0, 'b')"), Selection(), skip_errors=False)
         with pytest.raises(QueryError, match="still writes to large objects"):
             large_objects.mirror(sides, source, target, at_rest=True)
+
+
+@pytest.mark.costly
+def test_a_locale_for_which_icu_stands_in_is_a_loss():
+    with EmbeddedClient(None, "shardforge", "") as node, closing(Server("a side", node.dsn)) as source:
+        source.rows("CREATE DATABASE d LOCALE 'sv_SE.UTF-8'")
+        with closing(database.connect(source, "d")) as swedish:
+            for name in ("es_ES", "de_DE"):
+                swedish.rows(f"CREATE COLLATION public.{name} (locale = '{name}.UTF-8')")
+                swedish.rows(f"CREATE TABLE public.t_{name} (a text COLLATE public.{name})")
+            lost = [one.what for one in database.notes(swedish, swedish) if one.loss == "locale"]
+        assert lost == ["locale es_ES.UTF-8", "locale sv_SE.UTF-8"]
 
 
 def test_other_letters_are_a_loss_if_citext_compares_by_them():
