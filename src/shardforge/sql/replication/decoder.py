@@ -346,7 +346,7 @@ class Decoder:
         # As in PostgreSQL, the TRUNCATE of a partition is not sent where its rows go out as another table's.
         emptied = [one for one in tables if "truncate" in one.actions and one.oid == one.table.id]
         for one in emptied:
-            self._describe(one.oid, one.description)
+            self._describe(one, identifies=False)
         if emptied:
             self._add(pgoutput.truncate([one.oid for one in emptied], restart=restart))
 
@@ -402,7 +402,7 @@ class Decoder:
     # ---- messages --------------------------------------------------------------------------------
 
     def _send(self, table: SentTable, message: bytes) -> None:
-        self._describe(table.oid, table.description_for(message))
+        self._describe(table, identifies=message[0] != pgoutput.INSERT)
         self._add(message)
 
     def _committed_us(self) -> int:
@@ -425,11 +425,11 @@ class Decoder:
             number = timestamp & 0x7FFFFFFF | 0x80000000  # the lowest numbers are special in PostgreSQL
             self._add(pgoutput.begin(timestamp - 1, self._committed_us(), number))
 
-    def _describe(self, oid: int, description: bytes) -> None:
+    def _describe(self, table: SentTable, *, identifies: bool) -> None:
         """Send BEGIN and the table's description, unless the consumer already has them."""
         self._begin()
-        if (former := self._former_names.get(oid)) is not None:
-            description = pgoutput.renamed(description, encode(f"{former.schema}\0{former.name}\0", self._encoding))
+        oid = table.oid
+        description = table.description(self._former_names.get(oid), identifies=identifies)
         if self._timestamp > self._start and self._described.get(oid) != description:
             self._described[oid] = description
             self._put(0, description)  # a replay describes tables at other places, so this takes no position

@@ -191,11 +191,6 @@ def relation(table: Relation, encode: Callable[[str], bytes]) -> bytes:
     return _TAGGED.pack(b"R", table.oid) + names + len(columns).to_bytes(2, "big") + b"".join(columns)
 
 
-def renamed(description: bytes, names: bytes) -> bytes:
-    """Give a table's description another schema and name, each of which ends with a zero byte."""
-    return description[: _TAGGED.size] + names + description[_TAGGED.size :].split(b"\0", 2)[2]
-
-
 def read_relation(message: bytes) -> Relation:
     """Read the description of a table."""
     schema, at = _name(message, DATA_HEADER + 5)

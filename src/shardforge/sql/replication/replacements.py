@@ -6,6 +6,8 @@ from collections import defaultdict, deque
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_point
 from shardforge.shard.leader.watches import Hint
@@ -61,7 +63,8 @@ class Replacements:
             elif isinstance(entry, Definition):
                 self._definitions[journal.writer_of(key)].append(entry)
             elif isinstance(entry, Renamed):
-                self.names.setdefault(entry.table, entry)
+                first = self.names.get(entry.table, entry)
+                self.names[entry.table] = replace(first, columns=entry.columns | first.columns)
 
     def in_order(self) -> Iterator[Replacement]:
         """Yield the statements, once all pieces are read. Meanwhile `origin` follows them."""

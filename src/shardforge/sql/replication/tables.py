@@ -11,6 +11,7 @@ from shardforge.errors import unsupported
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.expressions.uses import routines_named, types_named
+from shardforge.sql.catalog.replication.journal import Renamed
 from shardforge.sql.catalog.replication.publishing import Published, identity_names, lineage, sent_columns
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext
@@ -80,23 +81,36 @@ class SentTable:
                     compile_expression(bind_to_evaluate(as_in_queries, text, version), layout) for text in texts if text
                 ]
 
-        def description(kind: str, keys: Sequence[bool]) -> bytes:
-            described = tuple(
-                pgoutput.Attribute(one.name, key, one.domain or one.type_oid, -1 if one.domain else one.typmod)
-                for one, key in zip(columns, keys, strict=True)
+        self._columns, self._identity_names, self._encoding = columns, identity, form.settings.client_encoding
+        self._own_names = Renamed(shown.id, *catalog.qualified_name(shown))
+        self._names = self._own_names
+        self._descriptions = self._describe(full=False), self._describe(full=not self.identified)
+
+    def _describe(self, *, full: bool) -> bytes:
+        names = self._names
+        described = tuple(
+            pgoutput.Attribute(
+                names.columns.get(one.id, one.name),
+                full or one.name in self._identity_names,
+                one.domain or one.type_oid,
+                -1 if one.domain else one.typmod,
             )
-            relation = pgoutput.Relation(shown.id, *catalog.qualified_name(shown), kind, described)
-            return pgoutput.relation(relation, lambda text: encode(text, form.settings.client_encoding))
+            for one in self._columns
+        )
+        kind = "f" if full else self.table.replica_identity
+        relation = pgoutput.Relation(self.oid, names.schema, names.name, kind, described)
+        return pgoutput.relation(relation, lambda text: encode(text, self._encoding))
 
-        self.description = description(table.replica_identity, [column.name in identity for column in columns])
-        self._identifying = self.description if self.identified else description("f", self._keys)
+    def description(self, former: Renamed | None, *, identifies: bool) -> bytes:
+        """Return the table's description, with the `former` names if the transaction has renamed anything.
 
-    def description_for(self, message: bytes) -> bytes:
-        """Return the description that a row's message needs.
-
-        A transaction may update or delete rows, and then remove the table's identity. All their values name those rows.
+        `identifies`: it is for an update or a delete. If the table has lost its identity, all values name the row.
         """
-        return self.description if message[0] == pgoutput.INSERT else self._identifying
+        names = self._own_names if former is None else former
+        if names is not self._names:
+            self._names = names
+            self._descriptions = self._describe(full=False), self._describe(full=not self.identified)
+        return self._descriptions[1] if identifies else self._descriptions[0]
 
     def passes(self, action: str, row: Row | None) -> bool:
         """Whether there is a row, and it passes the row filters of this action."""

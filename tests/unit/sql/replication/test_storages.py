@@ -177,6 +177,7 @@ MISREPORTED = [
     f"{INSERT}; {LEAVE}; DELETE FROM t WHERE id = 1; {RETURN}",
     f"{INSERT}; {LEAVE}; DO 'BEGIN DELETE FROM t; END'",
     f"TRUNCATE t; {INSERT}; {LEAVE}",
+    f"{INSERT}; DROP PUBLICATION p; DELETE FROM t",
 ]
 
 
@@ -241,6 +242,7 @@ REFUSED = {
     "FOR TABLE root": [
         f"{ADD}; {DETACH}; DELETE FROM leaf",
         f"{ADD}; {SWAP}",
+        f"{ADD}; ALTER TABLE root RENAME a TO x; ALTER TABLE root ADD a int",
         f"{ADD}; ALTER TABLE root DROP a; ALTER TABLE root RENAME b TO a",
         f"{ADD}; ALTER PUBLICATION p SET TABLE root, leaf (id)",
         f"TRUNCATE leaf; {ADD}; {DETACH}",
@@ -316,3 +318,19 @@ async def test_ordinary_migrations_work_in_one_transaction(published):
         for text, expected in MIGRATIONS.items():
             await made.run(f"BEGIN; {text}; COMMIT")
             assert ", ".join(sorted((await told(made.client)).split(", "))) == expected
+
+
+@pytest.mark.parametrize("published", ["FOR TABLE root", f"FOR TABLE root {VIA_ROOT}"])
+async def test_columns_go_out_under_the_names_of_their_first_change(published):
+    rename = "ALTER TABLE root RENAME {} TO {}".format
+    async with source(PARTED, published) as made:
+        for text, expected in {
+            f"{ADD}; {rename('a', 'x')}; {rename('x', 'y')}; {rename('b', 'z')}": "id a b",
+            "DELETE FROM root WHERE id = 3": "id y z",
+            f"{rename('y', 'a')}; {ADD}; SAVEPOINT s; {rename('a', 'x')}; ROLLBACK TO s; {rename('z', 'b')}": "id a z",
+            f"DELETE FROM root; {rename('a', 'x')}; ALTER TABLE root ALTER x TYPE bigint; {ADD}": "id a b",
+        }.items():
+            await made.run(f"BEGIN; {text}; COMMIT")
+            sent = [data for (data,) in await made.client.fetch(f"SELECT data FROM {CHANGES}")]
+            tables = [pgoutput.read_relation(bytes(pgoutput.DATA_HEADER) + one) for one in sent if one[:1] == b"R"]
+            assert {" ".join(column.name for column in one.columns) for one in tables} == {expected}, text

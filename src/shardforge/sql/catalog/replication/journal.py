@@ -96,11 +96,13 @@ class Definition(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class Renamed(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """The name that a table had when the transaction changed its rows. It is written from version 0.7 on."""
+    """The names that a table had when the transaction changed its rows. It is written from version 0.7 on."""
 
     table: int
     schema: str
     name: str
+    columns: dict[int, str] = {}
+    """Those of its renamed columns, by their numbers."""
 
 
 Entry: TypeAlias = Step | Message | Replaced | Definition | Renamed

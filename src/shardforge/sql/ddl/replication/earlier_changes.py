@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import each
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.replication.journal import Cause
 from shardforge.sql.catalog.replication.publishing import Coverage, Published, lineage, publications, sent_columns
@@ -76,7 +77,16 @@ class Departure(NamedTuple):
     cause: Cause
 
 
-_Event: TypeAlias = _Write | Retirement | Departure
+class _Names(NamedTuple):
+    """A statement has altered a table after a change of its rows."""
+
+    former: dict[int, str]
+    """The names under which its renamed columns are sent, by their numbers."""
+    are_ambiguous: bool
+    """Whether another column has one of these."""
+
+
+_Event: TypeAlias = _Write | Retirement | Departure | _Names
 
 
 class History:
@@ -89,6 +99,13 @@ class History:
     def add(self, catalog: CatalogSnapshot, oid: int, event: _Event) -> None:
         """Record an event. It lasts as long as the changes that have made this catalog."""
         self.events.append((len(catalog.changes), oid, event))
+
+    def add_definition(self, catalog: CatalogSnapshot, table: Table, renamed: dict[int, str]) -> None:
+        """Record a changed table's new definition. `renamed` has the former names of the columns that it renames."""
+        events = (event for _, oid, event in reversed(self.events) if oid == table.id and isinstance(event, _Names))
+        if former := renamed | next((event.former for event in events), {}):
+            names = [former.get(column.id, column.name) for column in sent_columns(table)]
+            self.add(catalog, table.id, _Names(former, len(set(names)) < len(names)))
 
 
 def history_until(transaction: Transaction, catalog: CatalogSnapshot) -> History:
@@ -120,7 +137,7 @@ def check_history(transaction: Transaction, committed: CatalogSnapshot, catalog:
         first, final = before.route(oid), after.route(oid)
         if not alters_publication and final is not None and altered.isdisjoint(final.schemas):
             continue  # any difference is another transaction's doing
-        for name in after.coverages:
+        for name in after.coverages | before.coverages:  # a consumer of a dropped one still gets this commit
             if _is_misreported(name, events, first, final, committed):
                 table = catalog.table_by_id(oid) or committed.table_by_id(oid)
                 which = f'table "{table.name}"' if table else "a dropped table"
@@ -135,6 +152,9 @@ def _is_misreported(
     retirements = [event for event in events if isinstance(event, Retirement)]
     last_routes = {route.storage: route for route in [*(one.route for one in retirements), final] if route}
     initial = first.sending.get(name) if first else None
+    is_sent = initial is not None or any(name in route.sending for route in last_routes.values())
+    if is_sent and any(isinstance(event, _Names) and event.are_ambiguous for event in events):
+        return True
     home = first.schemas if first and final and first.schemas == final.schemas else None
     is_via_root = initial is not None and home is not None and initial.shown.id != next(iter(home))
     if is_via_root and any(one.cause is Cause.TRUNCATE and one.route.schemas != home for one in retirements):

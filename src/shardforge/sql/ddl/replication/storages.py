@@ -16,11 +16,12 @@ from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Schema, Table
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.replication.journal import Cause, Definition, Renamed, Replaced
-from shardforge.sql.catalog.replication.publishing import Coverage, publications, with_partitions
+from shardforge.sql.catalog.replication.publishing import Coverage, publications, sent_columns, with_partitions
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.replication.earlier_changes import (
     Departure,
+    History,
     Publications,
     Retirement,
     check_history,
@@ -35,7 +36,7 @@ _SINCE = ClusterVersion.V0_7
 def note_storages(ddl: Ddl, began_with: CatalogSnapshot, *, loaded: bool = False) -> None:
     """Note which storages a statement has replaced, dropped, published or unpublished. `loaded`: it was a bulk load."""
     history = history_until(ddl.transaction, began_with)
-    _note_names(ddl, began_with)
+    _note_names(ddl, began_with, history)
     replaced, regrouped = dict(_replaced(ddl, loaded=loaded)), _regrouped(ddl, began_with)
     if not (replaced or regrouped):
         return
@@ -64,19 +65,31 @@ def note_storages(ddl: Ddl, began_with: CatalogSnapshot, *, loaded: bool = False
         history.add(ddl.catalog, oid, Departure(before.of(oid) - now.of(oid), cause))
 
 
-def _note_names(ddl: Ddl, began_with: CatalogSnapshot) -> None:
-    """Note the former names of the tables that the transaction has changed, and that the statement has renamed."""
+def _note_names(ddl: Ddl, began_with: CatalogSnapshot, history: History) -> None:
+    """Note the former names of the tables that the transaction has changed, and of their columns."""
     changed, catalog = ddl.transaction.changed_published, ddl.catalog
     if not changed or ddl.store.coordinator.cluster_version < _SINCE:
         return
+    committed = ddl.store.current(catalog.database.name)
     schemas = [oid for oid, old in ddl.former.items() if isinstance(old, Schema)]
     oids = {*ddl.former, *(one.id for schema in schemas for one in began_with.relations_of_schema(schema))}
     for oid in each(sorted(oids)):
         old, new = began_with.table_by_id(oid), catalog.table_by_id(oid)
-        if old is None or new is None or (name := began_with.qualified_name(old)) == catalog.qualified_name(new):
+        if old is None or new is None or changed.isdisjoint(with_partitions(began_with, [oid])):
             continue
-        if not changed.isdisjoint(with_partitions(began_with, [oid])):
-            write_entries(ddl.transaction, catalog.database.id, [Renamed(oid, *name)])
+        name, columns = began_with.qualified_name(old), _renamed_columns(committed.table_by_id(oid), old, new)
+        if columns or name != catalog.qualified_name(new):
+            write_entries(ddl.transaction, catalog.database.id, [Renamed(oid, *name, columns)])
+        history.add_definition(catalog, new, columns)
+
+
+def _renamed_columns(committed: Table | None, old: Table, new: Table) -> dict[int, str]:
+    """Return their former names. A column that the transaction has added keeps its last name: no subscriber has it."""
+    known = set() if committed is None else {column.id for column in sent_columns(committed)}
+    names = {column.id: column.name for column in sent_columns(new)}
+    return {
+        one.id: one.name for one in sent_columns(old) if one.id in known and names.get(one.id, one.name) != one.name
+    }
 
 
 def _write(ddl: Ddl, tables: dict[int, Cause], catalog: CatalogSnapshot) -> None:
@@ -129,9 +142,10 @@ async def finish_journal(ddl: Ddl) -> None:
     transaction, catalog = ddl.transaction, ddl.catalog
     if transaction.definitions_needed:
         write_entries(transaction, catalog.database.id, list(_definitions(ddl)))
-    if not publications(catalog):
-        return
     committed = ddl.store.current(catalog.database.name)
+    if not publications(catalog):  # it may have dropped the last one
+        check_history(transaction, committed, catalog)
+        return
     before, now = Publications(committed), Publications(catalog)
     for oid in dict.fromkeys(change.id for change in catalog.changes):
         old, table = committed.table_by_id(oid), catalog.table_by_id(oid)
