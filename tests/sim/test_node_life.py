@@ -164,6 +164,67 @@ async def test_a_minority_grants_no_advisory_lock_and_hides_old_sequences(cluste
     assert [await past.outcome(sql) for sql in locks] == ["57P03"] * 2
 
 
+DEFINITIONS = (
+    "CREATE TABLE t (id int)",
+    "CREATE TYPE mood AS ENUM ('old')",
+    "CREATE FUNCTION inlined() RETURNS int LANGUAGE sql AS 'SELECT 1'",
+    "CREATE FUNCTION called() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'",
+)
+READS_OF_DEFINITIONS = (
+    "SELECT inlined()",
+    "SELECT called()",
+    "SELECT count(*) FROM pg_class",
+    "SELECT table_name FROM information_schema.tables LIMIT 1",
+    "SELECT 'old'::mood",
+    "SELECT 't'::regclass::oid",
+    "SELECT (random() + 16384)::int::regclass::text",
+    "SELECT to_regclass('may_exist_by_now')",
+    "SELECT has_table_privilege('t', 'SELECT')",
+    "EXPLAIN SELECT inlined()",
+    "DO 'BEGIN ASSERT inlined() = 1; END'",
+    "EXECUTE echo(called())",
+)
+PROBES = (
+    "SELECT 1",
+    "SELECT pg_is_in_recovery(), version(), now(), current_user, current_schema(), lower('A') || 1::text",
+    "SELECT set_config('application_name', 'probe', false), pg_last_xact_replay_timestamp()",
+    "SELECT setting FROM pg_catalog.pg_settings WHERE name = 'in_hot_standby'",
+    "SHOW transaction_read_only",
+    "EXECUTE echo(1)",
+)
+ECHO = "PREPARE echo(int) AS SELECT $1"
+
+
+@given_by(run_scene, shards=1)
+async def test_a_minority_shows_old_definitions_only_to_sessions_that_accept_them(cluster: Cluster) -> None:
+    await (await cluster.session(1)).run(*DEFINITIONS)
+    await asyncio.sleep(1.5)
+    follower = await cluster.session(3, **{"shardforge.consistency_level": "bounded"})
+    await follower.run(ECHO, *READS_OF_DEFINITIONS)
+    cluster.cut(3)
+    await until(lambda: cluster[3].standby)
+    past = await cluster.session(3)
+    await past.run("SET shardforge.consistency_level = eventual", ECHO, *READS_OF_DEFINITIONS)
+    await past.run("RESET shardforge.consistency_level", *PROBES, "SHOW SHARDS", "SELECT * FROM pg_stat_activity")
+    await asyncio.sleep(10)
+    for client in (past, follower):
+        assert [sql for sql in READS_OF_DEFINITIONS if await client.outcome(sql) != "57P03"] == []
+        await client.run(*PROBES)
+
+
+@given_by(run_scene, shards=1)
+async def test_a_session_whose_node_was_declared_dead_shows_no_old_definitions(cluster: Cluster) -> None:
+    root = await cluster.session(1)
+    await root.run(*DEFINITIONS)
+    clients = {sql: await cluster.session(3) for sql in (*READS_OF_DEFINITIONS, *PROBES)}
+    for sql, client in clients.items():
+        await client.run(ECHO, sql)
+    cluster.cut(3)
+    await root.run("DROP TABLE t", "DROP TYPE mood", "DROP FUNCTION inlined, called")
+    outcomes = await asyncio.gather(*(client.start(sql) for sql, client in clients.items()))
+    assert tuple(sql for sql, outcome in zip(clients, outcomes, strict=True) if outcome == "ok") == PROBES
+
+
 @pytest.mark.parametrize("seed", range(2))
 def test_a_node_that_stops_shares_out_its_shards_and_nobody_waits_for_it(seed: int) -> None:
     async def scene(cluster: Cluster) -> None:

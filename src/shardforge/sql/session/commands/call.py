@@ -13,6 +13,7 @@ from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.transaction.admission import require_recent_catalog
 
 
 async def do(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
@@ -26,6 +27,7 @@ async def do(session: SessionState, node: Node, prepared: Prepared, params: Sequ
         raise QueryError('language "sql" does not support inline code execution', "0A000")
     if language != "plpgsql":
         raise QueryError(f'language "{language}" does not exist', "42704")
+    await require_recent_catalog(session)  # the block's expressions are not admitted one by one
     await session.routines.do(options["as"])
     return Outcome("DO")
 
@@ -39,6 +41,7 @@ async def call(session: SessionState, node: Node, prepared: Prepared, params: Se
     """CALL."""
     if session.read_only and session.stale is not None:
         raise unsupported("CALL in a session of stale reads")
+    await require_recent_catalog(session)
     routines = session.routines
     procedure = routines.procedure(node["funccall"], prepared.parameter_types, prepared.text, prepared.variables)
     row = await routines.call_procedure(procedure, params, atomic=session.in_block or routines.running)

@@ -17,7 +17,7 @@ from shardforge.sql.session.commands.prepared_sql import executed
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
-from shardforge.sql.session.transaction.admission import Replanner, admit
+from shardforge.sql.session.transaction.admission import Replanner, admit, require_recent_catalog
 from shardforge.sql.types.oids import TEXT
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
@@ -62,6 +62,7 @@ def is_generic_explain(prepared: Prepared) -> bool:
 async def run(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """The plan of a statement as lines; with ANALYZE it runs, and each node says what it did."""
     columns, options = columns_of(node), _options(node)
+    await require_recent_catalog(session)
     whole = _prepared(session, prepared, node["query"])
     inner, values = _planned(session, whole, params)
     analyzes = options.get("analyze", False)

@@ -16,6 +16,7 @@ from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
 from shardforge.sql.session.results.cursors import Cursor, RowSource, close_cursors, counted, fetched, once
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
+from shardforge.sql.session.transaction.admission import require_recent_catalog
 from shardforge.sql.session.transaction.table_locks import prepare_locked
 
 FETCH_ALL = 2**63 - 1
@@ -56,6 +57,8 @@ def _environment(session: SessionState, text: str) -> BindEnvironment:
 
 async def execute(session: SessionState, node: Node, prepared: Prepared, params: Sequence[Any]) -> Outcome:
     """EXECUTE name (values)."""
+    if any("A_Const" not in argument for argument in node.get("params", ())):  # it may call a function of a user
+        await require_recent_catalog(session)
     return await session.runner.run(*executed(session, node, prepared.text))
 
 

@@ -112,7 +112,7 @@ class StaleReading:
             self.check_standby()
 
     def check_standby(self) -> None:
-        """Raise 57P03 if a standby is too old for the session to read a table or a sequence, or to miss a name."""
+        """Raise 57P03 if a standby is too old for the session to read data or definitions, or to miss a name."""
         if not self._instance.standby:
             return
         level, age_us_max = self._settings.show(LEVEL), self._age_us_max()
@@ -123,6 +123,17 @@ class StaleReading:
                 detail="" if level == "strong" else "What it holds is older than replication.max_staleness_ms.",
                 hint=f"SET {LEVEL} = 'eventual' reads what this node holds, as it was {age_us / 1e6:.1f} seconds ago.",
             )
+
+    def is_recent(self) -> bool:
+        """Whether a follower's catalog is within the session's staleness, or is the one that its transaction keeps."""
+        return not self._instance.standby and (self.schema is not None or self._store.ready(self._age_us_max()))
+
+    async def wait_recent(self) -> None:
+        """Return when the session may read the catalog. Raises: 57P03."""
+        if self._instance.standby:
+            self.check_standby()
+        else:
+            await self._wait()
 
     def try_ready(self) -> bool:
         """Whether a read of one key may be answered outside a transaction, at the present closed timestamp."""

@@ -10,6 +10,7 @@ the snapshot brings this process's catalog up to it (`Transaction.definitions`).
 is planned again.
 
 A statement that reads at a past timestamp also needs the rights of that time (`reading/rights.py`).
+A query that scans no table has no snapshot to bring the catalog up to date, so it relies on the process's lease.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from shardforge.sql.execute import ExecContext, Executable
 from shardforge.sql.execute.reshaping import ReshapedError
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.reading import as_of, rights
+from shardforge.sql.session.reading.definitions import shows_definitions
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import older_snapshot, read_only
 from shardforge.sql.session.transaction.table_locks import locked, try_lock_tables
@@ -39,7 +41,7 @@ def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) 
     catalog, transaction = session.instance.catalog, session.open_transaction
     if catalog.has_pending_ddl() or (session.stale is not None and not session.stale.try_ready()):
         return None
-    if session.needs_row_check():
+    if session.needs_row_check() or (_scans_nothing(prepared) and not _trusts_catalog(session)):
         return None
     if transaction is not None and 0 < transaction.snapshot < catalog.changed:
         return None  # its tables may have to be seen as they were then (`older_snapshot`)
@@ -58,6 +60,21 @@ def try_admit(session: SessionState, prepared: Prepared, *, locks_tables: bool) 
         if not transaction.snapshot:
             return None
     return session.statement_context(names)
+
+
+def _scans_nothing(prepared: Prepared) -> bool:
+    return not (prepared.reads and prepared.locks) and prepared.kind == "select"
+
+
+def _trusts_catalog(session: SessionState) -> bool:
+    """Whether the catalog is certain to be as recent as the session's consistency level demands."""
+    return session.coordinator.holds_lease() if session.stale is None else session.stale.is_recent()
+
+
+async def require_recent_catalog(session: SessionState) -> None:
+    """Wait until the catalog is as recent as a read of a table would be. Raises: 57P03."""
+    if not _trusts_catalog(session):
+        await (session.instance.catalog.catch_up() if session.stale is None else session.stale.wait_recent())
 
 
 def _lacks_lasting_snapshot(session: SessionState, transaction: Transaction) -> bool:
@@ -90,6 +107,8 @@ async def admit(
     stale = session.stale
     if stale is not None:
         stale.check(prepared)
+    if _scans_nothing(prepared) and not _trusts_catalog(session) and shows_definitions(prepared, session.catalog):
+        await require_recent_catalog(session)
     transaction = context.transaction = session.transaction()
     if stale is None:
         transaction.begin_statement()

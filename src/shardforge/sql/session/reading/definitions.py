@@ -1,0 +1,70 @@
+"""Whether a query that scans no table still answers from the catalog. PURE.
+
+Such a query takes no snapshot, so nothing else notices that its process may have missed DDL. Probes and monitors must
+keep working then, so the rest is told apart from them here. Only a process that doubts its catalog asks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from shardforge.scheduler.yielding import yield_point
+from shardforge.sql import pgdata
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.functions.registry import context_family
+from shardforge.sql.parse import Node
+from shardforge.sql.session.plan_cache.prepared import Prepared
+
+_VIEWS_OF_THE_NODE: Final = frozenset(
+    {
+        *("pg_cursors", "pg_file_settings", "pg_locks", "pg_prepared_statements", "pg_settings", "pg_stat_activity"),
+        *("pg_stat_archiver", "pg_stat_bgwriter", "pg_stat_checkpointer", "pg_stat_database", "pg_stat_gssapi"),
+        *("pg_stat_database_conflicts", "pg_stat_replication", "pg_stat_ssl", "pg_stat_wal", "pg_stat_wal_receiver"),
+        *("pg_hba_file_rules", "pg_timezone_abbrevs", "pg_timezone_names"),
+    }
+)
+_CATALOG_FAMILIES: Final = ("system.", "enums", "xml.mapping", "xml.schemas")
+_FAMILIES_OF_THE_NODE: Final = frozenset(
+    f"system.{name}"
+    for name in ("advisory", "other_sessions", "replication", "session_info", "sleep", "statistics", "view_functions")
+)
+_SCOPE: Final = frozenset({"_databases", "_role_names", "_roles", "_schema_names", "_schemas"})
+"""The maps of the catalog that any statement may have read, for its search path and its user."""
+
+
+def shows_definitions(prepared: Prepared, catalog: CatalogSnapshot) -> bool:
+    """Whether a query uses an object of a user, a catalog table, or a built-in function that looks objects up."""
+    entries = prepared.dependencies.entries
+    if prepared.locks or any(found and name not in _SCOPE for (name, _), found in entries.items()):
+        return True
+    harmless = {table.id for table in catalog.virtual.values() if table.name in _VIEWS_OF_THE_NODE}
+    if any(need.kind != "n" and need.oid not in harmless for need in prepared.needs):
+        return True
+    return any(_looks_up(part) for part in _parts(prepared.parsed().node))
+
+
+def _looks_up(part: Node) -> bool:
+    if "typeName" in part:  # regclass and its like
+        return _last(part["typeName"]["names"]).startswith("reg")
+    if "funcname" not in part:
+        return False
+    name = _last(part["funcname"])
+    families = {context_family(proc) or "" for proc in pgdata.procs_named(name)} - _FAMILIES_OF_THE_NODE
+    return any(family.startswith(_CATALOG_FAMILIES) for family in families)
+
+
+def _last(names: list[Node]) -> str:
+    return str(names[-1]["String"]["sval"])
+
+
+def _parts(tree: Node) -> Iterator[Node]:
+    waiting: list[object] = [tree]
+    while waiting:
+        part = waiting.pop()
+        if isinstance(part, dict):
+            yield part
+            waiting.extend(part.values())
+        elif isinstance(part, list):
+            waiting.extend(part)
+        yield_point()
