@@ -26,9 +26,9 @@ async def administrator(cluster: Cluster) -> SceneClient:
     return root
 
 
-async def follower(cluster: Cluster) -> SceneClient:
+async def follower(cluster: Cluster, user: str = "dev") -> SceneClient:
     await asyncio.sleep(3)
-    reader = await cluster.session(3, user="dev", database="shardforge", **{"shardforge.consistency_level": "eventual"})
+    reader = await cluster.session(3, user=user, database="shardforge", **{"shardforge.consistency_level": "eventual"})
     assert await reader.value("SELECT pg_is_in_recovery()")
     return reader
 
@@ -78,6 +78,33 @@ async def a_follower_obeys_it_for_functions_sequences_and_catalogs(cluster: Clus
     assert await asyncio.gather(*(reader.start(sql) for sql, reader in readers.items())) == ["42501"] * 3
 
 
+async def a_follower_obeys_it_for_rights_that_a_running_statement_checks(cluster: Cluster) -> None:
+    root = await administrator(cluster)
+    await root.run("CREATE ROLE boss LOGIN SUPERUSER", GRANT, "GRANT pg_monitor TO dev", "ANALYZE t")
+    await root.run("CREATE SEQUENCE s", "SELECT nextval('s')", "GRANT SELECT ON s, t TO dev")
+    await root.run("CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'")
+    cases = {
+        "SELECT pg_stat_reset()": "boss",
+        "SET log_min_duration_statement = 5": "boss",
+        "SET SESSION AUTHORIZATION dev": "boss",
+        "COPY t TO PROGRAM 'true'": "boss",
+        "SELECT pg_ls_tmpdir()": "dev",
+        "SHOW data_directory": "dev",
+        "SET ROLE staff": "dev",
+        "DO 'BEGIN ASSERT f() = 1; END'": "dev",
+    }
+    shown = "SELECT count(*) FROM pg_stats WHERE tablename = 't'", "SELECT count(last_value) FROM pg_sequences"
+    readers = {sql: await follower(cluster, user) for sql, user in (cases | dict.fromkeys(shown, "dev")).items()}
+    for sql, reader in readers.items():
+        await reader.run("BEGIN ISOLATION LEVEL REPEATABLE READ", READS[0], "SAVEPOINT s")
+        assert await (reader.value(sql) if sql in shown else reader.outcome(sql)) in (1, "ok", "0A000"), sql
+        await reader.run("ROLLBACK TO s")
+    await root.run("ALTER ROLE boss NOSUPERUSER", "REVOKE staff, pg_monitor FROM dev", "REVOKE ALL ON s, t FROM dev")
+    await root.run("REVOKE ALL ON FUNCTION f FROM PUBLIC")
+    kept = [sql for sql in cases if await readers[sql].outcome(sql) != "42501"]
+    assert kept + [sql for sql in shown if await readers[sql].value(sql)] == []
+
+
 async def a_follower_refuses_a_login_at_once(cluster: Cluster) -> None:
     root = await administrator(cluster)
     for change in ("REVOKE CONNECT ON DATABASE shardforge FROM PUBLIC", "ALTER ROLE dev NOLOGIN"):
@@ -104,6 +131,7 @@ async def a_follower_waits_for_a_new_policy(cluster: Cluster) -> None:
         a_new_grant_does_not_open_the_past,
         a_follower_obeys_a_revocation_at_once,
         a_follower_obeys_it_for_functions_sequences_and_catalogs,
+        a_follower_obeys_it_for_rights_that_a_running_statement_checks,
         a_follower_refuses_a_login_at_once,
         a_follower_waits_for_a_new_policy,
     ],

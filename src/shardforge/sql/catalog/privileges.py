@@ -236,6 +236,8 @@ class Access:
     """The roles whose rights this role has."""
     path: tuple[str, ...] = ()
     """search_path, for what messages call an object."""
+    present: Access | None = None
+    """If the catalog is a follower's, and out of date: the role's rights now. It needs these too."""
     _met: dict[int, tuple[Need, ...]] = field(default_factory=dict)
     """The needs that have already been checked, by id()."""
 
@@ -245,6 +247,8 @@ class Access:
             return
         for need in needs:
             self._check(need)
+        if self.present is not None:
+            self.present.check(needs)
         if len(self._met) >= _MET_MAX:
             self._met.clear()
         self._met[id(needs)] = needs
@@ -288,6 +292,11 @@ class Access:
 
     def has(self, found: Securable, rights: str) -> bool:
         """Whether the role has one of these rights on the whole object."""
+        present = self.present
+        if present is not None and isinstance(found, (Table, View, Sequence)):
+            now = present._object(Need("r", found.id, ""))
+            if now is not None and not present.has(now, rights):
+                return False
         return not rights_of(found, self.roles).isdisjoint(rights)
 
     def require(self, found: Securable, right: str) -> None:
@@ -326,3 +335,12 @@ def access_of(catalog: CatalogSnapshot, role: Role | None) -> Access | None:
     if role is None:
         role = Role(0, "", login=False, checked=True)  # one that has gone has no rights
     return None if role.superuser else Access(catalog, role, memberships(catalog, role, inherited=True))
+
+
+def at_both_times(catalog: CatalogSnapshot, then: Access | None, now: Access | None) -> Access | None:
+    """The rights that a role has in an older `catalog`, and still has now."""
+    if now is None:
+        return then
+    if then is None:
+        return Access(catalog, now.role, now.roles, present=now)
+    return Access(catalog, now.role, then.roles & now.roles, then.path, now)

@@ -9,9 +9,7 @@ from typing import IO, Any, Final, TypeVar
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import on_thread
-from shardforge.sql.catalog.descriptors import Role
-from shardforge.sql.catalog.roles import memberships
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.session.results.outcome import CopyIn, CopyOut, Outcome
 from shardforge.storage.private_files import open_private
 
@@ -24,7 +22,7 @@ _READERS, _WRITERS, _EXECUTERS = 4569, 4570, 4571
 _STATES: Final = {FileNotFoundError: "58P01", PermissionError: "42501", IsADirectoryError: "42809"}
 
 
-def check(catalog: CatalogSnapshot, user: Role, *, program: bool, reads: bool) -> None:
+def check(access: Access | None, *, program: bool, reads: bool) -> None:
     """Raise 42501 unless the user may use the server's files or programs. A program then raises 0A000."""
     if program:
         role, name, what = _EXECUTERS, "pg_execute_server_program", "to or from an external program"
@@ -32,7 +30,7 @@ def check(catalog: CatalogSnapshot, user: Role, *, program: bool, reads: bool) -
         role, name, what = _READERS, "pg_read_server_files", "from a file"
     else:
         role, name, what = _WRITERS, "pg_write_server_files", "to a file"
-    if not user.superuser and role not in memberships(catalog, user, inherited=True):
+    if access is not None and role not in access.roles:
         message = f"must be superuser or have privileges of the {name} role to COPY {what}"
         hint = "Anyone can COPY to stdout or from stdin. psql's \\copy command also works for anyone."
         raise QueryError(message, "42501", hint=hint)

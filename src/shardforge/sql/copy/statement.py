@@ -60,8 +60,7 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
     path, reads = node.get("filename"), bool(node.get("is_from"))
     if path is None:
         return await (_copy_from(session, node, prepared) if reads else _copy_to(session, node, prepared, params))
-    user = session.settings.acting_role(session.catalog)
-    copy_files.check(session.catalog, user, program=bool(node.get("is_program")), reads=reads)
+    copy_files.check(session.access, program=bool(node.get("is_program")), reads=reads)
     if reads:
         file = copy_files.opened_to_read(path)
         try:

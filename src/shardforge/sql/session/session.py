@@ -242,6 +242,8 @@ class Session(TransactionControl):
             self.instance.watch_lock_waits(self.instance, self)
         if self.stale is not None:
             self.stale.look(self._transaction)
+            if self.stale.has_news():
+                self.forget_rights()
 
     def try_run(
         self, prepared: Prepared, params: Sequence[Any], is_last: bool = False, is_audited: bool = False

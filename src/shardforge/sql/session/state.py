@@ -109,6 +109,8 @@ class SessionState(Process):
         self._gaps = GapNotices(instance, self._viewer, self._current_catalog, self.notice)
         settings.follow_database(instance.catalog.current(database).database)
         settings.catalog_now = self.catalog_functions
+        if self.stale is not None:
+            settings.present_catalog = self.stale.present
         settings.follows = instance.is_stale and not instance.standby
         if self.is_barred:
             self.adopt_transaction_defaults()
@@ -159,6 +161,10 @@ class SessionState(Process):
             self.settings.follow_roles(self.instance.catalog.of_roles() if is_past else catalog)
             known = self._known_names = names_of(catalog, self.settings, self.process_id)
         return known
+
+    def forget_rights(self) -> None:
+        """Have the user's rights computed again, although the catalog that statements are bound to is the same."""
+        self._known_names = None
 
     def forget_catalog(self) -> None:
         """Drop all that refers to a snapshot of the catalog. It is made again if it is needed."""
@@ -286,8 +292,8 @@ class SessionState(Process):
         return (self.context() if context is None else context).account()
 
     def check_privileges(self, prepared: Prepared, names: Names | None = None) -> None:
-        """Raises: 42501 unless the current user may run this statement."""
-        access = (names or self.names()).access
+        """Raises: 42501 unless the current user may run this statement. `StaleReading.refusal` adds the present."""
+        access = (names or self.names()).bound_access
         if access is not None:
             access.check(prepared.needs)
 

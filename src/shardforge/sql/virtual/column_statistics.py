@@ -11,7 +11,7 @@ from typing import Final
 
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.policies import limited_by
-from shardforge.sql.catalog.privileges import column_rights, rights_of
+from shardforge.sql.catalog.privileges import Access, column_rights, rights_of
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.statistics import ColumnStatistics, TableStatistics, value_codec
 from shardforge.sql.pgdata import btree_operators
@@ -36,16 +36,28 @@ def pg_stats(ctx: VirtualContext) -> Iterator[Record]:
     access = ctx.access
     for table in ctx.snapshot.tables():
         found = ctx.snapshot.statistics_of(table)
-        if found is None or (access is not None and limited_by(ctx.snapshot, table, access.role)):
+        if found is None:
             continue
-        reads_all = access is None or "r" in rights_of(table, access.roles)
         for column in table.columns:
-            granted = reads_all or (access is not None and "r" in column_rights(table, column.id, access.roles))
-            if granted and not (column.hidden or column.virtual) and _is_known(found.columns.get(column.id)):
+            is_shown = not (column.hidden or column.virtual) and _is_known(found.columns.get(column.id))
+            if is_shown and _may_read(access, table.id, column.id):
                 record = _record(ctx, table, table.name, column.name, found.columns[column.id], found.rows)
                 yield record | {"starelid": table.id, "staattnum": column.id}
-        if access is None or (reads_all and access.owns(table)):  # an index has no rights but its owner's
+        if access is None or (access.owns(table) and _may_read(access, table.id, 0)):  # an index has only an owner
             yield from _of_expressions(ctx, table, found)
+
+
+def _may_read(access: Access | None, oid: int, column: int) -> bool:
+    """Whether the user may read a column in all rows of a table. Column 0 stands for the whole table."""
+    if access is None:
+        return True
+    table = access.catalog.table_by_id(oid)
+    if table is None or limited_by(access.catalog, table, access.role) is not None:
+        return False
+    granted = "r" in rights_of(table, access.roles) or (
+        column > 0 and "r" in column_rights(table, column, access.roles)
+    )
+    return granted and _may_read(access.present, oid, column)
 
 
 @rows_of("pg_statistic")

@@ -23,7 +23,7 @@ def check_may_interrupt(access: Access | None, user: str, *, terminate: bool) ->
     if access is None:
         return
     verb, done, what = ("terminate", "terminated", "process") if terminate else ("cancel", "canceled", "query")
-    role = access.catalog.role_named(user)
+    role = (access.present or access).catalog.role_named(user)
     if role is None or role.superuser:
         raise QueryError(f"must be a superuser to {verb} superuser {what}", "42501")
     if role.id not in access.roles and _SIGNAL_BACKEND not in access.roles:

@@ -62,6 +62,7 @@ class StaleReading:
         self._catalog_at_timestamp: CatalogSnapshot | None = None
         """The catalog at the moment when the transaction took its timestamp."""
         self._position_at_timestamp = 0
+        self._newest_seen = 0
         self._streams: WeakSet[Stream] = WeakSet()
         assert instance.stale_store is not None, "its instance is for stale reads"
         self._store = instance.stale_store
@@ -147,16 +148,27 @@ class StaleReading:
                 newest = instance.catalog
         return newest
 
-    def refusal(self, prepared: Prepared) -> QueryError | None:
-        """The error for a statement that its timestamp allows, but the present rights do not."""
+    def has_news(self) -> bool:
+        """Whether this process has learned of DDL since the last call."""
+        seen, self._newest_seen = self._newest_seen, self._newest().defined
+        return seen != self._newest_seen
+
+    def present(self) -> CatalogSnapshot | None:
+        """The newest catalog, unless the session is bound to it. If its database is gone, another one has the roles."""
         newest = self._newest()
         if newest.defined <= (self._instance.catalog.position if self.schema is None else self._position_at_timestamp):
             return None
-        bound, reader = self._catalog(), self._reader()
-        present = newest.snapshot_of(bound.database.id)
-        if reader.is_superuser(newest.of_roles()):
-            return None
+        return newest.snapshot_of(self._catalog().database.id) or newest.of_roles()
+
+    def refusal(self, prepared: Prepared) -> QueryError | None:
+        """The error for a statement that its timestamp allows, but the present rights do not."""
+        present = self.present()
         if present is None:
+            return None
+        bound, reader = self._catalog(), self._reader()
+        if reader.is_superuser(present):
+            return None
+        if present.database.id != bound.database.id:
             return QueryError(f'database "{bound.database.name}" does not exist', "3D000")
         try:
             rights.require(reader, prepared.needs, [use.table for use in prepared.locks], bound, present, is_past=False)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shardforge.sql.catalog.descriptors import Schema
-from shardforge.sql.catalog.privileges import Access, access_of, rights_of
+from shardforge.sql.catalog.privileges import Access, access_of, at_both_times, rights_of
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot
 from shardforge.sql.session.settings.search_path import has_definitions, is_long, names_in
 from shardforge.sql.session.settings.values import Settings
@@ -14,7 +14,18 @@ _BUILT_IN = ("pg_catalog", "information_schema", "pg_temp")
 class Names:
     """A snapshot of the catalog as one user sees it, with the search path and the user's rights."""
 
-    __slots__ = ("access", "catalog", "held", "path", "scope", "settings_version", "shared", "temporary", "version")
+    __slots__ = (
+        "access",
+        "bound_access",
+        "catalog",
+        "held",
+        "path",
+        "scope",
+        "settings_version",
+        "shared",
+        "temporary",
+        "version",
+    )
 
     def __init__(
         self,
@@ -34,8 +45,13 @@ class Names:
         """`Dependencies` that the extended protocol has found to hold in this scope, so they need no second check."""
         self.path = path
         """The schemas that are searched, in their order."""
+        self.bound_access = access
+        """The rights of the user in this catalog, or None if nothing limits the user."""
+        present = settings.present_catalog()
+        if present is not None:
+            access = at_both_times(catalog, access, access_of(present, settings.acting_role(present)))
         self.access = access
-        """The rights of the user, or None if nothing limits the user."""
+        """The same, without those that were revoked since."""
         self.temporary = temporary
         """The session's temporary schema, once it has one."""
         self.shared: Names | None = None

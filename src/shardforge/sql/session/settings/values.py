@@ -91,6 +91,8 @@ class Settings:
         """The names that `_undo` has behind the last mark."""
         self.catalog_now: Callable[[], Any] | None = None
         """Gives the session's CatalogFunctions."""
+        self.present_catalog: Callable[[], CatalogSnapshot | None] = lambda: None
+        """Gives the newest catalog, if the session reads an older one. Rights must hold in both."""
         self.transaction_us: int | None = None
         """The transaction's start, in microseconds since 2000, which input such as 'today' reads."""
         self.follows = False
@@ -310,7 +312,8 @@ class Settings:
     def _is_superuser(self) -> bool:
         catalog = self.catalog  # is_superuser stays on in the open sessions of a role that has lost the attribute
         if catalog is not None:
-            return self.acting_role(catalog.snapshot).superuser
+            present = self.present_catalog() or catalog.snapshot
+            return self.acting_role(catalog.snapshot).superuser and self.acting_role(present).superuser
         return self._current["is_superuser"] == "on" if self.definer is None else self.definer.superuser
 
     def _is_locked(self, name: str) -> bool:
@@ -328,8 +331,10 @@ class Settings:
             wanted: Role | None = role_in(catalog, self._reset, name)
         else:
             wanted = role_named(catalog, name, self._reset[name] if value is None else value)
-        before = role_in(catalog, self._reset if name == SESSION else self._current, SESSION)
-        for key, kept in becoming(catalog, name, wanted, before).items():
+        values, present = self._reset if name == SESSION else self._current, self.present_catalog()
+        if present is not None:
+            becoming(present, name, wanted, role_in(present, values, SESSION))
+        for key, kept in becoming(catalog, name, wanted, role_in(catalog, values, SESSION)).items():
             self._put(key, kept, local=local, refreshed=False)
         if wanted is not None:
             self._role_names[str(wanted.id)] = wanted.name
