@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from shardforge.config import SecurityConfig
 from shardforge.config.login_rules import CERTIFICATE, PASSWORD, REJECT, TRUST, Login, Rule, rule_for
-from shardforge.errors import DatabaseError, NetworkError
+from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ports import Blocking, Clock
 from shardforge.server.audit import AccessAudit
 from shardforge.server.failed_logins import FailedLogins
@@ -29,7 +29,7 @@ from shardforge.server.statement_log import StatementLog
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import ITERATIONS, SALT_BYTES, Verifier, derive, usable_verifier
 from shardforge.sql.catalog.store import CatalogStore
-from shardforge.sql.session.cluster.system_settings import read_settings
+from shardforge.sql.session.cluster.system_settings import lacks_rules, read_settings
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import Origin
 
@@ -130,9 +130,17 @@ class Logins:
         self._derivations = asyncio.Semaphore(DERIVATIONS_MAX)
 
     async def needs_password(self, instance: Instance, attempt: Attempt) -> bool:
-        """Whether a client must prove a password. Raises NetworkError 28000 if the rules refuse it in any case."""
+        """Whether a client must prove a password.
+
+        Raises NetworkError 28000 if the rules refuse it in any case, and ConsensusError 57P03 if they are unknown.
+        """
         if instance.is_stale:  # this node may not have been a member since the last ALTER SYSTEM
             await read_settings(instance)
+        if lacks_rules(instance):
+            raise ConsensusError(
+                "this node cannot read its login and audit rules, because the settings of ALTER SYSTEM are damaged",
+                hint="Connect to another node, or start this one with cluster.alter_system = false.",
+            )
         return self._asks(_rule_of(instance.config.security, instance.catalog, attempt), attempt)
 
     def _asks(self, rule: Rule | None, attempt: Attempt) -> bool:

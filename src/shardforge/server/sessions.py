@@ -34,6 +34,7 @@ from shardforge.sql.catalog.privileges import access_of, rights_of
 from shardforge.sql.catalog.roles import session_defaults
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
+from shardforge.sql.session.cluster.system_settings import lacks_rules
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import Origin, Process
 from shardforge.sql.session.session import Session
@@ -187,6 +188,8 @@ class Sessions:
     @property
     def ready(self) -> bool:
         """Whether new clients should come here."""
+        if self.instance is None or lacks_rules(self.instance):
+            return False
         return self.serves and not self.stopping and not self.sickness()
 
     @property
@@ -234,6 +237,8 @@ class Sessions:
     def trusts(self, origin: Origin) -> bool:
         """Whether a client would be the superuser without a password, as far as this node knows without waiting."""
         known = self._last_known()
+        if known is not None and not known.is_stale and lacks_rules(known):  # a stale one reads them at each login
+            return False
         return self.logins.trusts(
             self.config.security, origin, None if known is None else known.catalog.role_named(SUPERUSER)
         )

@@ -13,7 +13,8 @@ import pytest
 
 from shardforge.config import Config
 from shardforge.config.live import ClusterRole
-from shardforge.errors import StorageError, TransactionError
+from shardforge.errors import DatabaseError, StorageError, TransactionError
+from shardforge.node.membership.admission import LOOPBACK
 from shardforge.shard.calls.commits import OnePhaseCommit, Order, Prewrite, Stream
 from shardforge.shard.calls.lone_changes import ChangeRow
 from shardforge.shard.state.command import Piece
@@ -244,13 +245,39 @@ def test_a_process_that_cannot_read_its_role_tries_again_and_takes_no_write_in_d
         await (await cluster.session(1)).run("CREATE TABLE t (n int)", "ALTER SYSTEM SET max_connections = 7")
         if role is not ClusterRole.PRIMARY:
             await become(cluster, role)
+        node.config = replace(node.config, cluster=replace(node.config.cluster, alter_system=False))  # the way back in
         with role_unreadable():
             await cluster.restart(1)
             await asyncio.sleep(1)
             client = await cluster.session(1)
             assert await client.outcome("INSERT INTO t VALUES (1)") == "25006"
-        await until(lambda: node.instance.live.altered)
+        await until(node.instance.knows_role.is_set)
         assert await client.outcome("INSERT INTO t VALUES (1)") == afterwards
+
+    run_scene(scene, nodes=1, shards=1)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("restarts", [True, False])
+def test_a_process_that_cannot_read_the_stored_rules_admits_nobody(restarts: bool) -> None:
+    async def scene(cluster: Cluster) -> None:
+        root = await cluster.session(1)
+        await root.run("CREATE ROLE app LOGIN")
+        rules = "ALTER SYSTEM SET security.rules = 'host all shardforge all trust'"
+        if restarts:
+            await root.run(rules)
+        with role_unreadable():
+            await (cluster.restart(1) if restarts else root.run(rules))
+            for user in ("app", "shardforge"):
+                with pytest.raises(DatabaseError):
+                    await cluster.session(1, user=user, database="shardforge")
+            sessions = cluster[1].node.sessions
+            assert not sessions.ready
+            assert not sessions.trusts(LOOPBACK)
+        await until(lambda: sessions.ready)
+        await cluster.session(1)
+        with pytest.raises(DatabaseError):
+            await cluster.session(1, user="app", database="shardforge")
 
     run_scene(scene, nodes=1, shards=1)
 

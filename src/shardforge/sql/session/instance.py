@@ -108,6 +108,8 @@ class Instance:
     """Whether it does so because this node reaches no majority, whatever its sessions have asked for."""
     knows_role: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when this process has read the cluster's role. Nothing may be written for clients before."""
+    has_settings: bool = False
+    """Whether this instance has read the settings of ALTER SYSTEM, and has not failed to read a change since."""
     rereading: asyncio.Task[None] | None = None
     """Reads the settings of ALTER SYSTEM and the role again, after their row was damaged."""
     replayed_us: Callable[[], Awaitable[int]] | None = None

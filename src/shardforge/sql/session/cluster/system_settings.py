@@ -3,6 +3,7 @@
 A process reads the row when it has joined the roster, and when it is told to. It also does when the roster has changed,
 because whoever wrote the row may have died before it told anybody.
 A process shuts its `WriteGate` when it reads a role that takes no writes, and while it cannot learn its role.
+It admits no client while it may lack the stored login and audit rules (`lacks_rules`).
 """
 
 from __future__ import annotations
@@ -52,12 +53,27 @@ async def read_settings(instance: Instance) -> None:
     try:
         await _read(instance)
     except StorageError as error:  # what is left of a damaged catalog must stay readable
-        log.error("the settings of ALTER SYSTEM cannot be read: %s", error)
+        _do_without(instance, error)
+
+
+def lacks_rules(instance: Instance) -> bool:
+    """Whether stored login or audit rules may exist that this process could not read, and is not told to ignore."""
+    return not instance.has_settings and instance.config.cluster.alter_system
+
+
+async def _read_altered(instance: Instance) -> None:
+    """As `read_settings`, after ALTER SYSTEM: the former settings are no fallback."""
+    try:
+        await _read(instance)
+    except StorageError as error:
+        if META_SHARD not in instance.store.coordinator.frozen:  # else nothing could be written
+            instance.has_settings = False
         _do_without(instance, error)
 
 
 def _do_without(instance: Instance, error: StorageError) -> None:
     """Go on without the row until it can be read. Only a process that knows its role takes writes meanwhile."""
+    log.error("the settings of ALTER SYSTEM cannot be read: %s", error)
     coordinator = instance.store.coordinator
     if instance.is_stale or META_SHARD in coordinator.frozen:  # these refuse all writes themselves
         return
@@ -87,6 +103,7 @@ async def _read(instance: Instance) -> None:
     else:
         coordinator.write_gate.shut(_HINTS[live.role])
     instance.knows_role.set()
+    instance.has_settings = True
 
 
 def keep_settings_current(instance: Instance, membership: Membership) -> None:
@@ -100,7 +117,7 @@ def keep_settings_current(instance: Instance, membership: Membership) -> None:
         if before - known and membership.alive:
             _ = instance.start(job)
 
-    membership.calls.answer(_ALTERED, lambda _sender, _nothing: read_settings(instance))
+    membership.calls.answer(_ALTERED, lambda _sender, _nothing: _read_altered(instance))
     membership.calls.answer(_ROLE_CHANGED, lambda _sender, _nothing: _take_role(instance))
     membership.listeners.append(on_roster)
 
@@ -122,7 +139,7 @@ async def write_settings(transaction: Transaction, change: Callable[[dict[str, s
 async def announce_settings(instance: Instance) -> None:
     """Return when every process has read the stored settings. Raises DatabaseError."""
     assert instance.membership is not None, "only a member writes"
-    await read_settings(instance)
+    await _read_altered(instance)
     await instance.membership.calls.everywhere(_ALTERED, None)
 
 
