@@ -8,14 +8,17 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.node.admin import ACCEPT_LOSS, LEAVE
-from shardforge.shard.host.quarantine import quarantine
+from shardforge.raft.conflicts import ConflictError
+from shardforge.shard.disk.files import QUARANTINE
+from shardforge.shard.host.quarantine import accept_loss, quarantine
 from shardforge.shard.leader.leader import Leader
 from shardforge.shard.leader.quarantine import restricted
 from shardforge.shard.leader.service import Leaders
 from shardforge.storage import mvcc
 from shardforge.storage.damage import DamageError
+from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
-from tests.sim.scenes import Cluster, run_scene
+from tests.sim.scenes import Cluster, run_scene, until
 
 
 async def a_shard_is_quarantined(cluster: Cluster) -> None:
@@ -57,6 +60,29 @@ def test_a_quarantined_shard_answers_no_node_until_the_loss_is_accepted() -> Non
 def test_a_build_that_reads_a_quarantined_shard_is_noticed(function: object, old: str, new: str) -> None:
     with mutated(function, old, new), pytest.raises(AssertionError, match="has answered"):
         run_scene(a_shard_is_quarantined)
+
+
+@given_by(run_scene, shards=1)
+async def test_a_quarantine_waits_for_the_disk_off_the_event_loop_and_before_its_cause_is_stored(cluster) -> None:
+    node, delays = cluster[2], cluster.world.disk_delays
+    await asyncio.sleep(2)
+    replica, directory = node.host.find(1), node.disk.directory
+    note = directory.shard(1).path / QUARANTINE
+    delays[2] = 0.2
+    cluster[1].host.find(1).fail(ConflictError("a leader lacks a committed entry"))
+    await until(lambda: replica.files.quarantine)
+    await asyncio.sleep(0.1)
+    assert not directory.files.exists(note), "the event loop has waited for the disk"
+    assert 2 not in cluster[1].host.peers.informed
+    while not directory.files.exists(note):
+        assert not node.record.histories[1].conflicts, "a restart would take the conflict for an accepted one"
+        await asyncio.sleep(0.01)
+    await until(lambda: 2 in cluster[1].host.peers.informed)
+    accepting = node.begin(accept_loss(node.host, 1))
+    await asyncio.sleep(0.1)
+    assert replica.files.quarantine
+    await accepting
+    assert (replica.files.quarantine, directory.files.exists(note)) == ("", False)
 
 
 def test_the_status_names_the_shard_behind_which_a_drain_waits() -> None:

@@ -6,6 +6,7 @@
 `cluster.history` has the rules, and `takeover` finds the floors.
 Invariant: a peer reads all news that this node has before any later Raft message, because the news leads each frame
 until the peer has acknowledged it. So a healthy node never waits for the exchange.
+Invariant: a conflict is stored or acknowledged only after its quarantines are durable. Only news of it causes them.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from shardforge.raft.messages import Message, MessageKind
 from shardforge.raft.state import Role
 from shardforge.scheduler.waiting import Signal
 from shardforge.shard.host.host import Host
-from shardforge.shard.host.quarantine import quarantine
+from shardforge.shard.host.quarantine import quarantine, store_quarantines
 from shardforge.shard.replica.replica import Replica
 from shardforge.shard.transport.wire import decode, encode
 from shardforge.storage.damage import DamageError
@@ -73,6 +74,8 @@ class RollbackWatch:
         self._encoded = b""
         self._is_urgent = False
         self._woken = Signal()
+        self._owes_quarantine = False
+        """Whether a conflict has caused a quarantine that may not be durable yet."""
         host.on_history = self._on_history
         host.listen(self._on_change)
         self._update_screen()
@@ -121,7 +124,9 @@ class RollbackWatch:
 
     async def save(self) -> None:
         """Make the histories durable, and then publish this node's. Raises StorageError."""
-        self._is_urgent, members = False, self._members()
+        self._is_urgent = False
+        await store_quarantines(self._host)
+        self._owes_quarantine, members = False, self._members()
         if not members or not self._host.gate.allows(SINCE):
             return
         self._withdraw_conflicts()
@@ -168,7 +173,7 @@ class RollbackWatch:
             if any(news):
                 self._spread()
                 self._wake()
-        if message.index:
+        if message.index and not self._owes_quarantine:  # else the sender repeats its news
             self._send(message.sender, message.index)
         if message.commit == self._edition:
             self._host.peers.informed.add(message.sender)
@@ -270,10 +275,9 @@ class RollbackWatch:
                 self._quarantine(replica, f"it may lack commits that another replica has: {conflict.reason}")
 
     def _quarantine(self, replica: Replica, reason: str) -> None:
-        try:
-            quarantine(self._host, replica, reason)
-        except OSError as error:
-            log.error("shard %d: its quarantine is not durable: %s", replica.id, error)
+        quarantine(self._host, replica, reason)
+        self._owes_quarantine = True
+        self._wake()
 
     def _withdraw_conflicts(self) -> None:
         """Forget the conflicts of replicas that were replaced."""

@@ -10,6 +10,7 @@ with the files that they have open.
 
 from __future__ import annotations
 
+import threading
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
@@ -68,6 +69,8 @@ class ShardFiles(ABC):
     """The damage that was found outside the engine and the log."""
     quarantine = ""
     """Why the replica's rows may be wrong without an error, or empty. It is known once the files are open."""
+    has_unstored_quarantine = False
+    """Whether `store_quarantine` is due."""
 
     @property
     def alone(self) -> bool:
@@ -128,12 +131,16 @@ class ShardFiles(ABC):
         """Keep future engines from rewriting files, because some are damaged and there is no other copy."""
 
     def put_in_quarantine(self, reason: str) -> None:
-        """Set `quarantine`, also for later starts. Raises OSError, and it is set all the same."""
-        self.quarantine = reason
+        """Set `quarantine` for this process. This method does not block."""
+        self.quarantine, self.has_unstored_quarantine = reason, True
+
+    def store_quarantine(self) -> None:
+        """Make the quarantine durable, if that is due. Raises OSError."""
+        self.has_unstored_quarantine = False
 
     def accept_loss(self) -> None:
-        """Clear `quarantine`. Only damaged data files keep the shard read-only after that. Raises OSError."""
-        self.quarantine = ""
+        """End the quarantine for later starts. Only damaged data files keep the shard read-only. Raises OSError."""
+        self.has_unstored_quarantine = False
 
     def copy_catalog(self, engine: Engine, since: int) -> None:  # noqa: B027
         """Make sure that a second copy of the engine exists, as of entry `since` or a later one. Raises OSError."""
@@ -233,6 +240,8 @@ class DiskFiles(ShardFiles):
         self._engines = engines
         self._files = directory.files
         self._note = self._folder.path / KEPT
+        self._noting = threading.Lock()
+        """Keeps a late write of the quarantine from undoing the acceptance of its loss."""
         self._chosen: Engine | None = None
         """The staged engine that metadata.toml has named last. Its folder must not be removed."""
         self._child: DiskFiles | None = None
@@ -366,6 +375,7 @@ class DiskFiles(ShardFiles):
         damage, commits, writes, is_silent = loss
         if is_silent or (commits and self._shard == META_SHARD):
             self.put_in_quarantine(damage if is_silent else _log_lost(commits))
+            self.store_quarantine()
         if damage or (commits and self._shard != META_SHARD):
             self.keep_files(ReadOnly(damage or _log_lost(commits), commits, writes))
         self._read_quarantine()
@@ -378,22 +388,25 @@ class DiskFiles(ShardFiles):
             if kept is not None and kept.commits:
                 self.quarantine = f"it lost {kept.commits}"
 
-    def put_in_quarantine(self, reason: str) -> None:
+    def store_quarantine(self) -> None:
         """Write the reason into the shard's folder."""
-        super().put_in_quarantine(reason)
-        write_whole(self._files, self._folder.path / QUARANTINE, reason.encode())
+        with self._noting:
+            if self.has_unstored_quarantine:
+                write_whole(self._files, self._folder.path / QUARANTINE, self.quarantine.encode())
+                super().store_quarantine()
 
     def accept_loss(self) -> None:
         """Remove the notes of the loss."""
-        kept = self.kept
-        if kept is not None and kept.reason == _log_lost(kept.commits):
-            self._files.remove(self._note)
-        elif kept is not None:
-            self.keep_files(ReadOnly(kept.reason, is_accepted=True))
-        with suppress(FileNotFoundError):
-            self._files.remove(self._folder.path / QUARANTINE)
-        self._files.sync_folder(self._folder.path)
-        super().accept_loss()
+        with self._noting:
+            kept = self.kept
+            if kept is not None and kept.reason == _log_lost(kept.commits):
+                self._files.remove(self._note)
+            elif kept is not None:
+                self.keep_files(ReadOnly(kept.reason, is_accepted=True))
+            with suppress(FileNotFoundError):
+                self._files.remove(self._folder.path / QUARANTINE)
+            self._files.sync_folder(self._folder.path)
+            super().accept_loss()
 
     @property
     def alone(self) -> bool:

@@ -103,7 +103,7 @@ class Host:
         self._file_pressure = Pressure.OK
         self._files_of = files_of
         self._on_failure = on_failure
-        self._blocking = blocking
+        self.blocking = blocking
         self._tasks = Tasks()
         self._reopening = Reopener(clock, self._tasks, self.reopen, self._give_up)
         self._clock = clock
@@ -284,11 +284,11 @@ class Host:
             return
         files, descriptor = replica.files, replica.descriptor
         try:
-            opened = await self._blocking.run(_opening(descriptor, files, lone=replica.group.only_copy))
+            opened = await self.blocking.run(_opening(descriptor, files, lone=replica.group.only_copy))
         except DamageError:
             if not replica.group.only_copy:
                 raise
-            opened = await self._blocking.run(self._salvager(descriptor, files))
+            opened = await self.blocking.run(self._salvager(descriptor, files))
         again = self._over(descriptor, files, lambda: opened)
         self._put(again)
         self._look_whether_kept(again)

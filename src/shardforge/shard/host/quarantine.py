@@ -12,6 +12,7 @@ import logging
 from shardforge.ids import META_SHARD, ShardId
 from shardforge.shard.host.host import Host
 from shardforge.shard.replica.replica import Replica
+from shardforge.storage.files import failure
 
 log = logging.getLogger("shardforge.shard")
 error_log = logging.getLogger("shardforge.error")
@@ -31,25 +32,37 @@ def quarantine_of(host: Host, replica: Replica) -> str:
 
 
 def quarantine(host: Host, replica: Replica, reason: str) -> None:
-    """Quarantine a replica at once, and durably. This blocks for one small write. Raises OSError."""
+    """Quarantine a replica at once. Whatever relies on that after a crash has to wait for `store_quarantines`."""
     if replica.files.quarantine:
         return
     for logger in (log, error_log):
         logger.error("shard %d is quarantined: %s", replica.id, reason)
-    try:
-        replica.files.put_in_quarantine(reason)
-    finally:
-        _announce(host, replica)
+    replica.files.put_in_quarantine(reason)
+    _announce(host, replica)
+
+
+async def store_quarantines(host: Host) -> None:
+    """Return when all quarantines are durable, also those that begin meanwhile. Raises StorageError."""
+    while due := [replica for replica in host.replicas if replica.files.has_unstored_quarantine]:
+        try:
+            await host.blocking.run(due[0].files.store_quarantine)
+        except OSError as error:
+            raise failure(error, f"store the quarantine of shard {due[0].id}") from error
 
 
 async def accept_loss(host: Host, shard: ShardId) -> None:
-    """End the quarantine of this node's replica, if it has one. Raises StorageError, OSError."""
+    """End the quarantine of this node's replica, if it has one: first on disk. Raises StorageError, OSError."""
     replica = host.find(shard)
     if replica is None or not (reason := replica.files.quarantine):
         return
-    replica.files.accept_loss()
-    replica.files.tell(f"an operator has accepted this loss: {reason}")
-    if shard in host.frozen and replica.files.kept is None:
+    files = replica.files
+    await host.blocking.run(files.accept_loss)
+    replica = host.find(shard)
+    if replica is None or replica.files is not files or not files.quarantine:  # replaced, or accepted twice
+        return
+    files.quarantine = ""
+    files.tell(f"an operator has accepted this loss: {reason}")
+    if shard in host.frozen and files.kept is None:
         await host.reopen(replica)  # its engine was opened without compactions
     _announce(host, host.find(shard) or replica)
 

@@ -61,8 +61,7 @@ def _note_lost_intents(shard: ShardReader, damage: DamageError) -> None:
     log.error("shard %d: intents may be lost: %s", replica.id, damage)
     if replica.id == META_SHARD or replica.files.quarantine or (kept is not None and kept.is_accepted):
         return  # the catalog is rebuilt from its copy
-    with suppress(OSError):  # the next start meets the damage again
-        replica.files.put_in_quarantine(f"it may lack parts of transactions over several shards: {damage.message}")
+    replica.files.put_in_quarantine(f"it may lack parts of transactions over several shards: {damage.message}")
 
 
 def recover_receipts(shard: ShardReader, receipts: Receipts) -> None:
@@ -118,6 +117,9 @@ async def recover_pending(shard: ShardReader, blocking: Blocking) -> None:
         by_txn[txn].keys = _with_files(by_txn[txn].keys, keys)
     for commit in [*by_txn.values(), *_commits_of_parcels(shard)]:
         await add_in_steps(shard.pending, commit)
+    if shard.replica.files.has_unstored_quarantine:
+        with suppress(OSError):  # the next start meets the damage again
+            await blocking.run(shard.replica.files.store_quarantine)
 
 
 def _commits_of_parcels(shard: ShardReader) -> list[PendingCommit]:
