@@ -32,6 +32,8 @@ class Claims:
         self.run = run
         """A random text of this process. A copy that has the same claim differs by it."""
         self.own = 0
+        self.born_us = 0
+        """`Record.born_us`, which other clusters may ask for."""
         self.holds = True
         """Whether this process may speak as its node."""
         self.known: dict[NodeId, int] = {}
@@ -65,6 +67,10 @@ class Record(msgspec.Struct, frozen=True):
     """Those of all members' disks. They wait for cluster version 0.7."""
     founded: bool = False
     """Whether the node has founded its cluster. Its identity says so only until it gives a shard away."""
+    born_us: int = 0
+    """When the node founded or joined its cluster, by its own clock. 0 if that is not known."""
+    born_at: str = ""
+    """The address that it was configured to listen on then."""
 
 
 class Account(NamedTuple):

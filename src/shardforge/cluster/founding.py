@@ -31,6 +31,8 @@ class Presence(msgspec.Struct, frozen=True, array_like=True):
     claim: int = 0
     """Its claim to the node's id (`claims.py`)."""
     takes_invitations: bool = False
+    born_us: int = 0
+    """When it founded or joined its cluster. 0 if an earlier release did that."""
 
 
 class Decision(NamedTuple):
@@ -68,10 +70,12 @@ def has_outgrown(other: Presence, cluster_id: str, node: NodeId, known: Collecti
     return other.cluster_id == cluster_id and other.controller not in (0, node) and not set(other.members) <= set(known)
 
 
-def is_second_cluster(caller: Presence, node: NodeId, founder: bool, machines: int) -> bool:
-    """Whether a node has founded its cluster in the place of a member of the caller's, and is still alone in it.
+def is_second_cluster(caller: Presence, founder: bool, born_us: int, *, is_alone: bool) -> bool:
+    """Whether a node has founded its cluster in the place of a member of the caller's.
 
-    A recovered node is no `founder`, so lost nodes that come back do not stop it. The first cluster has several
-    machines, so members of the second one never stop it.
+    A `founder` has founded it at its present address. A recovered node is none, so lost nodes do not stop it.
+    The first cluster's founder is older than all members of the second, so these never stop it. A cluster that has
+    grown yields only to one with a majority: any other caller may be a forgotten node of a destroyed cluster.
     """
-    return founder and machines <= 1 and node in caller.members
+    is_alive = bool(caller.controller and caller.born_us)
+    return founder and caller.born_us < born_us and (is_alone or is_alive)

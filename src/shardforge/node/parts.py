@@ -146,7 +146,7 @@ class Parts:
             peering.learn(local.book)
         self._claimant = Claimant(self.host, peering, local, clock, founder=self._identity.founder)
         start_job = partial(self.host.jobs.start, owner=self._tasks)
-        calls = ForeignCalls(network, peering, clock, live.now.security, self._claimant.has_founded, start_job)
+        calls = ForeignCalls(network, peering, clock, live.now.security, self._claimant, start_job)
         self._announcer = AddressAnnouncer(
             peering, network, clock, self._controller, self._claimant, address, live.now.cluster.seeds, calls.objection
         )

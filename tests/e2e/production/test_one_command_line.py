@@ -95,6 +95,25 @@ def test_the_first_node_founds_no_second_cluster_even_without_a_list(cluster: Cl
     assert (first.data / "former").exists() == (disk != "empty")
 
 
+@pytest.mark.slow
+def test_a_first_node_without_a_key_file_stops_each_time_that_it_founds_a_second_cluster(
+    cluster: ClusterProcesses,
+) -> None:
+    first = cluster.add()
+    cluster.grow(3)
+    first.kill()
+    cluster.until(lambda found: found["serving_node"] in (2, 3))
+    shutil.rmtree(first.data)
+    first.start()
+    whole_with(cluster, {2, 3, 4})  # so no member has the id that a founder gives itself
+    cluster.kill()
+    shutil.rmtree(first.data)
+    first.start()
+    for number in (2, 3):
+        cluster.nodes[number].start()
+    until(lambda: "second cluster" in (first.data / "cluster" / "claims.toml").read_text())
+
+
 def test_all_addresses_may_change_at_once(cluster: ClusterProcesses) -> None:
     cluster.grow(3)
     cluster.kill()

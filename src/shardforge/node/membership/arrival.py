@@ -67,7 +67,8 @@ class Arrival:
         members = [] if peering is None else [node for node, _ in peering.book.nodes]
         observer = self._config.cluster.observer
         ids = network.cluster_id, network.node, controller or NodeId(0)
-        return Presence(self._run, seeds, observer, *ids, members, network.claims.own, self._invitations.are_taken)
+        claims, invited = network.claims, self._invitations.are_taken
+        return Presence(self._run, seeds, observer, *ids, members, claims.own, invited, claims.born_us)
 
     async def _on_who(self, standing: Standing, _body: bytes) -> bytes:
         """Only founders compare their lists, so a member does not show its addresses to an unknown caller."""

@@ -53,6 +53,8 @@ def read_record(directory: DataDirectory | MemoryDisk) -> Record:
         found["superseded"],
         msgspec.json.decode(found.get("histories", "{}"), type=dict[NodeId, History]),
         bool(found.get("founded")),
+        found.get("born_us", 0),
+        found.get("born_at", ""),
     )
 
 
@@ -80,6 +82,8 @@ def write_record(directory: DataDirectory | MemoryDisk, record: Record) -> None:
         values["histories"] = msgspec.json.encode(record.histories).decode()
     if record.founded:
         values["founded"] = 1
+    if record.born_us:
+        values |= {"born_us": record.born_us, "born_at": record.born_at}
     directory.write_claims(values)
 
 

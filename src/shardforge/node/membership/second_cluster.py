@@ -19,6 +19,7 @@ from shardforge.config import SecurityConfig
 from shardforge.errors import ConsensusError
 from shardforge.node.agent import NodeAgent
 from shardforge.node.membership.discovery import WHO, survey
+from shardforge.node.membership.takeover import Claimant
 from shardforge.ports import Clock
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.server.peer.endpoint import Endpoint
@@ -37,7 +38,7 @@ class ForeignCalls:
         peering: NodeAgent,
         clock: Clock,
         security: SecurityConfig,
-        founder: bool,
+        claimant: Claimant,
         start_job: Callable[[Job], asyncio.Task[None]],
     ) -> None:
         self._network = network
@@ -45,7 +46,8 @@ class ForeignCalls:
         self._clock = clock
         # A node that was given no key or certificate can check only that the caller would be its superuser anyway.
         self._least = Standing.PROVEN if security.cluster_key_file or security.tls_ca else Standing.TRUSTED
-        self._founder = founder
+        self._founder = claimant.has_founded
+        self._has_founded_here = claimant.has_founded and not claimant.has_moved
         self._start_job = start_job
         self._caller, self._called_ns = "", 0
         self._alarm: asyncio.Task[None] | None = None
@@ -56,13 +58,14 @@ class ForeignCalls:
         self._raise_alarm()
         callers, network.foreign_callers = network.foreign_callers, {}
         believed = {address: cluster for address, (cluster, standing) in callers.items() if standing >= self._least}
-        if not believed or not book.machines_ever:  # only the controller's book counts the former machines
+        if not believed:
             return ""
         ask = partial(network.ask, method=WHO.name, body=b"", timeout=WHO.seconds, proves=False)
         answers, _ = await survey(ask, believed)
-        machines = max(machine_count(book.members), book.machines_ever)
+        # Only the controller's book counts the former machines.
+        is_alone = book.machines_ever == 1 and machine_count(book.members) <= 1
         for address, caller in sorted(answers.items()):
-            is_mistake = is_second_cluster(caller, network.node, self._founder, machines)
+            is_mistake = is_second_cluster(caller, self._has_founded_here, network.claims.born_us, is_alone=is_alone)
             if caller.cluster_id == believed[address] and is_mistake:
                 return (
                     f"it has founded a second cluster with an empty data directory, and the node at {address} expects"

@@ -65,6 +65,9 @@ class Claimant:
         self._clock = clock
         self.has_founded = founder or record.founded
         self._record, self._written = replace(record, founded=self.has_founded), record
+        if network.claims.holds:  # only a node that has just got its identity holds it already
+            self._record = replace(self._record, born_us=clock.wall_us(), born_at=local.bind_address)
+        self.has_moved = self._record.born_at != local.bind_address
         self._write = local.keep_record
         self._writing = asyncio.Lock()
         self._files = files
@@ -79,7 +82,7 @@ class Claimant:
         """The addresses that witnesses have named."""
         self._told: set[NodeId] = set()
         self._claims = claims = network.claims
-        claims.own, claims.known = record.claim, dict(record.known)
+        claims.own, claims.known, claims.born_us = record.claim, dict(record.known), self._record.born_us
         host.floors, host.detours.admit = record.floors, claims.admit
         self._witness = Witness(host, peering, network, self._keep)
         self._rollbacks = RollbackWatch(host, peering, clock, record.histories, self._keep_histories)
@@ -221,6 +224,7 @@ class Claimant:
         self._rollbacks.note_start()
         with suppress(StorageError):  # the job tries again
             await self._rollbacks.save()
+            await self._keep()  # a lone node has no histories, but its founding
         job = Job("disk history", Lifetime.PROCESS, self._check_disk, self._rollbacks.until_due, backoff=(0.25, 1.0))
         _ = self._host.jobs.start(job, owner)
 
