@@ -11,6 +11,7 @@ from psycopg.conninfo import make_conninfo
 from shardforge.errors import QueryError
 from shardforge.migration.findings import Definition, Finding
 from shardforge.migration.servers import Server
+from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import libc_order
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
 from shardforge.sql.types.collation.orders import FOR_LIBC
@@ -26,6 +27,7 @@ _OF_LIBC: Final = f"""SELECT datcollate::text {_OWN} AND coalesce(to_jsonb(d) ->
     UNION SELECT collcollate::text FROM pg_collation
     WHERE collprovider = 'c' AND oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass)"""
 """The C library's locales by which the database or one of its objects orders texts."""
+_UNMARKED_EXTENSIONS: Final = "SELECT extname, extversion FROM pg_extension WHERE coalesce(extconfig, '{}') = '{}'"
 _OF_SERVER: Final = """
     timezone timezone_abbreviations datestyle intervalstyle extra_float_digits bytea_output
     lc_monetary lc_numeric lc_time
@@ -118,6 +120,17 @@ def notes(source: Server, target: Server) -> Iterator[Finding]:
         if value is None:
             why = "the source's user has its own value, which hides the server's: set that here by ALTER DATABASE"
             yield Finding(f"setting {name}", why, blocks=False, loss="settings")
+    yield from _other_extension_versions(source, target)
+
+
+def _other_extension_versions(source: Server, target: Server) -> Iterator[Finding]:
+    """The extensions from files that get their default version. One with marked tables does not move at all then."""
+    available = target.rows("SELECT name, version FROM pg_available_extension_versions")
+    defaults = dict(target.rows("SELECT name, default_version FROM pg_available_extensions"))
+    for name, version in source.rows(_UNMARKED_EXTENSIONS):
+        if name in defaults and name not in pgdata.extensions() and (name, version) not in available:
+            why = f"it gets version {defaults[name]}, because the files of version {version} are missing here"
+            yield Finding(f"extension {name}", why, blocks=False, loss="extension-versions")
 
 
 def server_settings(source: Server, target: Server) -> list[Definition]:
