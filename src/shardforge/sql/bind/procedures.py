@@ -17,6 +17,7 @@ from shardforge.sql.bind.expressions.calls import (
     signature,
 )
 from shardforge.sql.bind.expressions.collation import derivation, ordered
+from shardforge.sql.bind.expressions.overloads import check_function
 from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.bind.typenames import strings
@@ -41,6 +42,7 @@ def bind_procedure(node: Node, env: BindEnvironment) -> ProcedureCall:
     name, location = strings(node["funcname"]), node.get("location", 0)
     arguments: Arguments = bind_arguments(scope, node)
     found = find_function(scope, name, arguments.types, arguments, location, "procedure")
+    check_function(scope, name, found, arguments.values, arguments.names, expand=not arguments.variadic)
     if found.row.prokind != "p":
         raise scope.shared.error(
             f"{signature(scope, name, arguments.types, arguments.names)} is not a procedure",

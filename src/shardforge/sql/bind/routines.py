@@ -8,7 +8,7 @@ Source: PostgreSQL 15, src/backend/catalog/namespace.c (FuncnameGetCandidates).
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from shardforge.encoding.storedtypes import ROW_OIDS
@@ -20,18 +20,21 @@ from shardforge.sql.bind.expressions.resolution import (
     Ambiguous,
     FunctionCandidate,
     Missing,
+    OperatorCandidate,
     candidate,
     choose,
     deduplicated,
     function_candidates,
+    operator_candidates,
     resolve_function,
+    shipped_operators,
 )
 from shardforge.sql.bind.extensions import sources, stored_name
 from shardforge.sql.bind.inheritance import ancestor_types
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.bindings import Binding, Sort
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
-from shardforge.sql.catalog.routines import STORED_ROUTINE, operator_row
+from shardforge.sql.catalog.routines import STORED_ROUTINE, operator_row, row_of
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot, real_schema_name
 from shardforge.sql.types.registry import is_row_type
 
@@ -49,6 +52,12 @@ def proc_row(shared: Shared, oid: int) -> pgdata.ProcRow | None:
     return None if known is None else known.row
 
 
+def declared_row(catalog: CatalogSnapshot | None, row: pgdata.ProcRow) -> pgdata.ProcRow:
+    """A function's row with the domains of its parameters, in place of their base types."""
+    known = None if catalog is None else catalog.routines.get(row.oid)
+    return row if known is None else row_of(known.routine, declared=True)
+
+
 def own_operators(scope: Scope, names: Sequence[str]) -> list[pgdata.OperatorRow]:
     """The database's own operators of that name in the schema that is named, or on the search path."""
     catalog: Any = scope.shared.catalog
@@ -57,6 +66,33 @@ def own_operators(scope: Scope, names: Sequence[str]) -> list[pgdata.OperatorRow
         return []
     schemas = {schema.id for name in _schemas(scope, names) if (schema := catalog.schema_by_name(name)) is not None}
     return [operator_row(known, operator) for known, operator in found if operator.schema_id in schemas]
+
+
+def operators_on_path(scope: Scope, names: Sequence[str], kind: str) -> Iterator[OperatorCandidate]:
+    """All operators of that name and `oprkind`, in the order of their schemas. Hidden ones are among them."""
+    own = scope.shared.catalog.routines.operators(names[-1])
+    for schema_id, among in _path(scope, names):
+        yield from shipped_operators(names[-1], kind, among)
+        yield from operator_candidates((operator_row(*one) for one in own if one[1].schema_id == schema_id), kind)
+
+
+def functions_on_path(
+    scope: Scope, name: Sequence[str], count: int, names: tuple[str, ...], *, expand: bool
+) -> Iterator[FunctionCandidate]:
+    """All functions that a call could use, in the order of their schemas. Hidden ones are among them."""
+    own = scope.shared.catalog.routines.named(name[-1])
+    for schema_id, among in _path(scope, name):
+        usable = (candidate(one.row, count, names, expand=expand) for one in own if one.routine.schema_id == schema_id)
+        yield from function_candidates(name[-1], count, names, expand, among)
+        yield from deduplicated([one for one in usable if one is not None])
+
+
+def _path(scope: Scope, name: Sequence[str]) -> Iterator[tuple[int, frozenset[str]]]:
+    """The schemas in which a name is looked up: the oid of each, or 0, and the sources of its built-in objects."""
+    catalog: CatalogSnapshot = scope.shared.catalog
+    for entry in _schemas(scope, name):
+        schema = catalog.schema_by_name(entry)
+        yield 0 if schema is None else schema.id, pgdata.CORE if entry == "pg_catalog" else catalog.sources((entry,))
 
 
 def operator_by_oid(catalog: CatalogSnapshot, name: str, oid: int) -> pgdata.OperatorRow | None:
@@ -165,15 +201,9 @@ def _resolve_as_in_15(
         if not own or (len(name) == 1 and built_in is not MISSING):  # 0.5.0 has stored some WHEN as it was typed
             return built_in
     by_types: dict[tuple[int, ...], FunctionCandidate] = {}
-    for schema_name in _schemas(scope, name):
-        schema = catalog.schema_by_name(schema_name)
-        inside = [known.row for known in own if schema is not None and known.routine.schema_id == schema.id]
-        usable = [candidate(row, len(actual), names, expand=expand) for row in inside]
-        among = pgdata.CORE if schema_name == "pg_catalog" else catalog.sources((schema_name,))
-        shipped = function_candidates(name[-1], len(actual), names, expand, among)
-        for one in (*shipped, *deduplicated([one for one in usable if one is not None])):
-            if by_types.setdefault(one.types, one).row.oid in pgdata.LATER_VECTOR_OIDS:
-                by_types[one.types] = one
+    for one in functions_on_path(scope, name, len(actual), names, expand=expand):
+        if by_types.setdefault(one.types, one).row.oid in pgdata.LATER_VECTOR_OIDS:
+            by_types[one.types] = one
     found = choose(actual, list(by_types.values()))
     if found is not MISSING:
         return found

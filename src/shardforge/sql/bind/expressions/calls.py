@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
-from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.definitions import stored_expression
@@ -24,11 +23,13 @@ from shardforge.sql.bind.expressions.casts import (
     require_implementation,
     type_name,
     variant_of,
+    with_own_text_casts,
 )
 from shardforge.sql.bind.expressions.coercion import category, element_of, pathway
 from shardforge.sql.bind.expressions.collation import COLLATION_FOR
 from shardforge.sql.bind.expressions.declared_domains import heeding_domain, with_polymorphic_domain
-from shardforge.sql.bind.expressions.domains import converted_to_domain, has_domains
+from shardforge.sql.bind.expressions.domains import converted_to_domain, in_parameter_domains
+from shardforge.sql.bind.expressions.overloads import check_function
 from shardforge.sql.bind.expressions.range_calls import range_constructor
 from shardforge.sql.bind.expressions.resolution import Ambiguous, FunctionCandidate, Missing, has_exact_function
 from shardforge.sql.bind.expressions.rows import known_fields
@@ -40,7 +41,6 @@ from shardforge.sql.bind.tree import ArrayExpr, Call, Expression, Param
 from shardforge.sql.bind.typenames import lookup_type, record_type, strings, type_below_domain
 from shardforge.sql.catalog.bindings import Sort
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID
-from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.pgdata import is_newer
 from shardforge.sql.types import oids
@@ -255,6 +255,7 @@ def _call_with(scope: Scope, node: Node, name: Sequence[str], arguments: Argumen
         if other is not None:
             return other
     found = find_function(scope, name, arguments.types, arguments, location)
+    check_function(scope, name, found, arguments.values, arguments.names, expand=not arguments.variadic)
     if scope.shared.env.meanings is not None:
         scope.shared.env.meanings.functions[id(node)] = found
     kind = found.row.prokind
@@ -349,23 +350,7 @@ def complete_arguments(
         made = _collected(scope, made, found.spread, location)
     elif arguments.variadic and row.provariadic == oids.ANY and not element_of(made[-1].type):
         raise scope.shared.error("VARIADIC argument must be an array", "42804", sites[-1])
-    if row.oid >= FIRST_USER_OID:
-        made = _in_domains(scope, row.oid, made)
-    return tuple(made), result
-
-
-def _in_domains(scope: Scope, oid: int, values: list[Expression]) -> list[Expression]:
-    """Arguments as values of the domains that the routine declares. Stored text has none: it is bound again."""
-    catalog: Any = scope.shared.catalog  # stored text is also read without one
-    known = None if catalog is None or scope.shared.env.keep_conversions else catalog.routines.get(oid)
-    if known is None or not any(p.domain or has_domains(catalog, p.type_oid) for p in known.routine.parameters):
-        return values
-    routine = known.routine
-    declared = routine.parameters if routine.kind == "p" else inputs(routine)
-    return [
-        value if parameter.mode == "o" else converted_to_domain(scope, value, parameter.domain)
-        for value, parameter in zip(values, declared, strict=True)
-    ]
+    return tuple(in_parameter_domains(scope, row.oid, with_own_text_casts(scope, row.oid, made))), result
 
 
 def _in_order(

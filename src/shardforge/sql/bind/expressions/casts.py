@@ -66,6 +66,9 @@ IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercio
 UNTYPED = (Const, Param, Collated)
 """The expressions that may take the type of their place."""
 
+CASTING_TO_TEXT = frozenset({1285, 1290, 2003, 2004})
+"""quote_literal, quote_nullable, textanycat and anytextcat, which cast their polymorphic argument to text."""
+
 _SAME_AS_GIVEN = frozenset(
     {oids.ANY, oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY}
 )
@@ -288,7 +291,10 @@ def _convert(
         return _by_function(scope, expression, target, typmod, way.function, context, location)
     if way.kind == "array":
         source_element, element = pathways.element_of(expression.type), pathways.element_of(target)
-        inner = coerce_type(scope, Placeholder(source_element), element, typmod, context, location)
+        item = Placeholder(source_element)
+        inner = _by_own_cast(scope, item, element, context) or coerce_type(
+            scope, item, element, typmod, context, location
+        )
         return ArrayCast(expression, inner, target)
     raise AssertionError(f"no conversion from {expression.type} to {target}")
 
@@ -394,6 +400,13 @@ def _by_own_cast(scope: Scope, expression: Expression, target: int, context: Coe
     return Call(
         row.oid, args, row.prorettype, -1, False, row.provolatile, row.proisstrict, row.proname, effects=effects
     )
+
+
+def with_own_text_casts(scope: Scope, function: int, args: list[Expression]) -> list[Expression]:
+    """The arguments of a function. One that casts them to text would not know the user's casts, so these go first."""
+    if function not in CASTING_TO_TEXT:
+        return args
+    return [(arg.type != oids.TEXT and _by_own_cast(scope, arg, oids.TEXT, EXPLICIT)) or arg for arg in args]
 
 
 def cast_explicitly(scope: Scope, value: Expression, target: int, typmod: int, location: int | None) -> Expression:

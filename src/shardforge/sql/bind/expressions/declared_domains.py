@@ -273,9 +273,10 @@ class Domains:
             found = level.own.get(column)
             if found is None:
                 continue
+            table = found.item.table or self._shared.catalog.relation_by_id(found.table)  # a new one is in no catalog
             if not isinstance(found.item, TableItem | VirtualItem) and found.item.table is None:
                 self.note(walk.nodes(found.item.build()))
-            elif isinstance(table := self._shared.catalog.relation_by_id(found.table), Table | VirtualTable):
+            elif isinstance(table, Table | VirtualTable):
                 self._known[column] = next((own.domain for own in table.columns if own.id == found.attnum), 0)
                 self._stored.add(column)
             return

@@ -26,8 +26,9 @@ from shardforge.sql.bind.tree import (
     Placeholder,
 )
 from shardforge.sql.bind.walk import rewrite
-from shardforge.sql.catalog.descriptors import Table, fields_of
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, fields_of
 from shardforge.sql.catalog.expressions.places import VALUE, value_table
+from shardforge.sql.catalog.routines import inputs
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import chain_of, user_type_name
 from shardforge.sql.types.registry import type_by_oid
@@ -68,6 +69,22 @@ def converted_to_domain(scope: Scope, value: Expression, domain: int) -> Express
     paths = Domains(scope, checked=True).null_paths(value, value.type, domain)
     made: Expression = passing_nulls(checked, paths, value)
     return made
+
+
+def in_parameter_domains(scope: Scope, oid: int, values: list[Expression]) -> list[Expression]:
+    """Arguments as values of the domains that the routine declares. Stored text has none: it is bound again."""
+    catalog: Any = scope.shared.catalog  # stored text is also read without one
+    if oid < FIRST_USER_OID or catalog is None or scope.shared.env.keep_conversions:
+        return values
+    known = catalog.routines.get(oid)
+    if known is None or not any(p.domain or has_domains(catalog, p.type_oid) for p in known.routine.parameters):
+        return values
+    routine = known.routine
+    declared = routine.parameters if routine.kind == "p" else inputs(routine)
+    return [
+        value if parameter.mode == "o" else converted_to_domain(scope, value, parameter.domain)
+        for value, parameter in zip(values, declared, strict=True)
+    ]
 
 
 def storable(shared: Shared, value: Expression, domain: int) -> Expression:

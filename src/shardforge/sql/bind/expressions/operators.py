@@ -23,13 +23,24 @@ from shardforge.sql.bind.expressions.casts import (
     or_with_texts,
     require_implementation,
     type_name,
+    with_own_text_casts,
 )
 from shardforge.sql.bind.expressions.coercion import array_type_of, can_coerce, common_type, element_of
 from shardforge.sql.bind.expressions.declared_domains import with_polymorphic_domain
+from shardforge.sql.bind.expressions.domains import in_parameter_domains
 from shardforge.sql.bind.expressions.literal_rows import member_array
-from shardforge.sql.bind.expressions.resolution import MISSING, Ambiguous, Missing, resolve_among, resolve_operator
+from shardforge.sql.bind.expressions.overloads import check_operator
+from shardforge.sql.bind.expressions.resolution import (
+    MISSING,
+    Ambiguous,
+    Missing,
+    OperatorCandidate,
+    choose_operator,
+    resolve_among,
+    resolve_operator,
+)
 from shardforge.sql.bind.extensions import sources
-from shardforge.sql.bind.routines import operator_by_oid, own_operators, proc_row
+from shardforge.sql.bind.routines import operator_by_oid, operators_on_path, own_operators, proc_row
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import (
     ArrayExpr,
@@ -75,8 +86,13 @@ def _resolve(
     # The former spelling calls the function of a user's operator, unless SQL only implies that operator.
     if not own or (shared.definition.is_spelled and not is_implied and built_in is not MISSING):
         return built_in
-    in_own_schema = len(names) > 1 and names[-2] != "pg_catalog"
-    return resolve_among(name, own, left, right, among - pgdata.CORE if in_own_schema else among)
+    if shared.is_stored:  # it was resolved without regard to the order of the schemas, and keeps that meaning
+        in_own_schema = len(names) > 1 and names[-2] != "pg_catalog"
+        return resolve_among(name, own, left, right, among - pgdata.CORE if in_own_schema else among)
+    visible: dict[tuple[int, ...], OperatorCandidate] = {}
+    for one in operators_on_path(scope, names, "l" if left is None else "b"):
+        visible.setdefault(one.types, one)
+    return choose_operator(list(visible.values()), left, right)
 
 
 def find_operator(
@@ -127,6 +143,7 @@ def make_operator(
         row = find_operator(
             scope, names, None if first is None else first.type, last.type, location, is_implied=is_implied
         )
+        check_operator(scope, names, row, operands)
         return _apply(scope, row, first, last, location)
 
     return or_with_texts(scope, (right,) if left is None else (left, right), applied)
@@ -175,6 +192,7 @@ def _apply(
         result = polymorphic.enforce(types, declared, result)[1]
     if proc.proretset:
         raise scope.shared.unsupported("a set-returning operator", location)
+    args = tuple(in_parameter_domains(scope, proc.oid, with_own_text_casts(scope, proc.oid, list(args))))
     effects = scope.shared.effects_of(proc.oid)
     call = Call(proc.oid, args, result, -1, False, proc.provolatile, proc.proisstrict, proc.proname, effects=effects)
     return with_polymorphic_domain(scope, call)
@@ -296,6 +314,7 @@ def make_array_operator(
         if not element:
             raise scope.shared.error("op ANY/ALL (array) requires array on right side", "42809", location)
     row = find_operator(scope, names, left.type, element, location)
+    check_operator(scope, names, row, (left, array), over_array=True)
     declared = (row.oprleft, row.oprright)
     wanted, result = polymorphic.enforce((left.type, element), declared, row.oprresult)
     if result != oids.BOOL:

@@ -16,6 +16,7 @@ from shardforge.scheduler import sliced
 from shardforge.scheduler.chunks import Pile, frozen
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
+from shardforge.sql.bind.routines import declared_row
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.collations import collation_oid
 from shardforge.sql.catalog.named_objects import Collation, NamedObject, SearchConfiguration, SearchDictionary
@@ -170,7 +171,7 @@ def _procedure(shared: Shared, text: str) -> int:
     types = frozen(_type(shared, part) for part in sliced.split(inner, ",")) if inner else ()
     parts = split_name(name)
     for row in _functions(shared, parts) + _newer_functions(shared, parts):
-        if row.proargtypes == types:
+        if declared_row(shared.catalog, row).proargtypes == types:
             return row.oid
     raise QueryError(f'function "{abridged(text)}" does not exist', "42883")
 

@@ -7,7 +7,7 @@ parse_func.c (func_select_candidate, func_get_detail), src/backend/catalog/names
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Protocol, TypeVar
@@ -71,8 +71,13 @@ def _best(candidates: list[C], score: Callable[[C], int]) -> list[C]:
     return [c for c, value in zip(candidates, scores, strict=True) if value == top]
 
 
-def select_candidate(actual: Sequence[int], candidates: list[C]) -> C | None:
-    """The best of several candidates that all accept the arguments; None when there is no single best."""
+def select_candidate(
+    actual: Sequence[int], candidates: list[C], category_of: Callable[[int], str] = category
+) -> C | None:
+    """The best of several candidates that all accept the arguments; None when there is no single best.
+
+    `category_of` gives the categories of the candidates' types.
+    """
     known = [i for i, oid in enumerate(actual) if oid != oids.UNKNOWN]
     left = _best(candidates, lambda c: sum(c.types[i] == actual[i] for i in known))
     if len(left) == 1:
@@ -82,7 +87,7 @@ def select_candidate(actual: Sequence[int], candidates: list[C]) -> C | None:
     def preferred_or_equal(candidate: C) -> int:
         types = candidate.types
         return sum(
-            types[i] == actual[i] or (category(types[i]) == categories[i] and is_preferred(types[i])) for i in known
+            types[i] == actual[i] or (category_of(types[i]) == categories[i] and is_preferred(types[i])) for i in known
         )
 
     left = _best(left, preferred_or_equal)
@@ -91,7 +96,7 @@ def select_candidate(actual: Sequence[int], candidates: list[C]) -> C | None:
     unknown = [i for i, oid in enumerate(actual) if oid == oids.UNKNOWN]
     if not unknown:
         return None
-    left = _by_category_of_unknowns(unknown, left)
+    left = _by_category_of_unknowns(unknown, left, category_of)
     if len(left) == 1:
         return left[0]
     distinct = {actual[i] for i in known}
@@ -103,14 +108,14 @@ def select_candidate(actual: Sequence[int], candidates: list[C]) -> C | None:
     return None
 
 
-def _by_category_of_unknowns(unknown: list[int], candidates: list[C]) -> list[C]:
+def _by_category_of_unknowns(unknown: list[int], candidates: list[C], category_of: Callable[[int], str]) -> list[C]:
     """Rule 10.3.4.e: unknowns take the category string if any candidate does, else the one that all agree on."""
     wanted: dict[int, tuple[str, bool]] = {}
     for i in unknown:
         slot, has_preferred, conflict = "", False, False
         for candidate in candidates:
             oid = candidate.types[i]
-            own = category(oid)
+            own = category_of(oid)
             if not slot:
                 slot, has_preferred = own, is_preferred(oid)
             elif own == slot:
@@ -126,7 +131,7 @@ def _by_category_of_unknowns(unknown: list[int], candidates: list[C]) -> list[C]
         c
         for c in candidates
         if all(
-            category(c.types[i]) == slot and (not preferred or is_preferred(c.types[i]))
+            category_of(c.types[i]) == slot and (not preferred or is_preferred(c.types[i]))
             for i, (slot, preferred) in wanted.items()
         )
     ]
@@ -137,10 +142,16 @@ def _by_category_of_unknowns(unknown: list[int], candidates: list[C]) -> list[C]
 
 
 @lru_cache(maxsize=2048)
-def _operators(name: str, kind: str, sources: frozenset[str]) -> tuple[OperatorCandidate, ...]:
+def shipped_operators(name: str, kind: str, sources: frozenset[str]) -> tuple[OperatorCandidate, ...]:
+    """The operators of that name and `oprkind`, of PostgreSQL or of built-in extensions."""
+    return operator_candidates(pgdata.operators_named(name, sources), kind)
+
+
+def operator_candidates(rows: Iterable[pgdata.OperatorRow], kind: str) -> tuple[OperatorCandidate, ...]:
+    """Those of some operators that have this `oprkind`."""
     return tuple(
         OperatorCandidate(row, (row.oprleft, row.oprright) if kind == "b" else (row.oprright,))
-        for row in pgdata.operators_named(name, sources)
+        for row in rows
         if row.oprkind == kind
     )
 
@@ -155,7 +166,7 @@ def resolve_operator(
     """
     if sources is None:
         sources = pgdata.CORE | {pgdata.extension_of(left or 0), pgdata.extension_of(right)}
-    return choose_operator(_operators(name, "l" if left is None else "b", sources), left, right)
+    return choose_operator(shipped_operators(name, "l" if left is None else "b", sources), left, right)
 
 
 def resolve_among(
@@ -163,12 +174,7 @@ def resolve_among(
 ) -> pgdata.OperatorRow | Ambiguous | Missing:
     """Resolve an operator as `resolve_operator` does, with user-defined operators among the candidates."""
     kind = "l" if left is None else "b"
-    made = [
-        OperatorCandidate(row, (row.oprleft, row.oprright) if kind == "b" else (row.oprright,))
-        for row in own
-        if row.oprkind == kind
-    ]
-    return choose_operator((*_operators(name, kind, sources), *made), left, right)
+    return choose_operator((*shipped_operators(name, kind, sources), *operator_candidates(own, kind)), left, right)
 
 
 def choose_operator(

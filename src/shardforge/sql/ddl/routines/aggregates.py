@@ -18,7 +18,7 @@ from shardforge.sql.catalog.routine_parts import Aggregate, Parameter
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.expressions import environment
 from shardforge.sql.ddl.names import checked_name, schema_or_temporary, split_name, strings
-from shardforge.sql.ddl.routines.functions import parameters_of, put_routine, type_of
+from shardforge.sql.ddl.routines.functions import parameters_of, put_routine, type_of, written_type
 from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.pgdata import ProcRow
 from shardforge.sql.routines.validation import check_polymorphic
@@ -99,7 +99,8 @@ def _parameters(ddl: Ddl, node: Node, given: dict[str, Any]) -> tuple[Parameter,
         names = strings(given["basetype"].get("TypeName", {}).get("names", []))
         if names in ([], ["any"]):
             return ()
-        return (Parameter("", type_of(ddl, given["basetype"]["TypeName"]), "i"),)
+        written = written_type(ddl, given["basetype"]["TypeName"])
+        return (Parameter("", written.oid, "i", domain=written.domain),)
     listed, ordered = node["args"]
     if ordered["Integer"].get("ival", 0) != -1:
         raise unsupported("an ordered-set aggregate of the database's own")

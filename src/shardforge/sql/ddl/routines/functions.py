@@ -35,6 +35,7 @@ from shardforge.sql.ddl.names import (
 )
 from shardforge.sql.ddl.routines.bodies import with_bindings
 from shardforge.sql.ddl.set_clauses import check_named_objects, is_locked, stored_setting
+from shardforge.sql.ddl.usertypes.common import shown_type
 from shardforge.sql.parse import deparse_expression, deparse_statement
 from shardforge.sql.parse.options import options_by_name
 from shardforge.sql.routines.compilation import Types
@@ -286,9 +287,13 @@ async def create_routine(ddl: Ddl, node: Node) -> str:
 
 
 async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
-    """Store a new routine, or another definition of one. Raises: 42723, 42P13, 42809."""
+    """Store a new routine, or another definition of one. Raises: 42723, 42P13, 42809, 0A000."""
     old = _same(ddl, routine)
     if old is not None:
+        if [p.declared for p in inputs(old)] != [p.declared for p in inputs(routine)]:
+            raise unsupported(
+                f'an overload of "{routine.name}" that differs only in domains', hint="Give it another name."
+            )
         if not replaces:
             raise QueryError(f'function "{routine.name}" already exists with same argument types', "42723")
         _check_replacement(old, routine)
@@ -323,7 +328,7 @@ def _check_python(ddl: Ddl, result: int) -> None:
 
 
 def _same(ddl: Ddl, routine: Routine) -> Routine | None:
-    """The routine of that name and these arguments in the same schema."""
+    """The routine of that name and these arguments in the same schema. Domains count as their base types."""
     types = [p.type_oid for p in inputs(routine)]
     for known in ddl.catalog.routines.named(routine.name):
         other = known.routine
@@ -385,14 +390,14 @@ def find_routine(ddl: Ddl, target: Node, kind: str, *, missing_ok: bool = False)
             )
     else:
         given = [item["TypeName"] for item in target.get("objargs", [])]
-        types = [type_of(ddl, one) for one in given]
+        types = [one.domain or one.oid for one in (written_type(ddl, node) for node in given)]
         written = [".".join(strings(one["names"])) + "[]" * ("arrayBounds" in one) for one in given]
         absent = f"{word} {'.'.join(names)}({','.join(written)}) does not exist"
-        text = f"{word} {'.'.join(names)}({', '.join(map(format_type, types))}) does not exist"
+        text = f"{word} {'.'.join(names)}({', '.join(shown_type(ddl, oid) for oid in types)}) does not exist"
         # Where no mode is written, the list may have a procedure's OUT parameters too.
         modes = {item["FunctionParameter"]["mode"] for item in target.get("objfuncargs", [])} - {"FUNC_PARAM_DEFAULT"}
-        by_inputs = [r for r in found if types == [p.type_oid for p in inputs(r)]]
-        by_all = [r for r in found if not modes and types == [p.type_oid for p in r.parameters]]
+        by_inputs = [r for r in found if types == [p.declared for p in inputs(r)]]
+        by_all = [r for r in found if not modes and types == [p.declared for p in r.parameters]]
         if by_inputs and by_all and by_all[0].kind == "p" and by_all[0].id != by_inputs[0].id:
             raise QueryError(f'{word} name "{".".join(names)}" is not unique', "42725")
         found = by_inputs or by_all

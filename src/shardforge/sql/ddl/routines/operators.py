@@ -16,7 +16,7 @@ from shardforge.sql.bind.expressions.coercion import can_coerce_all
 from shardforge.sql.bind.expressions.polymorphic import TYPES
 from shardforge.sql.catalog.descriptors import Routine
 from shardforge.sql.catalog.routine_parts import Operator, Parameter
-from shardforge.sql.catalog.routines import Known
+from shardforge.sql.catalog.routines import Known, inputs
 from shardforge.sql.catalog.snapshot import PG_CATALOG, PG_TOAST, real_schema_name
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions.guards import check_droppable
@@ -147,7 +147,9 @@ async def remove_operator(ddl: Ddl, operator: Operator) -> None:
 def _find(ddl: Ddl, target: Node, *, missing_ok: bool = False) -> tuple[Known, Operator] | None:
     """The operator of an ObjectWithArgs, with the function that it calls. Raises: 42883."""
     schema_name, name = split_name(ddl, strings(target["objname"]))
-    types = [type_name(ddl, a["TypeName"]).oid if "TypeName" in a else 0 for a in target["objargs"]]
+    written = [type_name(ddl, a["TypeName"]) if "TypeName" in a else None for a in target["objargs"]]
+    types = [0 if one is None else one.oid for one in written]
+    domains = [one.domain for one in written if one is not None]
     left, right = types if len(types) == 2 else (0, types[0])
     if not right:
         raise QueryError("postfix operators are not supported", "42601")
@@ -156,7 +158,11 @@ def _find(ddl: Ddl, target: Node, *, missing_ok: bool = False) -> tuple[Known, O
     )
     for schema in filter(None, map(ddl.catalog.schema_by_name, path)):
         for known, operator in _named(ddl, name):
-            if (operator.schema_id, operator.left, operator.right) == (schema.id, left, right):
+            if (operator.schema_id, operator.left, operator.right) == (schema.id, left, right) and all(
+                # The catalog, and so a dump, names the base types of an operator whose function has domains.
+                domain in (0, parameter.domain)
+                for domain, parameter in zip(domains, inputs(known.routine), strict=True)
+            ):
                 return known, operator
     if not missing_ok:
         sides = " ".join(filter(None, (format_type(left, None) if left else "", name, format_type(right, None))))

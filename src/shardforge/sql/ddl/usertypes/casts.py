@@ -8,10 +8,10 @@ from __future__ import annotations
 from typing import Final
 
 from shardforge.encoding.storedtypes import kind_of
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind.typenames import type_below_domain
-from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, Routine, UserType
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, Routine, UserType
 from shardforge.sql.catalog.routine_parts import Cast
 from shardforge.sql.catalog.routines import row_of
 from shardforge.sql.catalog.usertypes import base_of
@@ -22,6 +22,8 @@ from shardforge.sql.ddl.routines.functions import candidates, find_routine
 from shardforge.sql.ddl.routines.operators import carrier
 from shardforge.sql.ddl.types import require_usage, type_name
 from shardforge.sql.ddl.usertypes.common import shown_type
+from shardforge.sql.types import oids
+from shardforge.sql.types.registry import is_array, is_row_type
 
 _CONTEXTS: Final = {"COERCION_IMPLICIT": "i", "COERCION_ASSIGNMENT": "a", "COERCION_EXPLICIT": "e"}
 _TEXTIN: Final = 46
@@ -34,7 +36,7 @@ def _types(ddl: Ddl, first: Node, second: Node) -> tuple[int, int]:
 
 
 async def create_cast(ddl: Ddl, node: Node) -> str:
-    """CREATE CAST. Raises: 42704, 42710, 42P17, 42501, 42883."""
+    """CREATE CAST. Raises: 42704, 42710, 42P17, 42501, 42883, 0A000."""
     source, target = _types(ddl, {"TypeName": node["sourcetype"]}, {"TypeName": node["targettype"]})
     shown = f"{shown_type(ddl, source)} to type {shown_type(ddl, target)}"
     _check_owner(ddl, source, target)
@@ -51,6 +53,9 @@ async def create_cast(ddl: Ddl, node: Node) -> str:
         routine, method = carrier(ddl, _TEXTIN), "i" if node.get("inout") else "b"
     if source == target and method != "f":
         raise QueryError("source data type and target data type are the same", "42P17")
+    if method == "f" and target == oids.JSON and _is_cast_by_to_json(source):
+        hint = "PostgreSQL's to_json and its kin would use this cast. Cast to jsonb instead, or call the function."
+        raise unsupported(f"a cast from type {shown} by a function", hint=hint)
     if method == "b":
         _check_same_form(ddl, source, target)
     made = Cast(await ddl.new_oid(), source, target, _CONTEXTS[node["context"]], method)
@@ -63,6 +68,12 @@ def _is_fixed(source: int, target: int) -> bool:
     """Whether a built-in cast is in the way. One that came after PostgreSQL 15 gives way to the user's."""
     row = pgdata.casts().get((source, target))
     return row is not None and not pgdata.is_newer(row.oid)
+
+
+def _is_cast_by_to_json(source: int) -> bool:
+    """Source: PostgreSQL 15, src/backend/utils/adt/json.c (json_categorize_type)."""
+    is_built_in = source < FIRST_USER_OID and not pgdata.extension_of(source)
+    return not (is_built_in or source in DOMAIN_OIDS or is_array(source) or is_row_type(source))
 
 
 def _check_owner(ddl: Ddl, source: int, target: int) -> None:

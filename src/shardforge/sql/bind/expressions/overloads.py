@@ -1,0 +1,142 @@
+"""Refuses a call for which PostgreSQL would choose another function or operator.
+
+Calls are resolved, and stored definitions recall them, by the types below domains and by built-in casts. PostgreSQL
+also heeds domains and the user's implicit casts, so its choice is worked out beside ours where one of them is involved.
+Source: PostgreSQL 15, src/backend/parser/parse_func.c (func_get_detail), parse_oper.c (binary_oper_exact).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from shardforge.errors import unsupported
+from shardforge.sql import pgdata
+from shardforge.sql.bind.expressions.casts import CASTING_TO_TEXT
+from shardforge.sql.bind.expressions.coercion import can_coerce_all, category, element_of
+from shardforge.sql.bind.expressions.declared_domains import Domains
+from shardforge.sql.bind.expressions.resolution import FunctionCandidate, candidate, select_candidate
+from shardforge.sql.bind.routines import declared_row, functions_on_path, operators_on_path
+from shardforge.sql.bind.scope import Scope
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.routines import row_of
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.types import oids
+
+_HINT: Final = "Cast the arguments to the types of the wanted overload, qualify it with its schema, or rename it."
+
+
+@dataclass(frozen=True, slots=True)
+class _Overload:
+    """A candidate by the oid of its function. `types` has its domains, and `below` their base types."""
+
+    proc: int
+    types: tuple[int, ...]
+    below: tuple[int, ...]
+
+
+def check_function(
+    scope: Scope,
+    name: Sequence[str],
+    found: FunctionCandidate,
+    values: Sequence[Expression],
+    names: tuple[str, ...],
+    *,
+    expand: bool,
+) -> None:
+    """Raises: 0A000 if PostgreSQL would call another function than the one that was found."""
+    catalog = _catalog_of_new_text(scope)
+    if catalog is None:
+        return
+    actual = tuple(value.type for value in values)
+    casts = _implicit_casts(catalog, name[-1], actual)
+    if not casts and not any(p.domain for known in catalog.routines.named(name[-1]) for p in known.routine.parameters):
+        return
+    overloads = []
+    for one in functions_on_path(scope, name, len(actual), names, expand=expand):
+        declared = candidate(declared_row(catalog, one.row), len(actual), names, expand=expand) or one
+        overloads.append(_Overload(one.row.oid, declared.types, one.types))
+    domains = Domains(scope)
+    given = tuple(domains.of(value) or value.type for value in values)
+    _check(f"function {name[-1]}", found.row.oid, _chosen(overloads, [given], actual, casts))
+
+
+def check_operator(
+    scope: Scope,
+    name: Sequence[str],
+    found: pgdata.OperatorRow,
+    operands: Sequence[Expression],
+    *,
+    over_array: bool = False,
+) -> None:
+    """As `check_function`. `over_array`: the operator applies to the elements of the last operand."""
+    catalog = _catalog_of_new_text(scope)
+    if catalog is None:
+        return
+    actual = tuple(value.type for value in operands)
+    if over_array:
+        actual = (actual[0], element_of(actual[1]) or oids.UNKNOWN)
+    casts = _implicit_casts(catalog, name[-1], actual)
+    own = {known.row.oid: known.routine for known, _ in catalog.routines.operators(name[-1])}
+    with_domains = {oid: routine for oid, routine in own.items() if any(p.domain for p in routine.parameters)}
+    if not casts and not with_domains:
+        return
+    overloads = []
+    for one in operators_on_path(scope, name, "b" if len(actual) == 2 else "l"):
+        routine = with_domains.get(one.row.oprcode)
+        declared = one.types if routine is None else row_of(routine, declared=True).proargtypes
+        overloads.append(_Overload(one.row.oprcode, declared, one.types))
+    domains = [Domains(scope).of(value) for value in operands]
+    if over_array:
+        domains[1] = domains[1] - 1 if domains[1] % 2 else 0  # the array over a domain has the next oid
+    given = tuple(domain or oid for domain, oid in zip(domains, actual, strict=True))
+    exact = [given]
+    if len(actual) == 2 and actual.count(oids.UNKNOWN) == 1:  # a literal is assumed to have the other operand's type
+        known = 1 - actual.index(oids.UNKNOWN)
+        exact = [(given[known],) * 2, (actual[known],) * 2]
+    _check(f"operator {name[-1]}", found.oprcode, _chosen(overloads, exact, actual, casts))
+
+
+def _catalog_of_new_text(scope: Scope) -> CatalogSnapshot | None:
+    """None for stored text, which keeps the meaning that it had."""
+    return None if scope.shared.is_stored else scope.shared.catalog
+
+
+def _implicit_casts(catalog: CatalogSnapshot, name: str, actual: tuple[int, ...]) -> Collection[tuple[int, int]]:
+    """The user's implicit casts of some types. Values that are equal as texts are equal, so those do not count."""
+    return [
+        ends
+        for ends, (_, cast) in catalog.routines.casts.items()
+        if cast.context == "i" and ends[0] in actual and not (cast.method == "i" and name in ("=", "<>"))
+    ]
+
+
+def _chosen(
+    overloads: list[_Overload],
+    exact: Sequence[tuple[int, ...]],
+    actual: tuple[int, ...],
+    casts: Collection[tuple[int, int]],
+) -> _Overload | None:
+    """PostgreSQL's choice among overloads in the order of the search path; None if it would raise an error."""
+    visible: dict[tuple[int, ...], _Overload] = {}
+    bases: dict[int, int] = {}
+    for one in overloads:
+        visible.setdefault(one.types, one)
+        bases.update(zip(one.types, one.below, strict=True))
+    for types in exact:
+        if types in visible:
+            return visible[types]
+    fitting = []
+    for one in visible.values():
+        converted = [ends[1] if ends in casts else ends[0] for ends in zip(actual, one.below, strict=True)]
+        if can_coerce_all(converted, one.below):
+            fitting.append(one)
+    if len(fitting) < 2:
+        return fitting[0] if fitting else None
+    return select_candidate(actual, fitting, lambda oid: category(bases[oid]))
+
+
+def _check(what: str, found: int, chosen: _Overload | None) -> None:
+    if chosen is not None and chosen.proc != found and found not in CASTING_TO_TEXT:
+        raise unsupported(f"choosing {what} by a domain or by a user-defined implicit cast", hint=_HINT)
