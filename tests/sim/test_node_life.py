@@ -169,6 +169,7 @@ DEFINITIONS = (
     "CREATE TYPE mood AS ENUM ('old')",
     "CREATE FUNCTION inlined() RETURNS int LANGUAGE sql AS 'SELECT 1'",
     "CREATE FUNCTION called() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'",
+    "CREATE CAST (text AS uuid) WITH INOUT AS IMPLICIT",  # each call looks through the casts
 )
 READS_OF_DEFINITIONS = (
     "SELECT inlined()",

@@ -6,7 +6,7 @@ new lookup in the binder, is covered too. A name that was not found is noted, be
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence, ValuesView
+from collections.abc import ItemsView, Iterator, Mapping, Sequence, ValuesView
 from typing import Any
 
 from shardforge.sql.catalog.descriptors import Routine, Table
@@ -47,6 +47,9 @@ class _RecordingMap(Mapping[Any, Any]):
 
     def values(self) -> ValuesView[Any]:
         return self._whole().values()
+
+    def items(self) -> ItemsView[Any, Any]:
+        return self._whole().items()
 
 
 class RecordingCatalog(CatalogSnapshot):
