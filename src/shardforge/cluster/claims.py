@@ -70,7 +70,7 @@ class Record(msgspec.Struct, frozen=True):
     born_us: int = 0
     """When the node founded or joined its cluster, by its own clock. 0 if that is not known."""
     born_at: str = ""
-    """The address that it was configured to listen on then."""
+    """The address that it was configured to advertise then, or else to listen on."""
 
 
 class Account(NamedTuple):

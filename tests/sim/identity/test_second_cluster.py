@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from unittest.mock import patch
 
 import pytest
@@ -102,6 +103,18 @@ async def they_call_a_founder_that_has_moved_to_the_address(cluster: Cluster) ->
     await they_call_an_unrelated_founder(cluster, born_at="127.0.0.1:7000")
 
 
+async def they_call_a_founder_that_advertised_another_address(cluster: Cluster) -> None:
+    """In containers all nodes listen on the same wildcard address."""
+    node, config = cluster[1], cluster[1].config
+    elsewhere = dataclasses.replace(config.cluster, advertise_address="elsewhere:5432")
+    node.config = dataclasses.replace(config, cluster=elsewhere)
+    await found_second_cluster(cluster)
+    await cluster.crash(1)
+    node.config = config
+    await cluster.restart(1)
+    assert not await is_stopped_by_calls(cluster), "an unrelated node has stopped"
+
+
 async def they_call_a_founder_that_is_older(cluster: Cluster) -> None:
     await they_call_an_unrelated_founder(cluster, born_us=1)
 
@@ -122,6 +135,7 @@ async def it_calls_a_second_cluster_that_has_grown(cluster: Cluster) -> None:
         a_stranger_calls,
         they_call_a_founder_that_is_older,
         pytest.param(they_call_a_founder_that_has_moved_to_the_address, marks=pytest.mark.slow),
+        pytest.param(they_call_a_founder_that_advertised_another_address, marks=pytest.mark.slow),
         pytest.param(it_calls_a_second_cluster_that_has_grown, marks=[pytest.mark.slow, pytest.mark.interpreted]),
         pytest.param(lost_nodes_call_a_recovered_one, marks=pytest.mark.slow),
         pytest.param(the_status_shows_a_caller_that_is_not_believed, marks=pytest.mark.slow),

@@ -80,7 +80,7 @@ class LocalIdentity:
     ) -> None:
         """`seeds` are addresses of members. `machine`: the first process of this machine, if it is not this one."""
         self.seeds = seeds
-        self.bind_address = config.cluster.bind_address
+        self.configured_address = config.cluster.advertise_address or config.cluster.bind_address
         self.founding = founding
         self._environment = environment
         self._files = environment.files

@@ -66,8 +66,8 @@ class Claimant:
         self.has_founded = founder or record.founded
         self._record, self._written = replace(record, founded=self.has_founded), record
         if network.claims.holds:  # only a node that has just got its identity holds it already
-            self._record = replace(self._record, born_us=clock.wall_us(), born_at=local.bind_address)
-        self.has_moved = self._record.born_at != local.bind_address
+            self._record = replace(self._record, born_us=clock.wall_us(), born_at=local.configured_address)
+        self.has_moved = self._record.born_at != local.configured_address
         self._write = local.keep_record
         self._writing = asyncio.Lock()
         self._files = files
