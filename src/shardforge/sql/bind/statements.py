@@ -20,7 +20,7 @@ from shardforge.sql.bind.expressions.declared_domains import WITH_DOMAINS, Domai
 from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.query.select import bind_query
 from shardforge.sql.bind.scope import Node, Scope, Shared
-from shardforge.sql.bind.tree import BoundStatement, Change, Expression, Subquery
+from shardforge.sql.bind.tree import BoundStatement, Change, Expression, RowExpr, Subquery
 from shardforge.sql.bind.walk import has
 from shardforge.sql.catalog.typenames import naming_types
 from shardforge.sql.types import oids
@@ -104,6 +104,8 @@ class BoundValue(NamedTuple):
     type_collation: str
     """The collation of its domain."""
     domain: int
+    field_domains: tuple[int, ...]
+    """The domain of each field, if it is a row constructor."""
 
 
 def bind_value(node: Node, env: BindEnvironment) -> BoundValue | None:
@@ -118,5 +120,6 @@ def bind_value(node: Node, env: BindEnvironment) -> BoundValue | None:
         texts = derivation(bound, shared) if key_type(bound.type) == oids.RECORD else None
         fields = () if texts is None else texts.of_fields(bound)
         collation = Domains(scope).collation_of(bound) if shared.by_language else ""
-        domain = Domains(scope, checked=True).of(bound)
-        return BoundValue(ordered(bound, shared), fields, collation, domain)
+        domains = Domains(scope, checked=True)
+        of_fields = tuple(map(domains.of, bound.args)) if isinstance(bound, RowExpr) else ()
+        return BoundValue(ordered(bound, shared), fields, collation, domains.of(bound), of_fields)

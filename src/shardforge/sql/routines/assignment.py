@@ -61,7 +61,7 @@ def in_domain(frame: Frame, variable: Variable, value: Any, domain: int = 0) -> 
     return rules[0]((), Given(frame.context, (value,)))
 
 
-def with_checked_fields(frame: Frame, value: Any, columns: Sequence[OutputColumn] = ()) -> Any:
+def with_checked_fields(frame: Frame, value: Any, type_oid: int, columns: Sequence[OutputColumn] = ()) -> Any:
     """A record that a body returns, under `Compiled.checked_fields`. It may come from a query's `columns`.
 
     The caller reports a record with other types. Raises: 23502, 23514.
@@ -69,7 +69,7 @@ def with_checked_fields(frame: Frame, value: Any, columns: Sequence[OutputColumn
     fields = frame.body.checked_fields
     if not (fields and isinstance(value, Record) and value.types == tuple([one.type for one in fields])):
         return value
-    sources = columns or value.columns
+    sources = columns or frame.host.routines.field_domains.columns_of(value, type_oid)
     for place, variable in enumerate(fields):
         if variable.domain:
             domain = domain_of_column(frame.host.catalog, sources[place], checked=True) if sources else 0

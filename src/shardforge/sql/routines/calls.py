@@ -543,7 +543,7 @@ def _as_result(frame: Frame, value: Any, type_oid: int) -> Any:
             raise QueryError("cannot return non-composite value from function returning composite type", "42804")
         return None if value is None else returned_row(frame, value, type_oid)
     if body.result in (oids.TRIGGER, oids.RECORD):
-        return with_checked_fields(frame, value)
+        return with_checked_fields(frame, value, type_oid)
     return converted(value, type_oid, body.result, -1, frame.context)
 
 

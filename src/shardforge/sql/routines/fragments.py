@@ -21,7 +21,7 @@ from shardforge.sql.bind.expressions.collation import ordered_around
 from shardforge.sql.bind.expressions.declared_domains import WITH_DOMAINS
 from shardforge.sql.bind.expressions.domains import has_domains, in_domains
 from shardforge.sql.bind.scope import Scope, Shared
-from shardforge.sql.bind.tree import OutputColumn
+from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.privileges import Access, Need
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.context import AS_FETCHED
@@ -152,6 +152,8 @@ def _bind_value(
     function = function_of_parameters(bound) if is_pure else compile_expression(bound, {})
     if found.field_collations and type_oid in (0, oids.RECORD):
         function = partial(_collated_row, function, found.field_collations)
+    if frame.body.checked_fields and any(found.field_domains) and type_oid in (0, oids.RECORD):
+        function = partial(_row_of_domains, function, found.field_domains)
     needs = environment.needs.listed()
     return Value(
         function, bound.type, meaning.shapes, needs, None, is_pure, found.type_collation, found.domain, meaning.origins
@@ -160,6 +162,16 @@ def _bind_value(
 
 def _collated_row(function: Function, collations: tuple[str, ...], row: Any, context: Any) -> Any:
     return with_collations(function(row, context), collations)
+
+
+def _row_of_domains(function: Function, domains: tuple[int, ...], row: Any, context: Any) -> Record:
+    """A constructed row that knows which fields have passed their domains' rules, so that their NULLs pass again."""
+    made: Record = function(row, context)
+    columns = [
+        OutputColumn(ColumnId(at), made.names[at], made.types[at], domain=domain, is_checked=True)
+        for at, domain in enumerate(domains)
+    ]
+    return made.with_values(made, columns)
 
 
 def with_collations(value: Any, collations: tuple[str, ...]) -> Any:

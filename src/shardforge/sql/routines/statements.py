@@ -360,8 +360,8 @@ async def _return_next(frame: Frame, statement: syntax.ReturnNext) -> Signal:
         else:
             results.append(returned_row(frame, value, type_oid))
     else:
-        made = converted(value, type_oid, body.result, -1, frame.context)
-        results.append(_unless_refused_null(frame, domain_of(statement.value), with_checked_fields(frame, made)))
+        made = with_checked_fields(frame, converted(value, type_oid, body.result, -1, frame.context), type_oid)
+        results.append(_unless_refused_null(frame, domain_of(statement.value), made))
     return None
 
 
@@ -383,7 +383,7 @@ async def _return_query(frame: Frame, statement: syntax.ReturnQuery) -> Signal:
         for rows in batches_of(found.rows):
             made: Iterable[Any] = map(as_result, each(rows))
             if frame.body.checked_fields:
-                made = (with_checked_fields(frame, row, found.columns) for row in made)
+                made = (with_checked_fields(frame, row, oids.RECORD, found.columns) for row in made)
             results.extend(made)
     finally:
         let_go(found.rows)

@@ -110,6 +110,8 @@ async def test_a_returned_record_keeps_to_the_domains_of_its_fields(session) -> 
             ("record", "SELECT {}, 1 FROM joined j"),
             ("record", "DECLARE r record; BEGIN SELECT {}, 1 INTO r FROM joined j; RETURN r; END"),
             ("SETOF record", "DECLARE r record; BEGIN SELECT {}, 1 INTO r FROM joined j; RETURN NEXT r; END"),
+            ("record", "DECLARE j record; BEGIN SELECT * INTO j FROM joined; RETURN ROW({}, 1); END"),
+            ("SETOF record", "DECLARE j joined; r record; BEGIN r := ({}, 1); RETURN NEXT r; END"),
             ("SETOF record", "BEGIN RETURN QUERY SELECT {}, 1 FROM joined j; END"),
             ("TABLE (v d, n int)", "BEGIN RETURN QUERY SELECT {}, 1 FROM joined j; END"),
         )
@@ -118,4 +120,7 @@ async def test_a_returned_record_keeps_to_the_domains_of_its_fields(session) -> 
         for value, expected in {"j.v": [(None, 1)], "NULL::int": "23502", "-1": "23514"}.items():
             await run_script(session, function(f"f{number}() RETURNS {result}", body.format(value)))
             assert await answer(session, f"SELECT * FROM f{number}() {listed}") == expected, (body, value)
+    body = "DECLARE r one; BEGIN SELECT * INTO r FROM joined; RETURN r; END"
+    await run_script(session, function("typed() RETURNS record", body))
+    assert await answer(session, "SELECT * FROM typed() AS (v d)") == [(None,)]
     assert await answer(session, "SELECT * FROM coalesce(ROW(NULL::int, 2)) AS (v d, n int)") == "23502"
