@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import Any, Final, TypeAlias
 
 from shardforge.encoding.storedtypes import ROW_OIDS
-from shardforge.errors import QueryError
+from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.bindings import Binding, Bindings, BoundRow, Sort
 from shardforge.sql.catalog.descriptors import Column, RowType, View, fields_of
@@ -129,7 +129,11 @@ class NewDefinition(Definition):
         self.used_objects: set[int] = set()
 
     def record(self, binding: Binding) -> None:
-        self._names.setdefault(_key(binding), binding)
+        known = self._names.setdefault(_key(binding), binding)
+        if known.oid != binding.oid and binding.sort is Sort.OPERATOR and not self.is_spelled:
+            name = binding.written[-1]  # a stored text recalls an operator by the types below domains
+            hint = "Qualify the domain's operator with its schema, as in OPERATOR(public.=)."
+            raise unsupported(f"operator {name} of a domain beside that of its base type in one definition", hint=hint)
 
     def record_object(self, binding: Binding, *, is_part: bool) -> None:
         self.record(binding)

@@ -90,7 +90,7 @@ class Shared:
         self.ungrouped: dict[ColumnId, Expression] = {}
         """The select list of each grouped query as it was written, where those casts can still be found."""
         self.listed_domains: dict[ColumnId, int] = {}
-        """The domains that column definition lists name."""
+        """The domains that column definition lists name, and those of subqueries that a user's operator may compare."""
         self.names_ctid = False
         self.silent = 0
         """A depth above 0 while stored text is bound, whose locations mean nothing to the client."""

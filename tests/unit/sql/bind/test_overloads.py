@@ -74,9 +74,38 @@ async def test_an_operator_of_a_domain_is_not_passed_over(session):
         "CREATE FUNCTION same(email, email) RETURNS bool RETURN lower($1) = lower($2)",
         "CREATE OPERATOR = (leftarg = email, rightarg = email, function = same)",
     )
-    for test in ("e = 'a'", "e = 'a'::email", "e IN ('a')", "e = ANY (ARRAY['a'::email])"):
+    for test in ("e = 'a'", "e = 'a'::email", "e IN ('a')", "e = ANY (ARRAY['a'::email])", "e IN (SELECT e FROM t)"):
         assert await answer(session, f"SELECT {test} FROM t") == "0A000", test
     assert await run(session, "SELECT s = 'a', e = s, e OPERATOR(public.=) 'a' FROM t") == [(False, True, True)]
+
+
+async def test_the_operator_of_a_domain_over_varchar_leaves_other_values_to_that_of_text(session):
+    await run_each(
+        session,
+        "CREATE DOMAIN login AS varchar",
+        "CREATE FUNCTION same(login, login) RETURNS bool RETURN lower($1) = lower($2)",
+        "CREATE OPERATOR = (leftarg = login, rightarg = login, function = same)",
+        "CREATE TABLE u (v varchar CHECK (v IN ('A', 'B')), l login)",
+        "INSERT INTO u VALUES ('A', 'A')",
+    )
+    for number, (test, value) in enumerate(
+        [
+            ("v = 'a'", False),
+            ("v IN ('a', 'b')", False),
+            ("v IS NOT DISTINCT FROM 'a'", False),
+            ("l = 'a'::varchar", False),
+            ("l IN (SELECT 'a'::varchar)", False),
+            ("l = 'a'", True),
+            ("l IN (SELECT 'a'::login)", True),
+        ]
+    ):
+        await run(session, f"CREATE VIEW v{number} AS SELECT {test} FROM u")
+        [(printed,)] = await run(session, f"SELECT pg_get_viewdef('v{number}')")
+        for sql in (f"SELECT {test} FROM u", f"TABLE v{number}", printed):
+            assert await run(session, sql) == [(value,)], sql
+    both = "SELECT v = 'a' AS a, l = 'a' AS b FROM u"
+    assert await run(session, both) == [(False, True)]
+    assert await answer(session, f"CREATE VIEW mixed AS {both}") == "0A000"
 
 
 async def test_stored_definitions_keep_their_choice_and_are_printed(session):
@@ -163,6 +192,12 @@ async def test_no_call_takes_another_function_for_lack_of_an_implicit_cast(sessi
     assert await answer(session, "SELECT m < 'b' FROM t") == "0A000"
     assert await answer(session, "SELECT f(m, 1) FROM t") == "0A000"
     assert await run(session, "SELECT m = 'a', s || m, f(m::text, 1) FROM t") == [(True, "Aa", "text")]
+
+
+async def test_an_implicit_cast_to_jsonb_does_not_leave_its_values_to_be_joined_as_texts(session):
+    await run(session, "CREATE CAST (varchar AS jsonb) WITH INOUT AS IMPLICIT")
+    assert await answer(session, "SELECT '[1]'::jsonb || '[2]'::varchar") == "0A000"
+    assert await run(session, "SELECT n || 'a'::varchar, s::varchar || s::varchar FROM t") == [("1a", "AA")]
 
 
 async def test_a_cast_that_to_json_would_have_to_use_is_refused(session):

@@ -66,8 +66,8 @@ IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercio
 UNTYPED = (Const, Param, Collated)
 """The expressions that may take the type of their place."""
 
-CASTING_TO_TEXT = frozenset({1285, 1290, 2003, 2004})
-"""quote_literal, quote_nullable, textanycat and anytextcat, which cast their polymorphic argument to text."""
+CASTING_TO_TEXT = {1285: 1283, 1290: 1289, 2003: 1258, 2004: 1258}
+"""The polymorphic quote_literal, quote_nullable, textanycat and anytextcat, each with the function that it calls."""
 
 _SAME_AS_GIVEN = frozenset(
     {oids.ANY, oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY}

@@ -29,7 +29,7 @@ from shardforge.sql.bind.expressions.coercion import array_type_of, can_coerce, 
 from shardforge.sql.bind.expressions.declared_domains import with_polymorphic_domain
 from shardforge.sql.bind.expressions.domains import in_parameter_domains
 from shardforge.sql.bind.expressions.literal_rows import member_array
-from shardforge.sql.bind.expressions.overloads import check_operator
+from shardforge.sql.bind.expressions.overloads import checked_operator
 from shardforge.sql.bind.expressions.resolution import (
     MISSING,
     Ambiguous,
@@ -96,14 +96,22 @@ def _resolve(
 
 
 def find_operator(
-    scope: Scope, names: Sequence[str], left: int | None, right: int, location: int | None, *, is_implied: bool = False
+    scope: Scope,
+    names: Sequence[str],
+    left: int | None,
+    right: int,
+    location: int | None,
+    operands: Sequence[Expression] = (),
+    *,
+    is_implied: bool = False,
 ) -> pgdata.OperatorRow:
-    """The operator for operands of these types. Raises 42883 or 42725."""
+    """The operator for operands of these types, which may have domains. Raises 42883, 42725 or 0A000."""
     names_schema = len(names) > 1 and names[0] != "pg_catalog" and not scope.shared.definition.is_fixed
     if names_schema and scope.shared.catalog.schema_by_name(names[0]) is None:
         raise scope.shared.error(f'schema "{names[0]}" does not exist', "3F000", location)
     found = _resolve(scope, names, left, right, is_implied=is_implied)
     if isinstance(found, pgdata.OperatorRow):
+        found = checked_operator(scope, names, found, (right,) if left is None else (left, right), operands)
         scope.shared.definition.record(Binding(Sort.OPERATOR, tuple(names), (left or 0, right), oid=found.oid))
         return found
     shown = f"{'.'.join(names)} {type_name(scope, right)}"
@@ -141,9 +149,8 @@ def make_operator(
     def applied(operands: list[Expression]) -> Call:
         first, last = None if left is None else operands[0], operands[-1]
         row = find_operator(
-            scope, names, None if first is None else first.type, last.type, location, is_implied=is_implied
+            scope, names, None if first is None else first.type, last.type, location, operands, is_implied=is_implied
         )
-        check_operator(scope, names, row, operands)
         return _apply(scope, row, first, last, location)
 
     return or_with_texts(scope, (right,) if left is None else (left, right), applied)
@@ -283,8 +290,8 @@ def compare_rows(
     procs = []
     for call in calls:
         types = call.args[0].type, call.args[1].type
-        less = find_operator(scope, ("<",), *types, location).oprcode
-        equal = find_operator(scope, ("=",), *types, location).oprcode
+        less = find_operator(scope, ("<",), *types, location, call.args).oprcode
+        equal = find_operator(scope, ("=",), *types, location, call.args).oprcode
         procs.append((less, equal))
     return RowCompare(
         name,
@@ -313,8 +320,7 @@ def make_array_operator(
         element = element_of(array.type)
         if not element:
             raise scope.shared.error("op ANY/ALL (array) requires array on right side", "42809", location)
-    row = find_operator(scope, names, left.type, element, location)
-    check_operator(scope, names, row, (left, array), over_array=True)
+    row = find_operator(scope, names, left.type, element, location, (left, array))
     declared = (row.oprleft, row.oprright)
     wanted, result = polymorphic.enforce((left.type, element), declared, row.oprresult)
     if result != oids.BOOL:

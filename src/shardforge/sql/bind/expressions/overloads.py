@@ -14,12 +14,12 @@ from typing import Final
 from shardforge.errors import unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind.expressions.casts import CASTING_TO_TEXT
-from shardforge.sql.bind.expressions.coercion import can_coerce_all, category, element_of
-from shardforge.sql.bind.expressions.declared_domains import Domains
+from shardforge.sql.bind.expressions.coercion import can_coerce_all, category
+from shardforge.sql.bind.expressions.declared_domains import Domains, with_output_domains
 from shardforge.sql.bind.expressions.resolution import FunctionCandidate, candidate, select_candidate
 from shardforge.sql.bind.routines import declared_row, functions_on_path, operators_on_path
 from shardforge.sql.bind.scope import Scope
-from shardforge.sql.bind.tree import Expression
+from shardforge.sql.bind.tree import Expression, Query
 from shardforge.sql.catalog.routines import row_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.types import oids
@@ -62,40 +62,60 @@ def check_function(
     _check(f"function {name[-1]}", found.row.oid, _chosen(overloads, [given], actual, casts))
 
 
-def check_operator(
+def checked_operator(
     scope: Scope,
     name: Sequence[str],
     found: pgdata.OperatorRow,
+    actual: tuple[int, ...],
     operands: Sequence[Expression],
-    *,
-    over_array: bool = False,
-) -> None:
-    """As `check_function`. `over_array`: the operator applies to the elements of the last operand."""
+) -> pgdata.OperatorRow:
+    """The operator that was found for the `actual` types, or PostgreSQL's choice if that passes over a domain's.
+
+    The last type may be that of its operand's elements. Without `operands`, none has a domain.
+    Raises: 0A000 if PostgreSQL would choose another one for any other reason.
+    """
     catalog = _catalog_of_new_text(scope)
     if catalog is None:
-        return
-    actual = tuple(value.type for value in operands)
-    if over_array:
-        actual = (actual[0], element_of(actual[1]) or oids.UNKNOWN)
+        return found
     casts = _implicit_casts(catalog, name[-1], actual)
     own = {known.row.oid: known.routine for known, _ in catalog.routines.operators(name[-1])}
     with_domains = {oid: routine for oid, routine in own.items() if any(p.domain for p in routine.parameters)}
     if not casts and not with_domains:
-        return
+        return found
+    candidates = list(operators_on_path(scope, name, "b" if len(actual) == 2 else "l"))
     overloads = []
-    for one in operators_on_path(scope, name, "b" if len(actual) == 2 else "l"):
+    for one in candidates:
         routine = with_domains.get(one.row.oprcode)
         declared = one.types if routine is None else row_of(routine, declared=True).proargtypes
         overloads.append(_Overload(one.row.oprcode, declared, one.types))
-    domains = [Domains(scope).of(value) for value in operands]
-    if over_array:
-        domains[1] = domains[1] - 1 if domains[1] % 2 else 0  # the array over a domain has the next oid
-    given = tuple(domain or oid for domain, oid in zip(domains, actual, strict=True))
+    given = tuple(_declared_type(scope, value, oid) for value, oid in zip(operands, actual, strict=False)) or actual
     exact = [given]
     if len(actual) == 2 and actual.count(oids.UNKNOWN) == 1:  # a literal is assumed to have the other operand's type
         known = 1 - actual.index(oids.UNKNOWN)
         exact = [(given[known],) * 2, (actual[known],) * 2]
-    _check(f"operator {name[-1]}", found.oprcode, _chosen(overloads, exact, actual, casts))
+    chosen = _chosen(overloads, exact, actual, casts)
+    if chosen is None:
+        return found
+    if found.oprcode in with_domains and chosen.proc not in with_domains and can_coerce_all(actual, chosen.below):
+        return candidates[overloads.index(chosen)].row
+    _check(f"operator {name[-1]}", found.oprcode, chosen)
+    return found
+
+
+def note_compared_domains(scope: Scope, name: Sequence[str], query: Query) -> None:
+    """Make the domains of a subquery's columns known, if they could choose the operator that compares them."""
+    catalog = _catalog_of_new_text(scope)
+    if catalog is not None and catalog.routines.operators(name[-1]):
+        outputs = with_output_domains(scope, query).outputs
+        scope.shared.listed_domains.update((one.column, one.domain) for one in outputs if one.domain)
+
+
+def _declared_type(scope: Scope, operand: Expression, actual: int) -> int:
+    """The domain of an operand, or of its elements if they have the `actual` type; else that type."""
+    domain = Domains(scope).of(operand)
+    if operand.type != actual:
+        domain = domain - 1 if domain % 2 else 0  # the array over a domain has the next oid
+    return domain or actual
 
 
 def _catalog_of_new_text(scope: Scope) -> CatalogSnapshot | None:
@@ -138,5 +158,5 @@ def _chosen(
 
 
 def _check(what: str, found: int, chosen: _Overload | None) -> None:
-    if chosen is not None and chosen.proc != found and found not in CASTING_TO_TEXT:
+    if chosen is not None and chosen.proc != found and chosen.proc != CASTING_TO_TEXT.get(found):
         raise unsupported(f"choosing {what} by a domain or by a user-defined implicit cast", hint=_HINT)

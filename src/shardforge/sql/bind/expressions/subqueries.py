@@ -12,6 +12,7 @@ from shardforge.sql.bind.expressions.arrays import bind_row_items
 from shardforge.sql.bind.expressions.casts import array_over, type_name
 from shardforge.sql.bind.expressions.coercion import is_sub_array
 from shardforge.sql.bind.expressions.operators import compare_rows, make_operator
+from shardforge.sql.bind.expressions.overloads import note_compared_domains
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import ColumnRef, Expression, Query, Subquery
 from shardforge.sql.bind.typenames import strings
@@ -83,6 +84,7 @@ def _any_or_all(scope: Scope, node: Node, is_any: bool, location: int) -> Expres
 
 def _test(scope: Scope, names: Sequence[str], left: list[Expression], query: Query, location: int) -> Expression:
     right = _outputs(scope, query)
+    note_compared_domains(scope, names, query)
     if len(left) < len(right):
         raise scope.shared.error("subquery has too many columns", "42601", location)
     if len(left) > len(right):
