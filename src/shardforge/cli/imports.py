@@ -62,6 +62,9 @@ def import_files(
     keep_empty: Annotated[
         bool | None, typer.Option("--keep-empty/--skip-empty", help="Whether empty rows are rows of NULLs.")
     ] = None,
+    keep_blanks: Annotated[
+        bool | None, typer.Option("--keep-blanks/--skip-blanks", help="Whether blanks after separators are text.")
+    ] = None,
     decimal: Annotated[Decimal | None, typer.Option(help="What 1.234 or 1,234 means.")] = None,
     dates: Annotated[Dates | None, typer.Option(help="What 03/04/2024 means.")] = None,
     years_from: Annotated[int | None, typer.Option(min=1, max=9900, help="With 1950, the year 65 is 1965.")] = None,
@@ -88,6 +91,7 @@ def import_files(
         skip=skip,
         skip_last=skip_last,
         keep_empty=keep_empty,
+        keep_blanks=keep_blanks,
         styles=[choice.value for choice in (decimal, dates) if choice is not None],
         years_from=years_from,
         nulls=null or None,

@@ -24,6 +24,8 @@ class Choices(NamedTuple):
     """Rows below the table, not counting empty ones."""
     keep_empty: bool | None = None
     """Whether a row without values is a row of NULLs."""
+    keep_blanks: bool | None = None
+    """Whether the blanks that begin an unquoted cell of a CSV file belong to its text."""
     styles: Collection[str] = ()
     """Styles of decimals and dates."""
     years_from: int | None = None

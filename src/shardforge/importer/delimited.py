@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from shardforge.importer.choices import Choices, FileError
+from shardforge.importer.forms import Trimmed
 from shardforge.importer.sheets import SAMPLE_ROWS, Cells, Row, Sheet, extent, usual_width
 from shardforge.importer.texts import lines_of
 
@@ -29,11 +30,14 @@ def delimited_sheet(file: Path, encoding: str, choices: Choices) -> Sheet:
     if len(separator) != 1 or separator in '"\r\n':
         raise FileError("--separator takes one character, and neither a quote nor the end of a line")
     skip = choices.skip or 0
-    spaced = _is_spaced(file, encoding, separator, skip)
-    return Sheet(file.name, partial(_rows, file, encoding, separator, skip, spaced=spaced), choices)
+    spaced = choices.keep_blanks is False or _is_spaced(file, encoding, separator, skip)
+    rows = partial(_rows, file, encoding, separator, skip, spaced=spaced, keep_blanks=choices.keep_blanks)
+    return Sheet(file.name, rows, choices)
 
 
-def _rows(file: Path, encoding: str, separator: str, skip: int, *, spaced: bool) -> Iterator[Row]:
+def _rows(
+    file: Path, encoding: str, separator: str, skip: int, *, spaced: bool, keep_blanks: bool | None
+) -> Iterator[Row]:
     record: list[str] = []
 
     def lines() -> Iterator[str]:
@@ -44,7 +48,7 @@ def _rows(file: Path, encoding: str, separator: str, skip: int, *, spaced: bool)
     reader = csv.reader(lines(), delimiter=separator, skipinitialspace=spaced, strict=True)
     try:
         for cells in reader:
-            yield skip + reader.line_num, _with_nulls(cells, "" if spaced else "".join(record))
+            yield skip + reader.line_num, _as_written(cells, "".join(record), spaced=spaced, keep_blanks=keep_blanks)
             record.clear()
     except csv.Error as error:
         line = skip + reader.line_num - len(record) + 1
@@ -52,23 +56,32 @@ def _rows(file: Path, encoding: str, separator: str, skip: int, *, spaced: bool)
         raise FileError(f"{file.name}, line {line}: {error}", hint) from None
 
 
-def _with_nulls(cells: list[str], record: str) -> Cells:
-    """As in COPY, nothing is NULL and "" is an empty text."""
-    quoted, start = [], 0
-    if '""' in record and "" in cells:
-        for cell in cells:
-            quoted.append(record.startswith('"', start))
-            start += len(cell) + (cell.count('"') + 3 if quoted[-1] else 1)
-    if not quoted:
+def _as_written(cells: list[str], record: str, *, spaced: bool, keep_blanks: bool | None) -> Cells:
+    """Restore what the reader has dropped. As in COPY, nothing is NULL and "" is an empty text."""
+    if not spaced and not ('""' in record and "" in cells):
         return [cell or None for cell in cells]
-    return [cell if cell or in_quotes else None for cell, in_quotes in zip(cells, quoted, strict=True)]
+    written: Cells = []
+    start = 0
+    for cell in cells:
+        blanks = 0
+        while spaced and record.startswith(" ", start + blanks):
+            blanks += 1
+        quoted = record.startswith('"', start + blanks)
+        start += blanks + len(cell) + (cell.count('"') + 3 if quoted else 1)
+        if quoted:
+            written.append(cell)
+        elif keep_blanks:
+            written.append(" " * blanks + cell or None)
+        else:
+            written.append(Trimmed(cell) if cell and blanks and keep_blanks is None else cell or None)
+    return written
 
 
 def _sample(file: Path, encoding: str, separator: str, skip: int) -> list[Row]:
     """The first rows, up to a fault. The fault is reported when the file is read in earnest."""
     rows: list[Row] = []
     try:
-        rows.extend(islice(_rows(file, encoding, separator, skip, spaced=True), SAMPLE_ROWS))
+        rows.extend(islice(_rows(file, encoding, separator, skip, spaced=True, keep_blanks=False), SAMPLE_ROWS))
     except FileError:
         return rows
     return rows

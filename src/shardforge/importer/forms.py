@@ -26,6 +26,12 @@ class Exact(str):
     __slots__ = ()
 
 
+class Trimmed(str):
+    """A cell of a CSV file without its leading blanks, if the user has not said whether they belong to it."""
+
+    __slots__ = ()
+
+
 class Json(Exact):
     """An object or an array of JSON."""
 

@@ -22,10 +22,12 @@ from shardforge.importer.forms import (
     TEXT,
     Exact,
     Form,
+    Trimmed,
     forms,
     has_short_year,
     is_value,
 )
+from shardforge.losses import Loss
 
 MISSING: Final = frozenset(
     ("NA", "N/A", "n/a", "#N/A", "<NA>", "NaN", "nan", "NaT", "NULL", "null", "None", "\\N"),
@@ -92,6 +94,7 @@ class Kind:
         self._open_to_guess: Found | None = None
         """The first value whose meaning the server would guess, if it got the cells as they are written."""
         self._changed: dict[Form, Found] = {}
+        self._trimmed: Found | None = None
 
     @property
     def is_empty(self) -> bool:
@@ -104,6 +107,8 @@ class Kind:
         value = cell if exact else cell.strip()
         if not value:
             return
+        if self._trimmed is None and isinstance(cell, Trimmed):
+            self._trimmed = Found(line, value)
         if self._is_missing(value):
             self._missing[value] += 1
             self._first_missing.setdefault(value, Found(line, value))
@@ -223,6 +228,12 @@ class Kind:
         if (text := self.form.read(value)) is None:
             raise FileError(f"the file has changed while it was read: {shown(value)} is no {self.type}")
         return text
+
+    def losses(self) -> Iterator[Loss]:
+        """The blanks that a column of texts would lose. They mean nothing before other values."""
+        if self._trimmed is not None and self.form is TEXT and self._keeps_blanks:
+            what = f"column {shown(self.name)} has blanks before {self._trimmed}; --keep-blanks loads them"
+            yield Loss("blanks", what, "--skip-blanks")
 
     def notes(self) -> Iterator[str]:
         """Notes on cells that are read otherwise than written, and on why a column stays text."""

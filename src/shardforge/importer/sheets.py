@@ -102,12 +102,14 @@ class Sheet:
                 "Leave it out with --skip-last 1, or load it with --skip-last 0.",
             )
         # Spreadsheets pad a table with empty rows. They are no data if some column is never NULL above them.
-        is_padding = self._skip_last or self._ragged or (width > 1 and always_filled and not self._keep_empty)
-        trailing = [line for line, cells in held if _is_empty(cells)]
+        # Padding has no blanks.
+        trailing = {line: cells for line, cells in held if _is_empty(cells)}
+        may_be_data = width == 1 or not always_filled or self._keep_empty or any(map(any, trailing.values()))
+        is_padding = self._skip_last or self._ragged or not may_be_data
         if not is_padding:
             empty += trailing
-            for line in trailing if self._keep_empty else ():
-                yield line, [None] * width
+            for line, cells in trailing.items() if self._keep_empty else ():
+                yield line, (cells + [None] * width)[:width]
         self.notes = self._found + [
             f"line {line} is left out: {_shown(cells)}" for line, cells in held if extent(cells)
         ]

@@ -64,7 +64,7 @@ class CellSource:
         # Separators at the ends of lines, and the margins of a worksheet, make columns without a name and a value.
         self._kept = [(place, kind) for place, kind in enumerate(kinds) if table.names[place] or not kind.is_empty]
         self.columns = [Column(kind.name, kind.type) for _, kind in self._kept]
-        self.losses = table.losses
+        self.losses = table.losses + [loss for kind in kinds for loss in kind.losses()]
         self.notes = table.notes + [note for kind in kinds for note in kind.notes()]
 
     def rows(self) -> Iterator[Sequence[str | None]]:
@@ -89,7 +89,7 @@ def open_source(file: Path, choices: Choices, targets: Mapping[str, Target]) -> 
 def _refuse_unused(file: Path, choices: Choices, used: Collection[str]) -> None:
     """An option that chooses rows or changes values must not be ignored."""
     given = {"--skip": choices.skip, "--skip-last": choices.skip_last, "--null": choices.nulls, "--text": choices.texts}
-    for option, value in given.items():
+    for option, value in {**given, "--skip-blanks": choices.keep_blanks is False}.items():
         if value and option not in used:
             raise FileError(f"{option} does not apply to the format of {file.name}")
 
@@ -106,6 +106,7 @@ def _source(file: Path, choices: Choices, targets: Mapping[str, Target]) -> Sour
     if start.startswith(_ZIP):
         from shardforge.importer.workbooks import workbook_sheet
 
+        _refuse_unused(file, choices, ("--skip", "--skip-last", "--null", "--text"))
         return CellSource(file.name, workbook_sheet(file, choices), choices, targets, typed=True)
     if start.startswith(_OLD_OFFICE):
         raise FileError(f"{file.name} is an xls workbook, or has a password", "Save it as xlsx without one, or as CSV.")

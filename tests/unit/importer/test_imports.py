@@ -73,7 +73,6 @@ def saved(tmp_path):
         (TABLE.replace(",", "\t").replace("Müller\t", "Müller,"), "utf-8"),
         (f"Sales of March,,,,,\n,,,,,\n{TABLE},,,,,\n", "utf-8"),
         (TABLE.replace("\n", ",\n"), "utf-8"),
-        (TABLE.replace(",", ", ").replace("Müller,  ", "Müller, "), "utf-8"),
         (TABLE.replace("2024-03-25", "25.03.2024").replace("2024-04-01", "01.04.2024"), "utf-8"),
         (TABLE.replace("2024-03-25", "3/25/2024").replace("2024-04-01", "4/1/2024"), "utf-8"),
         (f"sep=;\n{TABLE}".replace(",", ";").replace("Müller;", "Müller,"), "utf-8"),
@@ -235,6 +234,30 @@ def test_an_arrow_stream_without_its_end_marker_may_be_truncated(tmp_path, batch
     file.write_bytes(file.read_bytes()[: -4 if legacy else -8])
     assert [loss.option for loss in opened(file).losses] == ["--accept truncation"]
     assert rows(file) == [["0"]] * batches
+
+
+def test_blanks_before_a_text_are_a_loss_until_the_user_decides(saved):
+    file = saved('n, name, town\n1,   Ann, "Ulm, Donau"\n2, Bob, " Rome"\n')
+    [loss] = opened(file).losses
+    assert loss.option == "--skip-blanks"
+    assert 'column "name"' in loss.what
+    assert rows(file, keep_blanks=False) == [["1", "Ann", "Ulm, Donau"], ["2", "Bob", " Rome"]]
+    assert rows(file, keep_blanks=True) == [["1", "   Ann", "Ulm, Donau"], ["2", " Bob", " Rome"]]
+    assert opened(file, keep_blanks=True).losses == opened(file, keep_blanks=False).losses == []
+    assert rows(saved(TABLE.replace(",", ", ").replace("Müller,  ", "Müller, ")), keep_blanks=False) == ROWS
+    assert rows(saved("a,b\nx, y\n"), keep_blanks=False) == [["x", "y"]]
+
+
+def test_blanks_before_numbers_and_quotes_are_no_loss_and_keep_empty_texts(saved):
+    file = saved('a, b, c\n1, "x ""y""", 2.5\n2, "", 3\n3, , 4\n')
+    assert opened(file).losses == []
+    assert rows(file) == [["1", 'x "y"', "2.5"], ["2", "", "3"], ["3", None, "4"]]
+
+
+def test_a_last_row_of_blanks_is_no_padding(saved):
+    file = saved('a,b\nx,y\n" ","  "\n')
+    assert [loss.option for loss in opened(file).losses] == ["--skip-empty"]
+    assert rows(file, keep_empty=True) == [["x", "y"], [" ", "  "]]
 
 
 def test_blanks_belong_to_values_if_the_header_has_none(saved):
