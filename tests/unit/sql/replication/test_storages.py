@@ -188,6 +188,19 @@ async def test_a_transaction_cannot_reveal_or_lose_changes_by_altering_their_pub
             await made.run(text)
 
 
+async def test_no_enum_label_of_a_changed_row_is_sent_as_another_value_s():
+    rename = "ALTER TYPE mood RENAME VALUE '{}' TO '{}'".format
+    swap = f"{rename('sad', 'old')}; {rename('glad', 'sad')}; {rename('old', 'glad')}"
+    nested = "CREATE DOMAIN moods AS mood[]; CREATE TYPE pair AS (v moods); CREATE TABLE deep (v pair)"
+    async with source(f"{FILLED}; {nested}", "FOR TABLE t, bare, deep") as made:
+        for change in ("INSERT INTO t VALUES (3, 'glad')", "INSERT INTO deep VALUES (ROW('{glad}'))"):
+            with pytest.raises(asyncpg.FeatureNotSupportedError, match="has changed"):
+                await made.run(f"{change}; {swap}")
+        await made.run(f"INSERT INTO bare VALUES (2); {swap}; INSERT INTO t VALUES (3, 'glad')")
+        await made.run(f"INSERT INTO t VALUES (4, 'glad'); {rename('glad', 'happy')}; ALTER TYPE mood ADD VALUE 'glad'")
+        assert sorted((await told(made.client)).split(", ")) == ["I bare 2", "I t 3 glad", "I t 4 happy"]
+
+
 async def test_a_changed_table_may_leave_its_publication_and_return():
     async with source(FILLED, "FOR TABLE t, bare") as made:
         await made.run(

@@ -17,9 +17,10 @@ from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import Enum, EnumLabel
+from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import checked_name, strings
-from shardforge.sql.ddl.usertypes.common import altered_type, creation_place, shown_type, type_oid
+from shardforge.sql.ddl.usertypes.common import altered_type, composites_over, creation_place, shown_type, type_oid
 from shardforge.sql.types.registry import find_type
 
 LABEL_BYTES_MAX = 63
@@ -120,4 +121,22 @@ def _renamed(ddl: Ddl, enum: Enum, old: str, new: str) -> tuple[EnumLabel, ...]:
     if any(label.name == new for label in enum.labels):
         raise QueryError(f'enum label "{new}" already exists', "42710")
     label = replace(enum.labels[position], name=new)
+    _check_published(ddl, enum, label)
     return (*enum.labels[:position], label, *enum.labels[position + 1 :])
+
+
+def _check_published(ddl: Ddl, enum: Enum, renamed: EnumLabel) -> None:
+    """Raises: 0A000 if subscribers would take a value that the transaction has written for another one.
+
+    Changes are sent with the labels of their commit. An unknown label stops a subscriber, but a reused one corrupts it.
+    """
+    committed = ddl.store.current(ddl.catalog.database.name).enum_by_id(enum.id)
+    if committed is None or not any(one.name == renamed.name and one.id != renamed.id for one in committed.labels):
+        return
+    using = {enum.id} | composites_over(ddl, {enum.id})
+    for table in filter(None, map(ddl.catalog.table_by_id, each(sorted(ddl.transaction.changed_published)))):
+        if any(base_of(column.type_oid) in using for column in table.columns if not column.dropped):
+            raise unsupported(
+                f'reusing enum label "{renamed.name}" after a transaction has changed published table "{table.name}"',
+                hint="Change the rows and the labels in separate transactions.",
+            )
