@@ -20,6 +20,7 @@ from shardforge.ports import Upstream
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.sim.clients import Client, rows_of
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
+from shardforge.sql.catalog.replication.row_positions import RESERVED
 from shardforge.sql.replication import pgoutput
 from shardforge.sql.session.session import Session
 
@@ -210,7 +211,9 @@ class SlotReader(_Published):
         position = pgoutput.read_data_header(message)[0]
         self._last_row, self._last_commit = position, commit
         row = position, message[pgoutput.DATA_HEADER :]
-        if self._places.setdefault(position, (commit, offset)) != (commit, offset):
+        if commit - RESERVED < position < commit:  # a shared position, which a replay may change
+            row = commit, row[1][:1]
+        elif self._places.setdefault(position, (commit, offset)) != (commit, offset):
             self.wrong.append(f"two rows have the position {position}")
         if (first := self._rows.setdefault((commit, offset), row)) != row:
             self.wrong.append(f"a replay of the transaction at {commit} has {row} for {first}")

@@ -72,7 +72,8 @@ class Decoder:
         self._session, self._publications, self._slot = session, options.publications, slot
         self.position = slot.kept
         """All commits up to this position are decoded."""
-        self.positions = Positions(slot)
+        self._asked = asked
+        self.positions = Positions(slot, asked)
         self._start = max(asked, slot.confirmed)
         """The consumer already has the transactions up to here.
 
@@ -149,7 +150,7 @@ class Decoder:
             kept, numbering = positions.restart(slot.confirmed, self.position)
             if kept > slot.kept:  # the slot may have released the versions before that
                 slot = replace(slot, kept=kept, numbering=numbering)
-            self._start, self.position, self.positions = start, slot.kept, Positions(slot)
+            self._start, self.position, self.positions = start, slot.kept, Positions(slot, self._asked)
             former = self._feed
             await self._open_feed()
             former.close()

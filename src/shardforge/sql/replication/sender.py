@@ -76,8 +76,6 @@ class Sender:
         while True:
             async with aclosing(decoder.messages()) as batches:
                 async for batch in batches:
-                    if decoder.positions.spare_until > self._slot.spare_until:
-                        await self._store()  # store restart_lsn before the consumer gets positions that rely on it
                     async with self._writing:
                         # No keepalive can come before the batch any more.
                         self._state.sent = decoder.sent

@@ -136,15 +136,14 @@ class SessionSlots:
         kept, numbering = positions.restart(confirmed, decoded)
 
         def moved(slot: Slot) -> Slot:
-            spare_until = max(slot.spare_until, positions.spare_until)
-            slot = replace(slot, confirmed=max(slot.confirmed, confirmed), spare_until=spare_until)
+            slot = replace(slot, confirmed=max(slot.confirmed, confirmed))
             return replace(slot, kept=kept, numbering=numbering) if kept > slot.kept else slot
 
         return await self._change(name, moved)
 
     async def note_peek(self, name: str, positions: Positions) -> None:
         """Store which positions a peek has shown. The slot stays where it is. Raises: 55006, 55000."""
-        await self._change(name, partial(replace, peeked=positions.numbering, spare_until=positions.spare_until))
+        await self._change(name, partial(replace, peeked=positions.numbering))
 
     async def _change(self, name: str, change: Callable[[Slot], Slot]) -> Slot:
         """Change a slot that this session has. Raises: 55006 if another session has taken it, 55000 if it is lost."""

@@ -1,4 +1,4 @@
-"""Each row has a position of its own before its commit, and the same one in every stream of its slot."""
+"""Rows have ascending positions before their commits. Where there is room, each has its own, in every stream."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from shardforge.sql.catalog.replication import row_positions
-from shardforge.sql.catalog.replication.row_positions import ROOM, SPARE, Positions, restart_position
+from shardforge.sql.catalog.replication.row_positions import RESERVED, ROOM, Positions, restart_position
 from shardforge.sql.catalog.replication.slots import Slot, decode_slot
 from shardforge.sql.replication import decoder, pgoutput
 from shardforge.txn.feeds import feed
@@ -40,6 +40,38 @@ def test_rows_of_any_size_ascend(first):
     assert taken == sorted(set(taken))
 
 
+def test_rows_without_room_share_a_position_above_all_earlier_ones():
+    count = Positions(Slot("s", 1, NOW, NOW))
+    earlier, large, later = (numbered(count, NOW + after, rows) for after, rows in [(10, 2), (20, 100), (30, 2)])
+    assert [NOW, *earlier, *large, *later] == sorted([NOW, *earlier, *large, *later])
+    assert large[-1] == large[-2] < later[0] < later[1]
+
+
+def test_no_size_of_a_row_without_room_confirms_its_transaction(monkeypatch):
+    monkeypatch.setattr(row_positions, "RESTARTS_MAX", 4)
+    count, commit = Positions(Slot("s", 1, NOW, NOW)), NOW + 3
+    ends = [count.take(commit, size) + size for size in [50, 90, 70] + [60] * 20]
+    assert all(count.meant_by(end) < commit for end in ends)
+
+
+async def test_a_consumer_that_resumes_at_a_shared_position_finds_no_row_there(both, monkeypatch):
+    """Debezium would skip all rows with that position. Without one, it takes the whole transaction again."""
+    monkeypatch.setattr(row_positions, "ROOM", 10)
+    client = await both.connect()
+    await client.execute("CREATE TABLE t (a int); CREATE PUBLICATION p FOR TABLE t")
+    await client.execute(CREATE)
+    await client.execute("INSERT INTO t VALUES (0)")
+    await client.execute("INSERT INTO t SELECT generate_series(1, 20)")
+    first, large = await sent(both.port, client)
+    for _ in range(2):
+        stopped_at = large.positions[-2]
+        [large] = await sent(both.port, client, position=stopped_at, confirm=first.end)
+        assert len(large.rows) == 20
+        assert stopped_at not in large.positions
+        assert first.positions[-1] < large.positions[0]
+        assert list(large.positions) == sorted(large.positions)
+
+
 async def test_to_confirm_a_large_row_by_its_end_leaves_its_transaction_unconfirmed(both, monkeypatch):
     monkeypatch.setattr(row_positions, "ROOM", 50)
     client = await both.connect()
@@ -48,7 +80,7 @@ async def test_to_confirm_a_large_row_by_its_end_leaves_its_transaction_unconfir
     await client.execute("INSERT INTO t VALUES (repeat('x', 100))")
     [one] = await sent(both.port, client)
     [(position, message)] = one.rows
-    assert SPARE < position < one.end < position + len(message)
+    assert position < one.end < position + len(message)
     await sent(both.port, client, confirm=position + len(message))
     assert await sent(both.port, client) == [one]
 
@@ -76,17 +108,19 @@ def test_a_stream_begins_again_wherever_its_consumer_has_confirmed(monkeypatch, 
     for _ in range(60):
         previous, commit = commit, commit + chance.choice((1, 1, 2, 150, 520, 3000))
         history[commit] = numbered(count, commit, chance.choice((1, 3, 50, 700)))
-        assert previous not in history[commit]
+        assert previous not in history[commit][:-1] or previous == history[commit][-1]
         assert max(history[commit]) + 1 < commit
         assert count.meant_by(max(history[commit]) + SIZE + 1) < commit
         if chance.random() < 0.2:
             confirmed = chance.randint(slot.confirmed, commit)
             kept, numbering = count.restart(confirmed, commit)
             assert not any(confirmed < one <= kept for one in history)
-            slots.append(slot := Slot("s", 1, confirmed, kept, numbering=numbering, spare_until=count.spare_until))
+            slots.append(slot := Slot("s", 1, confirmed, kept, numbering=numbering))
             assert all(restart_position(slot) <= min(rows) for end, rows in history.items() if end > kept)
     every = [position for rows in history.values() for position in rows]
-    assert len(set(every)) == len(every)
+    assert every == sorted(every)
+    with_room = [position for end, rows in history.items() for position in rows if position < end - RESERVED]
+    assert len(set(with_room)) == len(with_room)
     for slot in slots:
         again, left = Positions(slot), {end: rows for end, rows in history.items() if end > slot.kept}
         assert {end: numbered(again, end, len(rows)) for end, rows in left.items()} == left
@@ -133,7 +167,7 @@ async def test_restart_lsn_is_not_above_a_row_that_is_still_to_be_confirmed(both
         monkeypatch.setattr(row_positions, "ROOM", 0)
     first, second = await sent(both.port, client)
     await sent(both.port, client, confirm=first.end)
-    assert (second.positions[0] < SPARE) == (case == "no room")
+    assert (second.positions[0] == second.end - 2) == (case == "no room")
     assert await client.fetchval("SELECT restart_lsn FROM pg_replication_slots") <= second.positions[0]
     assert await sent(both.port, client) == [second]
 

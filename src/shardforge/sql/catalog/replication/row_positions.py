@@ -3,14 +3,15 @@
 A transaction ends at its timestamp, and the next one may end a microsecond later. So its rows cannot lie between the
 two. They are counted instead, and the count follows the timestamps at a distance, which is room for large transactions.
 To a consumer each transaction looks like one of PostgreSQL that has written its rows a while before its commit.
+The rows of a transaction that find no room share one position, just before its commit.
 
-Invariants: no two rows of a slot have the same position. A row lies before its commit, so to confirm a row never
-confirms its transaction. A stream that begins where a slot's versions are kept gives each row the same position again.
+Invariants: the positions of rows never descend. A row lies before its commit, so to confirm a row never confirms its
+transaction. A stream that begins where a slot's versions are kept gives each row with room the same position again.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from itertools import islice
 from typing import Final
 
@@ -21,8 +22,8 @@ from shardforge.sql.catalog.replication.slots import Numbering, Slot
 
 ROOM: Final = 10_000_000
 """The count stays so far behind the timestamps, where it can."""
-SPARE: Final = 1 << 48
-"""No timestamp is below this, so the positions there are free for rows that find no room."""
+RESERVED: Final = 3
+"""So many positions before a commit's timestamp are not counted: the commit's own, and two for rows without room."""
 RESTARTS_MAX: Final = 10_000
 """Of more unconfirmed transactions, every second one is forgotten. The slot then keeps a little more than it must."""
 
@@ -33,8 +34,8 @@ def _numbering(slot: Slot) -> Numbering:
 
 
 def _lowest_row(kept: Timestamp, numbering: Numbering) -> int:
-    """No row of a later transaction has a lower position, unless it is a spare one."""
-    return max(numbering.next_row, kept - ROOM)
+    """No row of a later transaction has a lower position."""
+    return min(max(numbering.next_row, kept - ROOM), kept + 1 - RESERVED)
 
 
 def restart_position(slot: Slot) -> int:
@@ -57,24 +58,22 @@ def advanced(slot: Slot, position: Timestamp) -> Slot:
 class Positions:
     """The count of one stream, from where its slot's versions are kept."""
 
-    def __init__(self, slot: Slot) -> None:
+    def __init__(self, slot: Slot, asked: int = 0) -> None:
+        """`asked` is the position at which the consumer resumes."""
+        self._asked = asked
         self._last = _numbering(slot)
         self._next = self._last.next_row
-        self.spare_until = slot.spare_until
         self._restarts: deque[tuple[Timestamp, Numbering]] = deque()
         """For each unconfirmed transaction: the last timestamp before it, and the count there."""
-        self._overlong: deque[tuple[int, int]] = deque(maxlen=RESTARTS_MAX)
-        """The latest rows whose position plus their size reaches their commit: the position, and that sum."""
+        self._overlong: OrderedDict[int, int] = OrderedDict()
+        """The positions of the latest rows whose position plus their size reaches their commit, by that sum."""
 
     def meant_by(self, confirmed: int) -> int:
         """The position that a confirmation stands for.
 
         Some consumers confirm a row's position plus its size, or one more. That must not confirm its transaction.
         """
-        rows = self._overlong
-        while rows and rows[0][1] + 1 < confirmed:
-            rows.popleft()
-        return next((position for position, end in rows if confirmed - end in (0, 1)), confirmed)
+        return min(self._overlong.get(end, confirmed) for end in (confirmed, confirmed - 1))
 
     @property
     def numbering(self) -> Numbering:
@@ -91,13 +90,18 @@ class Positions:
         position = max(self._next, commit - ROOM)
         if position == self._last.commit:  # a consumer that has stopped there looks for that position when it is back
             position += 1
-        self._next = position + 1
-        if position + 1 < commit:
-            if position + size + 1 >= commit:
-                self._overlong.append((position, position + size))
-            return position
-        self.spare_until = max(self.spare_until, commit)
-        return position % SPARE
+        if position < commit - RESERVED:
+            self._next = position + 1
+        else:
+            # Debezium skips all rows at the position where it resumes. If it finds none, it repeats the transaction.
+            position = commit - 3 if self._asked == commit - 2 else commit - 2
+            self._next = commit - 1
+        if (end := position + size) + 1 >= commit:
+            self._overlong.setdefault(end, position)
+            self._overlong.move_to_end(end)
+            if len(self._overlong) > RESTARTS_MAX:
+                self._overlong.popitem(last=False)
+        return position
 
     def end(self, commit: Timestamp) -> None:
         """A transaction has all its positions."""

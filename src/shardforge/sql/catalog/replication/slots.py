@@ -52,7 +52,7 @@ class Slot(msgspec.Struct, frozen=True):
     numbering: Numbering | None = None
     """The count at `kept`; None: it begins there."""
     spare_until: Timestamp = Timestamp(0)
-    """The last transaction that was sent with spare positions."""
+    """The last transaction in which a release up to 0.6.0 has sent rows with positions below all timestamps."""
     peeked: Numbering | None = None
     """The count where the last peek has ended."""
 
