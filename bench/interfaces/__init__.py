@@ -1,0 +1,1 @@
+"""The interfaces beside the wire protocol. Each has a module of loads, which `main` lists."""
