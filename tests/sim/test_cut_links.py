@@ -127,7 +127,7 @@ async def test_an_excluded_node_names_the_link_keeps_its_replicas_and_comes_back
     assert (refusal.value.sqlstate, now()) == ("57P03", began)
     await asyncio.sleep(2 * DOWN_AFTER_SECONDS)
     assert [replica.group.members for replica in cluster[1].host.replicas] == voters
-    assert "the link between nodes 1 and 2 is cut" in [one["event"] for one in cluster[1].controller.events]
+    assert "the link between nodes 1 and 2 is cut" in [one.text for one in cluster[1].controller.events]
     cluster.heal()
     await until(lambda: not idle(cluster), 10)
     assert await unanswered_at(cluster.nodes) == {}

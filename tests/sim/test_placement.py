@@ -56,7 +56,7 @@ def keep_busy(cluster: Cluster, node: int, share: float) -> None:
 
 
 def events(cluster: Cluster, words: str) -> list[str]:
-    return [one["event"] for one in cluster[cluster.controller].controller.events if words in one["event"]]
+    return [one.text for one in cluster[cluster.controller].controller.events if words in one.text]
 
 
 @given_by(run_scene, nodes=6, shards=6, led=1, settings=DEFAULTS)

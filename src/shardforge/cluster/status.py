@@ -6,13 +6,14 @@ PURE.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, NamedTuple
 
 from msgspec.structs import asdict
 
+from shardforge.cluster.events import Event
 from shardforge.cluster.health import DAMAGED, QUARANTINED
 from shardforge.cluster.links import Link, in_words
 from shardforge.cluster.members import ACTIVE, DRAINING, Member, machine_count, odd
@@ -96,7 +97,7 @@ def document(
     nodes: Sequence[NodeStatus],
     shards: Sequence[ShardStatus],
     factor: int,
-    events: Sequence[Mapping[str, Any]],
+    events: Iterable[Event],
     machines_ever: int = 0,
     version: ClusterVersion = NEWEST,
     links: Mapping[Link, bool] | None = None,
@@ -121,7 +122,7 @@ def document(
         "under_replicated_shards": sum(not shard["replicated"] for shard in described),
         "unavailable_shards": sum(not shard["available"] for shard in described),
         "cut_links": [{**link._asdict(), "state": "cut" if cut else "probation"} for link, cut in links.items()],
-        "events": list(events),
+        "events": [{"at_us": event.at_us, "event": event.text} for event in events],
         "backups": backups,
     }
     health, summary = _verdict(found, staying, in_words(links))
@@ -152,6 +153,8 @@ def _verdict(found: Mapping[str, Any], machines: int, cuts: Sequence[str]) -> tu
     wrong_clocks = {node["id"]: node["clock_offset_us"] for node in nodes if node["alive"] and node["clock_wrong"]}
     faults += [f"the clock of node {node} is {offset_in_words(offset)}" for node, offset in wrong_clocks.items()]
     faults += _blocked_drains(nodes, found["shards"])
+    if found["backups"] is not None and found["backups"]["state"] == "failing":
+        faults.append("the scheduled backups fail")
     if found["unavailable_shards"]:
         quarantined = [shard["id"] for shard in found["shards"] if shard["quarantined"]]
         faults += [f"shard {shard} is quarantined, because its rows may be wrong" for shard in quarantined]
@@ -250,7 +253,7 @@ def for_anybody(status: dict[str, Any]) -> dict[str, Any]:
     backups = status.get("backups")
     if backups is not None:
         error = backups["last_error"]
-        backups = backups | {"destination": None, "last_error": error and error | {"message": None}}
+        backups = backups | {"destination": None, "place": None, "last_error": error and error | {"message": None}}
     standby = status.get("standby")
     nodes = [
         node | {"jobs": (jobs := node.get("jobs")) and [job | {"error": None} for job in jobs]}

@@ -275,7 +275,7 @@ class Operations:
             nodes,
             shards,
             self._live.now.replication.factor,
-            [] if controller is None else list(controller.events),
+            self._peering.events,
             self._peering.book.machines_ever,
             self._peering.gate.version,
             watch.links.faults(),

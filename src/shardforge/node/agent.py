@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from shardforge import __version__
 from shardforge.cluster.admission import is_exposed
+from shardforge.cluster.events import Event, EventLog
 from shardforge.config.live import LiveConfig
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId, ShardId
@@ -37,7 +38,7 @@ from shardforge.storage.files import failure
 from shardforge.storage.layout import ClusterIdentity, DataDirectory
 from shardforge.storage.open_files import no_room
 from shardforge.txn.shards.shardmap import NOBODY
-from shardforge.versions import VersionState
+from shardforge.versions import Age, VersionState
 
 BELIEF_SECONDS = 3.0
 """How long a node without the meta shard believes that whoever asked it last is still the controller."""
@@ -78,6 +79,7 @@ class NodeAgent:
         self._keeping_version = asyncio.Lock()
         self.book = AddressBook(0, NodeId(0), [])
         self._host = host = services.host
+        self.events = EventLog(host.node)
         self._reporter = Reporter(services, clock)
         self._directory = directory
         self.network = network
@@ -126,12 +128,23 @@ class NodeAgent:
         """
         book = self.book
         if last is not None and last.book == book.age:
-            report = await self.calls.to(node, REPORT, Poll(book.age, None, last.edition))
+            report = await self._poll(node, book.age, None, last.edition)
             if last.edition and report.edition == last.edition:
                 report = replace(report, shards=report.meta_shard + last.data_shards)
             if report.book >= book.age:  # else it has restarted
                 return report
-        return await self.calls.to(node, REPORT, Poll(book.age, book))
+        return await self._poll(node, book.age, book, 0)
+
+    async def _poll(self, node: NodeId, age: Age, book: AddressBook | None, edition: int) -> NodeReport:
+        report = await self.calls.to(node, REPORT, Poll(age, book, edition, self.events.offer(node)))
+        if report.events is not None:
+            self.events.accept(node, report.events)
+        return report
+
+    def record_event(self, text: str) -> Event:
+        """Log what has happened to the cluster, and add it to the events."""
+        log.info("%s", text)
+        return self.events.record(self._clock.wall_us(), text)
 
     # ---- who the others are ----------------------------------------------------------------------
 
@@ -200,6 +213,11 @@ class NodeAgent:
     # ---- what the controller asks --------------------------------------------------------------
 
     async def _on_report(self, poll: Poll) -> NodeReport:
+        events = None if poll.events is None else self.events.answer(poll.events)
+        report = await self._report_for(poll)
+        return report if events is None else replace(report, events=events)
+
+    async def _report_for(self, poll: Poll) -> NodeReport:
         book = self.book if poll.book is None and poll.age == self.book.age else poll.book
         if book is None:
             return self.report()

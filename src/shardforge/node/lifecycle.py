@@ -126,6 +126,7 @@ class Lifecycle:
         peering.calls.serve(ANNOUNCE, self._on_announce)
         self._leaders = ShardLeaders(services, peering.calls, blocking)
         self._supervisor: Supervisor | None = None
+        self._lacks_majority = False
         self._tasks = Tasks()
         self._closing: asyncio.Task[None] | None = None
         self._first: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
@@ -194,11 +195,13 @@ class Lifecycle:
         incarnation = await self._begin_unless_excluded()
         if incarnation is not None:
             log.info("this node has joined the others, and serves")
+            self._note_majority(is_lost=False)
             self._supervise(incarnation.store)
             backups = LocalCluster(incarnation.instance)
             backups.serve()
             incarnation.store.start(backups.job())
-            self._backups = ScheduledBackups(incarnation.instance, incarnation.store, self._open_archive)
+            record_event = self._peering.record_event
+            self._backups = ScheduledBackups(incarnation.instance, incarnation.store, self._open_archive, record_event)
             incarnation.store.start(self._backups.job())
             self._follower = Follower(incarnation.instance, self._environment.open_followed)
             incarnation.store.start(self._follower.job())
@@ -247,11 +250,19 @@ class Lifecycle:
             if not ticks:
                 await self.stale_reads.end_standby()
             elif ticks >= self._cut_off_ticks():
+                self._note_majority(is_lost=True)
                 return "this node cannot reach a majority of the cluster"
             elif ticks >= STANDBY_TICKS:
                 self.stale_reads.stand_by()
             await asyncio.wait([membership.ended], timeout=TICK_SECONDS)
         return "the other nodes took this one for lost"
+
+    def _note_majority(self, *, is_lost: bool) -> None:
+        """An outage may leave no controller to record it, so each node records its own."""
+        if is_lost != self._lacks_majority:
+            self._lacks_majority = is_lost
+            reach = "no majority" if is_lost else "a majority again"
+            self._peering.record_event(f"node {self._host.node} reaches {reach}")
 
     def _cut_off_ticks(self) -> float:
         """Only nodes that still answer count for the round trip, so an isolated node does not wait longer."""

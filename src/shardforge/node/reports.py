@@ -9,6 +9,7 @@ from itertools import count
 
 import msgspec
 
+from shardforge.cluster.events import Event, Offer
 from shardforge.cluster.health import ReplicaState
 from shardforge.cluster.members import Member
 from shardforge.cluster.upgrade import Stance
@@ -92,6 +93,8 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     """Whether it listens beyond loopback, which its address need not show."""
     admits_anybody: bool = False
     """Whether security.require_cluster_key is off there."""
+    events: list[Event] | None = None
+    """Its answer to the poll's offer."""
 
     @property
     def meta_shard(self) -> list[ShardReport]:
@@ -158,6 +161,7 @@ class Poll(msgspec.Struct, frozen=True, array_like=True):
     book: AddressBook | None
     edition: int = 0
     """That of the node's last report. An answer of the same edition leaves the data shards out."""
+    events: Offer | None = None
 
 
 class Drop(msgspec.Struct, frozen=True, array_like=True):

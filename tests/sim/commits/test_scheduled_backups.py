@@ -22,6 +22,7 @@ from shardforge.backup.schedule.job import ScheduledBackups, back_up_now, backup
 from shardforge.backup.schedule.series import Series, spans_of
 from shardforge.backup.standby.record import Record, begin_following, end_record
 from shardforge.backup.started import Started, maker_of
+from shardforge.cluster.status import for_anybody
 from shardforge.config.live import ClusterRole, altered
 from shardforge.errors import QueryError, StorageError
 from shardforge.sim.run import simulate
@@ -106,6 +107,31 @@ async def the_controller_dies_amid_a_backup(s: Stage) -> None:
 
 def test_the_next_controller_knows_the_state_and_finishes_the_backup() -> None:
     play(the_controller_dies_amid_a_backup, nodes=3)
+
+
+async def failing_backups_degrade_the_cluster(s: Stage) -> None:
+    status = s.cluster[3].node.operations.status
+    await s.schedule()
+    await s.next_backup()
+    assert (await status())["health"] == "healthy"
+    s.place.refused = "manifest"
+    await until(lambda: s.status["state"] == "failing")
+    await asyncio.sleep(5)
+    found = await status()
+    assert (found["health"], found["summary"]) == ("degraded", "The cluster is degraded: the scheduled backups fail.")
+    assert found["backups"]["place"] != for_anybody(found)["backups"]["place"]
+    assert DESTINATION not in str(for_anybody(found))
+    s.place.refused = ""
+    await s.next_backup()
+    await asyncio.sleep(1)
+    found = await status()
+    assert found["health"] == "healthy"
+    events = [event["event"] for event in found["events"] if "backups" in event["event"]]
+    assert events == ["the scheduled backups fail", "the scheduled backups succeed again"]
+
+
+def test_failing_backups_degrade_the_health_and_are_an_event() -> None:
+    play(failing_backups_degrade_the_cluster, nodes=3)
 
 
 def configure(s: Stage, destination: str) -> None:

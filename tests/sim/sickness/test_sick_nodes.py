@@ -56,7 +56,7 @@ def play_one(ailment: str, sick: int) -> None:
         wrong = await judge_one(cluster.world, cluster.nodes, cluster[sick], ailment, 0.2)
         assert not wrong, "; ".join(wrong)
         assert sick_at(cluster, 3) == {sick: CAUSES[ailment]}
-        events = [one["event"] for one in cluster[cluster.controller].controller.events]
+        events = [one.text for one in cluster[cluster.controller].controller.events]
         assert any(event.startswith(f"node {sick} is sick ({CAUSES[ailment]}): ") for event in events)
 
     run_scene(scene)
@@ -175,10 +175,10 @@ async def test_a_sick_node_that_is_excluded_is_not_called_well(cluster: Cluster,
         await until(lambda: 2 in cluster[2].node.peering.link_watch.verdict.excluded)
         await asyncio.sleep(2)
         assert "this node is well again" not in caplog.text
-        assert "not sick any more" not in str(cluster[1].controller.events)
+        assert "not sick any more" not in str([*cluster[1].controller.events])
     cluster.world.cut.clear()
     await until(lambda: "this node is well again" in caplog.text, 90)
-    await until(lambda: "node 2 is not sick any more" in str(cluster[1].controller.events))
+    await until(lambda: "node 2 is not sick any more" in str([*cluster[1].controller.events]))
 
 
 @given_by(run_scene)

@@ -184,7 +184,7 @@ async def test_a_series_of_transfers_to_one_node_is_one_event(four: Four, monkey
     monkeypatch.setattr(controller.moves._leaders, "hand_over", handed_over)
     for shard in range(10, 310):
         await controller.moves._carry_out(Transfer(ShardId(shard), NodeId(1), NodeId(9)))
-    told = [one["event"] for one in controller.events if "node 9" in str(one["event"])]
+    told = [one.text for one in controller.events if "node 9" in one.text]
     assert told == ["node 9 is to lead 300 more shards"]
 
 
@@ -219,7 +219,7 @@ async def test_nothing_is_split_or_moved_to_a_node_without_room_for_files(
     await until(lambda: controller.roomless() == {target, follower})
     assert "its limit of 256 open files has room for" in caplog.text
     assert f"node {follower} has no room" in await refused(operations.split(shard, empty.span.start + b"\0\1"))
-    await until(lambda: any(f"node {follower} has no room" in str(one["event"]) for one in controller.events))
+    await until(lambda: any(f"node {follower} has no room" in one.text for one in controller.events))
 
 
 async def test_a_member_is_not_dropped_because_an_old_report_knows_nothing_of_it(

@@ -97,10 +97,15 @@ async def back_up_now(instance: Instance) -> int:
 class ScheduledBackups:
     """The job of one incarnation. It works while this process is the controller, and is its series' `Listener`."""
 
-    def __init__(self, instance: Instance, store: Store, open_archive: OpenArchive) -> None:
+    def __init__(
+        self, instance: Instance, store: Store, open_archive: OpenArchive, record_event: Callable[[str], object]
+    ) -> None:
         self._instance = instance
         self._store = store
         self._open_archive = open_archive
+        self._record_event = record_event
+        self._is_failure_recorded = False
+        """Whether the last event about the backups says that they fail."""
         self._record: Record | None = None
         """None until this controller has read it."""
         self._stored = Record()
@@ -176,16 +181,33 @@ class ScheduledBackups:
         if self._record is None:
             row = self._row(RECORD_KEY)
             self._stored = self._record = Record() if row is None else decode_record(row)
+            self._is_failure_recorded = bool(self._record.failing_us)
         return self._record
 
     # ---- a round ---------------------------------------------------------------------------------
 
     async def _round(self) -> None:
         await self._follow_configuration()
+        self._record_change_of_health()
         await self._release()
         if (record := self._known()) != self._stored:
             await transact(self._store.coordinator, partial(_write, record))
             self._stored = record
+
+    def _record_change_of_health(self) -> None:
+        """The events follow the status, which also counts overdue backups as failing."""
+        status = self.status()
+        if status is None or (status["state"] == "failing") == self._is_failure_recorded:
+            return
+        if status["state"] == "failing":
+            self._record_event("the scheduled backups fail")
+        elif status["state"] != "on":
+            self._record_event("backups are not scheduled any more")
+        elif status["last_backup"]:
+            self._record_event("the scheduled backups succeed again")
+        else:  # a new destination has proved nothing yet
+            return
+        self._is_failure_recorded = not self._is_failure_recorded
 
     async def _follow_configuration(self) -> None:
         if self._known().destination not in ("", self._config.destination):
@@ -319,10 +341,8 @@ class ScheduledBackups:
         if backup.beside:
             self._note(record)
             return
-        if record.failing_us:
-            log.info("backups succeed again")
-            if backup.full and record.sqlstate == _REFUSED:  # the schedule has asked just before a take-over
-                record = replace(record, error="", sqlstate="", error_us=0)
+        if record.failing_us and backup.full and record.sqlstate == _REFUSED:  # it has asked just before a take-over
+            record = replace(record, error="", sqlstate="", error_us=0)
         self._note(replace(record, newest=backup.until, failing_us=0))
 
     def failed(self, error: DatabaseError, pause: float | None) -> None:

@@ -50,6 +50,7 @@ def described(record: Record) -> dict[str, Any]:
     """The record's part of the key `backups` in the status document."""
     error = {"message": record.error, "sqlstate": record.sqlstate, "at": iso(record.error_us)}
     return {
+        "place": record.place or None,
         "moments": [{"from": iso(first), "to": iso(last)} for first, last in record.spans],
         "failing_since": iso(record.failing_us),
         "failing_chores": list(record.neglected),

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 
@@ -80,7 +79,6 @@ TICK_SECONDS = 0.5
 """How long whoever asks for the cluster's status waits for nodes that do not answer."""
 SILENT_SECONDS = 2 * ROUND_SECONDS + REPORT.seconds
 """A node that does not answer for so long is not alive."""
-EVENTS_MAX = 200
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -100,6 +98,7 @@ class ClusterController:
     ) -> None:
         host, stored = store.host, ControllerRows(store, clock)
         self._live = live
+        self.events, self.event = peering.events, peering.record_event
         self.history = History(settings.rest_seconds)
         self.map = ShardMap(stored, store.client, clock, leaders, self._leader_of)
         self.tasks = self.map.tasks  # all parts end together
@@ -133,8 +132,6 @@ class ClusterController:
         self._repairs_told: dict[NodeId, list[str]] = {}
         self._roomless_told: set[NodeId] = set()
         self._names_refused: set[tuple[NodeId, str]] = set()
-        self.events: deque[dict[str, object]] = deque(maxlen=EVENTS_MAX)
-        """The cluster's recent events, oldest first."""
         self._term = stored.term
         self._changing = asyncio.Lock()
         self._asking: dict[NodeId, asyncio.Task[None]] = {}
@@ -159,11 +156,6 @@ class ClusterController:
         balance = self._settings.balance
         small = min(balance.small_bytes, self.config.sharding.max_shard_size // 8)
         return self._settings._replace(balance=balance._replace(small_bytes=small))
-
-    def event(self, text: str) -> None:
-        """Note what happened to the cluster."""
-        log.info("%s", text)
-        self.events.append({"at_us": self._clock.wall_us(), "event": text})
 
     def rest(self, *shards: ShardId) -> None:
         """Shards were split or merged: the plan leaves their replicas where they are for a while."""

@@ -12,6 +12,7 @@ from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
 from shardforge.cluster.byhand import check_move, scattering
+from shardforge.cluster.events import Event
 from shardforge.cluster.leaders import Transfer
 from shardforge.cluster.placement import Move
 from shardforge.errors import ConsensusError, DatabaseError
@@ -31,7 +32,7 @@ log = logging.getLogger("shardforge.cluster")
 class _Series(NamedTuple):
     """The latest transfers to one node."""
 
-    event: dict[str, object]
+    event: Event
     shards: set[ShardId]
     last_at: float
 
@@ -113,14 +114,14 @@ class ShardMoves:
         controller, text = self._controller, f"shard {shard}: node {target} is to lead"
         series, now = self._series.get(target), controller.now()
         if series is None or now - series.last_at > SERIES_SECONDS:
-            controller.event(text)
-            self._series[target] = _Series(controller.events[-1], {shard}, now)
+            self._series[target] = _Series(controller.event(text), {shard}, now)
             return
         log.info("%s", text)
         series.shards.add(shard)
-        self._series[target] = series._replace(last_at=now)
+        event = series.event
         if len(series.shards) > 1:
-            series.event["event"] = f"node {target} is to lead {len(series.shards)} more shards"
+            event = controller.events.amend(event, f"node {target} is to lead {len(series.shards)} more shards")
+        self._series[target] = _Series(event, series.shards, now)
 
     def close(self) -> None:
         """Tell those who wait that the controller ends."""
