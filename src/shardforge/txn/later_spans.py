@@ -32,6 +32,8 @@ class LaterSpans:
 
     def __init__(self, spans: list[Bounds], router: Router[Shard], copies: Copies, timestamp: Timestamp) -> None:
         self.fetched: dict[int, tuple[Chunk, bytes]] = {}
+        self.filtered = 0
+        """The rows that these calls have left out, until the scan has counted them."""
         self._spans = spans
         self._router = router
         self._copies = copies
@@ -70,6 +72,7 @@ class LaterSpans:
     def _answered(self, shard: Shard, numbers: list[int], ended: _Ended, page: Scanned | DatabaseError) -> None:
         if isinstance(page, Scanned):
             self.fetched.update(zip(numbers, page.parts, strict=False))
+            self.filtered += page.filtered
         settle(ended, page)
 
     async def arrive(self, shard: Shard) -> bool:

@@ -17,9 +17,13 @@ from shardforge.storage.version_scan import Onward
 class RemoteFilter:
     """A scan's filter, which `make` encodes when a remote shard is first read. Empty bytes let all rows pass."""
 
-    __slots__ = ("_data", "_make", "onward")
+    __slots__ = ("_data", "_make", "on_filtered", "onward")
 
-    def __init__(self, make: Callable[[], bytes], onward: Onward | None = None) -> None:
+    def __init__(
+        self, make: Callable[[], bytes], onward: Onward | None = None, on_filtered: Callable[[int], None] | None = None
+    ) -> None:
+        self.on_filtered = on_filtered
+        """Gets the number of rows that a shard has read and left out, when the scan takes that shard's answer."""
         self.onward = onward
         """Where tables lie between each other: by this, a replica on this machine seeks past the other tables."""
         self._make = make

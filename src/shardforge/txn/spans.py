@@ -282,7 +282,12 @@ class SpanScan(Scan):
         self._page = 4 * call.rows_max
         if self._later is not None:
             self._later.fetched.update(zip(numbers, page.parts[1:], strict=False))
+        self._count_filtered(page.filtered)
         self._take(found, *page.parts[0])
+
+    def _count_filtered(self, rows: int) -> None:
+        if rows and self._remote_filter is not None and self._remote_filter.on_filtered is not None:
+            self._remote_filter.on_filtered(rows)
 
     def _call_for(self, spans: Sequence[Bounds], goal: int, *, remote: bool) -> ScanSpans:
         # A message costs as much as many rows, so pages grow faster than goals do.
@@ -307,5 +312,7 @@ class SpanScan(Scan):
         part = later.fetched.pop(self._number, None)
         if part is None or self._shard is None or (self._low, self._high) != self.spans[self._number]:
             return False
+        self._count_filtered(later.filtered)
+        later.filtered = 0
         self._take(found, part[0], part[1])
         return True

@@ -45,6 +45,8 @@ class Scanned(Answer, frozen=True, tag=104):
 
     parts: Sequence[tuple[list[Pair], bytes]]
     unused: int = 0
+    filtered: int = 0
+    """The rows that were read, and left out because they fail the filter."""
 
 
 class Sieve:

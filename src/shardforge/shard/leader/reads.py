@@ -232,7 +232,7 @@ async def _scan_spans(leader: Leader, call: ScanSpans) -> Scanned:
     finally:
         page.close()
     _admit(leader, call.timestamp)
-    return Scanned(parts)
+    return Scanned(parts, filtered=page.filtered)
 
 
 class _Page:
@@ -241,6 +241,7 @@ class _Page:
     def __init__(self, leader: Leader, call: ScanSpans) -> None:
         self.quiet = leader.closed_below(call.timestamp) == call.timestamp
         """Whether no pending commit concerns the reader, so that one state of the engine serves all spans."""
+        self.filtered = 0
         self._leader = leader
         self._reverse: bool = call.reverse
         self._most: int = call.most
@@ -261,7 +262,10 @@ class _Page:
     def sifted(self, write: KeyValue) -> KeyValue:
         """A committed write that is not in the engine. One that fails the filter only hides the row below it."""
         key, value = write
-        return write if value is None or self._passes is None or self._passes(key, value) else (key, None)
+        if value is None or self._passes is None or self._passes(key, value):
+            return write
+        self.filtered += 1
+        return key, None
 
     def read(self, low: bytes, high: bytes) -> tuple[list[Pair], bytes]:
         """The first rows of a span, and the bound up to which it was read."""
@@ -284,7 +288,8 @@ class _Page:
             for key, value in rows:
                 self._bytes_left -= len(key) + len(value)
             if passes is not None:
-                rows = [row for row in each(rows) if passes(row[0], row[1])]
+                read, rows = len(rows), [row for row in each(rows) if passes(row[0], row[1])]
+                self.filtered += read - len(rows)
             self._rows_left -= len(rows)
             found += rows
             if versions.stuck or versions.is_due:

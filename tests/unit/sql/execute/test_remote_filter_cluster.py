@@ -107,6 +107,12 @@ def connection(far: str, request: pytest.FixtureRequest) -> Iterator[Connection]
         made.rollback()
 
 
+def test_rows_that_are_left_out_count_as_read(far: str, sent: Sent) -> None:
+    with psycopg.connect(far, autocommit=True) as connection:
+        lines = connection.execute("EXPLAIN ANALYZE SELECT id FROM t WHERE a = 7").fetchall()
+    assert (sent.rows, f"Rows Read: {ROWS}'" in str(lines)) == (ROWS // 1000, True), lines
+
+
 def test_only_rows_that_pass_are_sent(connection: Connection, sent: Sent) -> None:
     found = connection.execute("SELECT id FROM t WHERE a = 7 AND s LIKE 'x%' ORDER BY id").fetchall()
     assert found == [(7 + 1000 * n,) for n in range(10)]

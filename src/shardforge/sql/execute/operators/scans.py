@@ -79,7 +79,14 @@ class TableScanOperator(Operator):
         if rows_wanted is not None and access.merged and rows_wanted < access.spans:
             return None  # each span would be read up to its first row that passes
         sieve = self.access.sieve
-        return RemoteFilter(lambda: maker.make(run), None if sieve is None else sieve.onward)
+        onward = None if sieve is None else sieve.onward
+        return RemoteFilter(lambda: maker.make(run), onward, lambda rows: self._count_filtered(rows, run))
+
+    def _count_filtered(self, rows: int, run: Run) -> None:
+        """Statistics count these rows as read. They cost this process nothing, so the run's budget does not."""
+        run.exec.keys_read += rows
+        run.exec.usage.of(self.access.used).rows_read += rows
+        self.access.read += rows
 
     def passing(self, rows: list[Row], run: Run) -> list[Row]:
         """The rows that pass the scan's condition."""
