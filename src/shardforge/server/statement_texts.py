@@ -21,7 +21,7 @@ _TOKEN: Final = re.compile(r'("(?:[^"]|"")*+")|([\w$]++|[^\s;])')
 
 
 def counted_as(text: str, *, planned: bool) -> tuple[int, str]:
-    """The id and the text. A `planned` statement gets $1, $2 for its constants, so that it can be planned again."""
+    """The id and the text. A `planned` statement gets $1, $2 for its constants, as in PostgreSQL."""
     return _counted_as(text[:SHOWN_MAX], planned and len(text) <= SHOWN_MAX, len(text) > SHOWN_MAX)
 
 

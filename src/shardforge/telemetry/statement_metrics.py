@@ -37,6 +37,14 @@ class StatementMetrics(NamedTuple):
         return float(max(0.0, self.squares / self.calls - mean * mean) ** 0.5)
 
 
+class Example(NamedTuple):
+    """One run of a statement as its client sent it, from which it can be planned again. Nobody is shown its text."""
+
+    text: str
+    search_path: str
+    parameter_types: tuple[int, ...]
+
+
 class Work(NamedTuple):
     """What the runs of one statement have done in some time."""
 

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from shardforge.telemetry.statement_metrics import Identity, StatementMetrics, Work
+from shardforge.telemetry.statement_metrics import Example, Identity, StatementMetrics, Work
 
 STATEMENTS_MAX: Final = 5000
 _KEPT_SHARE: Final = 0.95
+EXAMPLE_CHARACTERS_MAX: Final = 8 << 20
+"""The length of a process's examples together. Beyond it, the longest are dropped."""
 WINDOW_MINUTES_MAX: Final = 60
 _EXACT_MINUTES: Final = 5
 _STEP_MINUTES: Final = 10
@@ -39,6 +41,7 @@ class Tally:
         self.user = identity.user
         self.text = text
         self.search_path = search_path
+        self.example: Example | None = None
         self.dropped = False
         """Whether the table has let go of it: plans then look again."""
         self.calls = 0
@@ -103,6 +106,7 @@ class StatementTable:
 
     def __init__(self) -> None:
         self.tallies: dict[Identity, Tally] = {}
+        self._example_characters = 0
         self.evictions = 0
         self.reset_us = 0
         """When all were last dropped on request, in microseconds since 1970."""
@@ -120,11 +124,29 @@ class StatementTable:
             found = self.tallies[identity] = Tally(identity, text, search_path)
         return found
 
+    def keep_example(self, tally: Tally, example: Example | None) -> None:
+        """Replace a tally's example."""
+        self._example_characters -= _example_length(tally)
+        tally.example = example
+        self._example_characters += _example_length(tally)
+        if self._example_characters > EXAMPLE_CHARACTERS_MAX:
+            by_length = sorted(self.tallies.values(), key=_example_length)
+            while self._example_characters > EXAMPLE_CHARACTERS_MAX * _KEPT_SHARE:
+                longest = by_length.pop()
+                self._example_characters -= _example_length(longest)
+                longest.example = None
+
     def drop(self, tallies: list[Tally]) -> None:
         """Forget these."""
         for tally in tallies:
             tally.dropped = True
+            self._example_characters -= _example_length(tally)
+            tally.example = None
             del self.tallies[tally.identity]
+
+
+def _example_length(tally: Tally) -> int:
+    return 0 if tally.example is None else len(tally.example.text)
 
 
 def _calls(tally: Tally) -> int:

@@ -98,7 +98,7 @@ def test_an_operator_sees_a_lost_node_and_cancels_a_slow_statement(cluster, port
         costly = page.locator("#statements .row", has_text="WHERE tag = $1")
         expect(costly).to_contain_text("plans made: first 1")
         costly.get_by_role("button", name="Plan").click()
-        expect(costly.locator(".advice")).to_contain_text(f'CREATE INDEX ON "{MARKUP}" (tag)')
+        expect(costly.locator(".advice")).to_contain_text(f'CREATE INDEX ON public."{MARKUP}" (tag)')
 
         page.locator("[name=minutes]").select_option(label="The last 5 minutes")
         page.locator("[name=order]").select_option(label="Keys read for each row")

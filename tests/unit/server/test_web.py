@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from urllib.parse import urlencode
@@ -16,6 +17,8 @@ from shardforge.server.web import site
 from shardforge.server.web.rates import quantile, series
 from shardforge.sql.session.cluster.statements import begin_minute
 from shardforge.telemetry.counters import LATENCY_BOUNDS, Sample
+from shardforge.telemetry.statement_metrics import Example, Identity
+from shardforge.telemetry.statement_tallies import EXAMPLE_CHARACTERS_MAX, StatementTable
 from tests.inprocess import MEMORY
 from tests.pairs import pair
 from tests.three_nodes import until
@@ -115,6 +118,61 @@ async def test_statements_of_all_nodes_are_filtered_windowed_and_ordered_by_thei
         assert (scan, 3, 75) in await tab.statements(words="item", minutes=5)
         for wrong in ("minutes=61", "minutes=x", "order=x", "other=1", "words=" + "x" * 201):
             assert (await tab.ask(f"/api/statements?{wrong}"))[1]["sqlstate"] == "22023"
+
+
+async def plan_of(tab, words):
+    [statement] = (await tab.ask(f"/api/statements?{urlencode({'words': words})}"))[1]
+    return (await tab.ask("/api/plan", statement["identity"]))[1]
+
+
+async def test_every_statement_with_a_plan_shows_it_without_its_constants():
+    statements = {
+        "current_date": "SELECT a FROM t WHERE d > current_date - 4711",
+        "case": "SELECT sum(CASE WHEN f THEN 4711 ELSE 0 END) FROM t",
+        "json_build": "SELECT json_build_object('4711', a) FROM t",
+        "concat": "SELECT a FROM t WHERE concat(c, '4711') = c",
+        "plus": "SELECT a AS plus FROM t WHERE b = 4711 + 3",
+        "ranged": "SELECT a AS ranged FROM t WHERE b > 4711",
+        "named select $1": "PREPARE q(int) AS SELECT a AS named FROM t WHERE b = $1; EXECUTE q(4711)",
+        "declare": "BEGIN; DECLARE c CURSOR FOR SELECT a FROM t WHERE b = 4711; COMMIT",
+        "kept": "CREATE TABLE kept AS SELECT a FROM t WHERE b = 4711",
+        "long_one": f"SELECT a AS long_one FROM t WHERE c = '{'4711' * 5000}'",
+        "from ruled": "DELETE FROM ruled WHERE a = 4711",
+    }
+    async with console() as (both, tab):
+        there = await both.connect_to_leader()
+        await there.execute("CREATE TABLE t (a int PRIMARY KEY, b int, c text, d date, f bool, doc jsonb)")
+        await there.execute("INSERT INTO t SELECT g, g, g FROM generate_series(1, 3000) g; ANALYZE")
+        await there.execute("CREATE TABLE ruled (a int); CREATE ROLE ann LOGIN IN ROLE pg_monitor")
+        await there.execute("CREATE RULE r AS ON DELETE TO ruled DO INSTEAD UPDATE t SET f = true")
+        await tab.log_in("shardforge")
+        plans = {}
+        for words, statement in statements.items():
+            await there.execute(statement)
+            found = plans[words] = await plan_of(tab, words)
+            assert "Scan on t" in str(found), found
+            assert not re.search(r"471\d", re.sub(r"\(cost=.*?\)", "", str(found))), found
+        index = "CREATE INDEX ON public.t (b); -- in database shardforge"
+        assert [words for words in plans if plans[words]["indexes"] == [index]] == [*statements][4:9]
+
+        await there.execute("SELECT a AS keyed FROM t WHERE doc ->> 'secret' = 'x'")
+        assert "((doc ->> 'secret'))" in (await plan_of(tab, "keyed"))["indexes"][0]
+        await tab.log_in("ann")
+        assert "secret" not in str(await plan_of(tab, "keyed"))
+        assert (await plan_of(tab, "plus"))["indexes"] == [index]
+        await there.execute("ALTER TABLE t RENAME TO u")
+        assert 'relation "t" does not exist' in (await plan_of(tab, "plus"))["plan"][0]
+
+
+def test_the_longest_examples_give_way_and_dropped_ones_free_their_room():
+    table = StatementTable()
+    tallies = [table.tally(Identity("1", "d", number), "", "") for number in range(4)]
+    for tally, share in zip(tallies, (0.1, 0.45, 0.4, 0.2), strict=True):
+        table.keep_example(tally, Example("x" * int(share * EXAMPLE_CHARACTERS_MAX), "", ()))
+    assert [tally.example is not None for tally in tallies] == [True, False, True, True]
+    table.drop([tallies[2]])
+    table.keep_example(tallies[1], Example("x" * (EXAMPLE_CHARACTERS_MAX // 2), "", ()))
+    assert tallies[1].example is not None
 
 
 async def test_a_token_ends_with_its_password_its_role_or_a_logout():

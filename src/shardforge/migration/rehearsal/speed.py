@@ -15,7 +15,7 @@ FACTOR: Final = 20
 _NOTICED_SECONDS: Final = 0.1
 _WORTH_AN_INDEX_SECONDS: Final = 0.01
 _REPEATS: Final = 5
-_HINT: Final = re.compile(r"Hint: (CREATE INDEX .*)")
+_HINT: Final = re.compile(r"Hint: (CREATE INDEX .*); -- in database ")
 _USED: Final = re.compile(r'(?:Scan(?: Backward)? using|Bitmap Index Scan on) ((?:"[^"]*")+|\S+)')
 _INDEXES: Final = "SELECT quote_ident(indexname), indexdef FROM pg_indexes WHERE schemaname <> 'pg_catalog'"
 

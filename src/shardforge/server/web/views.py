@@ -21,13 +21,14 @@ from shardforge.server.sessions import Sessions
 from shardforge.server.web.ranking import Selection, ranked
 from shardforge.server.web.rates import Series, series
 from shardforge.server.web.visitors import Visitor
-from shardforge.sql.catalog.expressions.former import visible_names
+from shardforge.sql.plan.explain import HINT, Audience
 from shardforge.sql.session.cluster.activity import SAMPLES
 from shardforge.sql.session.cluster.statements import Statements
+from shardforge.sql.session.commands.explain import plan_of_text
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import Settings
-from shardforge.telemetry.statement_metrics import Identity, StatementMetrics
+from shardforge.telemetry.statement_metrics import Example, Identity, StatementMetrics
 from shardforge.txn.store import Store
 
 T = TypeVar("T")
@@ -35,7 +36,12 @@ Json = dict[str, Any]
 
 TEXT_SHOWN: Final = 4000
 WORK_SECONDS_MAX: Final = 15.0
-_HINT: Final = "Hint: "
+_NO_EXAMPLE: Final = (
+    "There is no plan: this kind of statement has none, its text was too long to keep,"
+    " or it ran at a node that cannot be asked now."
+)
+_ERRORS_OF_NAMES: Final = ("3F000", "42501", "42703", "42883", "42P01")
+"""The messages of other errors may quote a constant."""
 _SETTINGS: Final = {"application_name": "console", "search_path": "pg_catalog"}
 
 
@@ -85,22 +91,30 @@ class Views:
         ]
 
     async def plan(self, visitor: Visitor, which: Identity) -> Json:
-        """The plan that a statement gets for any values, and the indexes that would help it. Nothing is run."""
+        """The plan that a run of a statement would get now, and the indexes that would help it. Nothing is run.
+
+        The plan has no constants. An index on a key of JSON has one, so it is for superusers and the statement's role.
+        """
         found = next((one for one in await self._as(visitor, _watched_statements) if one.identity == which), None)
         role = visitor.instance.catalog.role_named(which.user)
         if found is None or role is None:
             raise QueryError("this statement is not counted any more", "42704")
+        example = await Statements(visitor.instance).example(which)
+        if example is None:
+            return {"plan": [_NO_EXAMPLE], "indexes": []}
         # As its own role: planning may call its functions, which must not get the visitor's rights.
         settings = {
             "session_authorization": role.name,
             "is_superuser": "on" if role.superuser else "off",
-            "search_path": found.search_path,
+            "search_path": example.search_path,
             "default_transaction_read_only": "on",
             **self._sessions.audit.settings_of(role.name, which.database),
         }
         begin = partial(Session, visitor.instance, user=role.name, database=which.database, settings=Settings(settings))
-        lines = await self._in_session(begin, partial(_plan, found.text))
-        return {"plan": lines, "indexes": sorted({line.partition(_HINT)[2] for line in lines if _HINT in line})}
+        is_owner = visitor.role.superuser or visitor.role.id == role.id
+        lines = await self._in_session(begin, partial(_plan, example, is_owner=is_owner))
+        hints = {line.lstrip().removeprefix(HINT) for line in lines if line.lstrip().startswith(HINT)}
+        return {"plan": lines, "indexes": sorted(hints)}
 
     async def sessions(self, visitor: Visitor) -> list[Json]:
         """The sessions of the cluster, and whom they wait for."""
@@ -165,18 +179,13 @@ async def _watched_statements(session: Session) -> list[StatementMetrics]:
     return [one for one in (await session.statements.counted(session.may_watch)).statements if one.identity.query_id]
 
 
-async def _plan(text: str, session: Session) -> list[str]:
+async def _plan(example: Example, session: Session, *, is_owner: bool) -> list[str]:
+    audience = Audience(session.catalog, sees_constants=False, sees_constants_in_hints=is_owner)
     try:
-        prepared = session.prepare(text)
-        if prepared is not None and prepared.gathered is not None:  # its plan has other parameters than its text
-            prepared = session.prepare_again(prepared)
-        prepared = prepared and session.with_partitions(prepared, None)
+        return plan_of_text(session, example.text, example.parameter_types, audience)
     except DatabaseError as error:
-        return [f"There is no plan without the statement's values and session: {error.message}"]
-    if prepared is None or prepared.executable is None:
-        return ["This kind of statement has no plan."]
-    session.check_privileges(prepared)
-    return [visible_names(line, session.catalog, session.search_path) for line in prepared.executable.plan.explain()]
+        reason = error.message if error.sqlstate in _ERRORS_OF_NAMES else f"SQLSTATE {error.sqlstate}"
+        return [f"This statement cannot be planned now, or not outside its session: {reason}"]
 
 
 async def _sessions(session: Session) -> list[Json]:

@@ -47,6 +47,7 @@ from shardforge.sql.execute.operators.locking import Choices, Restart
 from shardforge.sql.execute.precautions import Precautions, precautions_for
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import Plan
+from shardforge.sql.plan.explain import Audience
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.stored_rows import with_stored_rows
 from shardforge.storage.rows.packing import unpacked
@@ -390,7 +391,9 @@ class Executable:
 
     # ---- EXPLAIN ---------------------------------------------------------------------------------
 
-    async def analyze(self, context: ExecContext, params: Sequence[Any], planning: Planning | None) -> list[str]:
+    async def analyze(
+        self, context: ExecContext, params: Sequence[Any], planning: Planning | None, audience: Audience
+    ) -> list[str]:
         """Run the statement the ordinary way, and report how many rows each node gave and how long it took."""
         columnar = self.explain_columnar(context, params)
         if columnar and self._large_query is not None and self._large_query.was_large(Run(context, params)):
@@ -402,11 +405,12 @@ class Executable:
         async with aclosing(measured.stream(context, params, 0, planning)) as batches:
             async for _ in batches:
                 pass
-        return self.explain(counters.annotation) + columnar
+        return self.explain(audience, counters.annotation) + columnar
 
-    def explain(self, annotation: Callable[[Node], str] | None = None) -> list[str]:
+    def explain(self, audience: Audience, annotation: Callable[[Node], str] | None = None) -> list[str]:
         """The lines of EXPLAIN: the plan, and its fast path if it has one."""
-        return self.plan.explain(annotation) + ([] if self.way == ways.ORDINARY else [f"Fast Path: {self.way}"])
+        lines = self.plan.explain(audience, annotation)
+        return lines if self.way == ways.ORDINARY else [*lines, f"Fast Path: {self.way}"]
 
     def explain_columnar(self, context: ExecContext, params: Sequence[Any]) -> list[str]:
         """The lines of EXPLAIN about the columnar copy, for a query that may read many rows."""

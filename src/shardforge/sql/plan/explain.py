@@ -3,29 +3,47 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
 
 from shardforge.sql.bind import tree
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.explain_expressions import Namer
+from shardforge.sql.plan.paths.advice import create_index, has_constants
 
 Annotation = Callable[[nodes.Node], str]
+HINT = "Hint: "
 _NOT_SHOWN = (nodes.Project, nodes.With, nodes.Parameter, nodes.Race, nodes.Branch, nodes.Choice, nodes.Lead)
 _JOIN_WORDS = {"inner": "", "left": " Left", "full": " Full", "semi": " Semi", "anti": " Anti"}
 
 
-def explain_lines(root: nodes.Node, estimates: Estimates, annotation: Annotation | None = None) -> list[str]:
+class Audience(NamedTuple):
+    """Whoever reads a plan: the catalog that names their tables, and what they may see of the statement."""
+
+    catalog: CatalogSnapshot
+    sees_constants: bool = True
+    sees_constants_in_hints: bool = True
+    """If not, a hint that needs one is left out."""
+
+
+def explain_lines(
+    root: nodes.Node, estimates: Estimates, audience: Audience, annotation: Annotation | None = None
+) -> list[str]:
     """The lines of EXPLAIN."""
-    return list(_Explainer(root, estimates, annotation).lines(root, 0, ""))
+    return list(_Explainer(root, estimates, audience, annotation).lines(root, 0, ""))
 
 
 class _Explainer:
-    def __init__(self, root: nodes.Node, estimates: Estimates, annotation: Annotation | None) -> None:
+    def __init__(
+        self, root: nodes.Node, estimates: Estimates, audience: Audience, annotation: Annotation | None
+    ) -> None:
+        self._audience = audience
         self._estimates = estimates
         self._annotation = annotation and _without_hidden_rows(root, annotation)
         self._names = estimates.names()
         self._collect(root)
-        self._text = Namer(self._names)
+        self._text = Namer(self._names, shows_constants=audience.sees_constants)
 
     def _collect(self, node: nodes.Node) -> None:
         """Add the names of the columns of catalog tables."""
@@ -174,8 +192,8 @@ class _Explainer:
                     yield f"Buckets: {access.spans} seeks{merged}"
                 if condition is not None:
                     yield f"Filter: {text.of(condition)}"
-                if node.advice:
-                    yield f"Hint: {node.advice}"
+                if node.advice and (self._audience.sees_constants_in_hints or not has_constants(node.advice)):
+                    yield HINT + create_index(node.table, node.advice, self._audience.catalog)
             case nodes.NearestScan(scan=scan, distance=distance):
                 yield f"Order By: {text.of(distance)}"
                 if scan.condition is not None:

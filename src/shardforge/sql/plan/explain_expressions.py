@@ -29,10 +29,11 @@ def _operator_names() -> dict[int, str]:
 
 
 class Namer:
-    """Writes expressions, columns by their names."""
+    """Writes expressions, columns by their names. Unless it `shows_constants`, each of them is a question mark."""
 
-    def __init__(self, names: Mapping[ColumnId, str]) -> None:
+    def __init__(self, names: Mapping[ColumnId, str], *, shows_constants: bool = True) -> None:
         self._names = names
+        self._shows_constants = shows_constants
 
     def conjunction(self, conditions: Sequence[Any]) -> str:
         """Conditions joined by AND."""
@@ -44,7 +45,7 @@ class Namer:
         yield_point()
         match expression:
             case tree.Const(value=value, type=oid):
-                return _constant(value, oid)
+                return _constant(value, oid) if self._shows_constants else "?"
             case tree.Param(index=index):
                 return f"${index + 1}"
             case tree.ColumnRef(column=column):
@@ -87,7 +88,7 @@ class Namer:
                 return f"({self.of(left)} IS {'NOT ' if negated else ''}DISTINCT FROM {self.of(right)})"
             case PrefixBound(arg=arg):
                 return f"prefix({self.of(arg)})"
-            case _ if isinstance(expression, JsonExpression):
+            case _ if isinstance(expression, JsonExpression) and self._shows_constants:  # it may embed a path
                 return JsonSyntax(self.of, lambda oid, typmod, _domain: format_type(oid, typmod)).text(expression)
             case tree.Case():
                 return "CASE ... END"

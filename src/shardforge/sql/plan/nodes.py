@@ -53,8 +53,8 @@ class TableScan(Node):
     """Whether its columns are read from the keys of the index's entries, and no row is fetched."""
     ordered: bool = False
     """Whether anything above relies on the order of its keys."""
-    advice: str = ""
-    """A CREATE INDEX that would spare it most of its rows."""
+    advice: tuple[str, ...] = ()
+    """The keys of an index that would spare it most of its rows."""
 
 
 class Rival(NamedTuple):

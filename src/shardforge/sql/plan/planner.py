@@ -19,7 +19,7 @@ from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.constants import GivenConstants, with_constants
 from shardforge.sql.plan.context import PATHS
 from shardforge.sql.plan.estimate import Estimates
-from shardforge.sql.plan.explain import explain_lines
+from shardforge.sql.plan.explain import Audience, explain_lines
 from shardforge.sql.plan.partition_scans import Reading, readings_in
 from shardforge.sql.plan.rules import RULES
 
@@ -49,9 +49,9 @@ class Plan:
     given: GivenConstants | None = None
     """What its parameters may make it fail with before it reads anything."""
 
-    def explain(self, annotation: Callable[[nodes.Node], str] | None = None) -> list[str]:
+    def explain(self, audience: Audience, annotation: Callable[[nodes.Node], str] | None = None) -> list[str]:
         """The lines of EXPLAIN; `annotation` adds what EXPLAIN ANALYZE found out."""
-        return explain_lines(self.root, self.estimates, annotation)
+        return explain_lines(self.root, self.estimates, audience, annotation)
 
 
 def plan(

@@ -15,6 +15,7 @@ from shardforge.sql.parse import parse
 from shardforge.sql.parse.constants import filled, lift, trimmed
 from shardforge.sql.parse.list_lengths import gathered_parameters, padded
 from shardforge.sql.parse.repetitions import with_usual_counts
+from shardforge.sql.plan.explain import Audience
 from shardforge.sql.types import oids
 from tests.inprocess import MEMORY, failure, run, run_prepared, run_script, running_node, session_of
 
@@ -202,7 +203,7 @@ async def test_an_outdated_named_statement_is_planned_once_for_all_sessions(node
 async def test_a_longer_list_keeps_its_partial_index_and_the_place_of_an_error(session):
     await run_script(session, f"{TABLES}; CREATE INDEX few ON t (id) WHERE name IN ('a', 'b', 'c'); ANALYZE t")
     plan = session.prepare("SELECT id FROM t WHERE name IN ('a', 'b', 'c') AND id > 1").executable.plan
-    assert "few" in str(plan.explain())
+    assert "few" in str(plan.explain(Audience(session.catalog)))
     text = "SELECT FROM t WHERE id IN (1, 2, 3) AND nothing"
     assert (await failure(session, text)).position == text.index("nothing") + 1
 

@@ -1,4 +1,4 @@
-"""The index that would spare a scan most of its rows. EXPLAIN names it."""
+"""The index that would spare a scan most of its rows. EXPLAIN names it, in a statement that runs as it is pasted."""
 
 from __future__ import annotations
 
@@ -6,9 +6,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from shardforge.encoding.keys import can_be_key
+from shardforge.sql import pgdata
+from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.quoting import quote_identifier
-from shardforge.sql.plan.comparisons import EQUAL
+from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot
+from shardforge.sql.plan.comparisons import EQUAL, as_comparison, without_relabel
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import Want
 from shardforge.sql.plan.paths.terms import Places, terms_of
@@ -16,16 +20,25 @@ from shardforge.sql.plan.paths.terms import Places, terms_of
 _ROWS_MIN: Final = 2000.0
 """A scan of fewer rows takes about a millisecond."""
 _GAIN_MIN: Final = 20.0
+_FUNCTIONS: Final = {"lower": "lower", "upper": "upper", "btrim1": "btrim", "md5_text": "md5"}
+_OPERATORS: Final = {"jsonb_object_field": "->", "jsonb_object_field_text": "->>"}
+"""What an advised index may compute, by `prosrc`. These are immutable and fail for no row, so it can be built."""
 
 
 def advice_for(
     context: PlanContext, places: Places, conditions: Sequence[Expression], want: Want, read: float, loops: float = 1.0
-) -> str:
-    """A CREATE INDEX with which far fewer than `read` rows would be read in so many `loops`; "" if there is none."""
+) -> tuple[str, ...]:
+    """The keys of an index with which far fewer than `read` rows would be read in so many `loops`, if there is one.
+
+    The table is not named, because a plan outlasts a change of its schema's name, and serves other tenants.
+    """
     if read < _ROWS_MIN:
-        return ""
+        return ()
     table = places.scan.table
-    names = {column.id: column.name for column in table.columns if can_be_key(column.type_oid)}
+    names = {column.id: _quoted(column.name) for column in table.columns if can_be_key(column.type_oid)}
+    if computed := _computed_keys(places, conditions):
+        places = Places(places.scan, context.catalog)  # the planner must not find indexes that do not exist
+        names |= {places.add(part).number: f"({part.expression})" for part in computed}
     terms = [term for term in terms_of(places, conditions) if term.place in names]
     taken = [term for term in terms if term.strategy == EQUAL]
     columns = {term.place: "" for term in taken}
@@ -41,8 +54,56 @@ def advice_for(
         taken += [term for term in ranged if term.place == ranged[0].place]
         columns |= {term.place: "" for term in ranged[:1]}
         rows = context.estimates.table_rows(table) * context.estimates.share([term.condition for term in taken])
-    exists = any([part.column_id for part in index.columns[: len(columns)]] == [*columns] for index in table.indexes)
+    exists = any(_keys_of(index, places)[: len(columns)] == [*columns] for index in table.indexes)
     if exists or max(rows, 1.0) * loops * _GAIN_MIN > read:
-        return ""
-    listed = ", ".join(quote_identifier(names[attnum]) + way for attnum, way in columns.items())
-    return f"CREATE INDEX ON {quote_identifier(table.name)} ({listed})"
+        return ()
+    return tuple([names[place] + way for place, way in columns.items()])
+
+
+def _keys_of(index: Index, places: Places) -> list[int]:
+    return [part.column_id or place for part, place in zip(index.columns, places.of_index(index), strict=True)]
+
+
+def _computed_keys(places: Places, conditions: Sequence[Expression]) -> list[IndexColumn]:
+    """The expressions over the scan's columns that the conditions compare. Each is bound again, as an index's is."""
+    equalities = [one for one in map(as_comparison, conditions) if one is not None and one.strategy == EQUAL]
+    sides = [side for one in equalities for side in (one.left, one.right) if isinstance(side, tree.Call)]
+    return [IndexColumn(0, text, side.type) for side in sides if (text := _text_of(side, places.scan))]
+
+
+def _text_of(expression: Expression, scan: tree.Scan) -> str:
+    """An expression of one column as SQL; "" unless an advised index may compute it."""
+    match without_relabel(expression):
+        case tree.ColumnRef(column=column):
+            attnum = dict(scan.columns).get(column)
+            return next((_quoted(one.name) for one in scan.table.columns if one.id == attnum and not one.hidden), "")
+        case tree.Call(proc=proc, args=(first, *others)):
+            row, inner = pgdata.proc_by_oid(pgdata.without_ctype(proc)), _text_of(first, scan)
+            if row is None or not inner:
+                return ""
+            if row.prosrc in _FUNCTIONS:
+                return f"{_FUNCTIONS[row.prosrc]}({inner})"
+            if row.prosrc in _OPERATORS and isinstance(key := others[0], tree.Const) and isinstance(key.value, str):
+                is_plain = key.value.isprintable() and not set(key.value) & {"'", "\\"}
+                return f"{inner} {_OPERATORS[row.prosrc]} '{key.value}'" if is_plain else ""
+    return ""
+
+
+def has_constants(keys: Sequence[str]) -> bool:
+    """Whether advised keys repeat a constant of the statement, which can only be a key of JSON."""
+    return any(key.startswith("(") and "'" in key for key in keys)
+
+
+def create_index(table: Table, keys: Sequence[str], catalog: CatalogSnapshot) -> str:
+    """The statement, in one line. It means the same table under any search path."""
+    schema, name = catalog.qualified_name(table)
+    relation = f"{'pg_temp' if schema.startswith(TEMPORARY_PREFIX) else _quoted(schema)}.{_quoted(name)}"
+    return f"CREATE INDEX ON {relation} ({', '.join(keys)}); -- in database {_quoted(catalog.database.name)}"
+
+
+def _quoted(name: str) -> str:
+    """A line break would end the comment, and other control characters do not survive being pasted."""
+    if name.isprintable():
+        return quote_identifier(name)
+    escaped = "".join([one if one.isprintable() and one != "\\" else f"\\+{ord(one):06X}" for one in name])
+    return f"U&{quote_identifier(escaped)}"

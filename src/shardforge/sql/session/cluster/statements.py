@@ -10,8 +10,9 @@ from shardforge.rpc.calls import NOTHING
 from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.session.instance import Instance
-from shardforge.telemetry.statement_metrics import Counted, Identity, StatementMetrics, Work, summed
+from shardforge.telemetry.statement_metrics import Counted, Example, Identity, StatementMetrics, Work, summed
 from shardforge.telemetry.statement_tallies import StatementTable, Tally
+from shardforge.versions import ClusterVersion
 
 
 class Statements:
@@ -42,6 +43,12 @@ class Statements:
             for identity, work in each(process):
                 sums[identity] = work.plus(sums.get(identity, Work()))
         return sums
+
+    async def example(self, which: Identity) -> Example | None:
+        """A run of a statement that has a plan, if a process that answers has kept one."""
+        own = await _example(self._instance, which)
+        found = own or [one for others in await _EXAMPLE.ask_others(self._instance, which) for one in others]
+        return found[0] if found else None
 
     async def reset(self, which: Identity) -> None:
         """Forget the statements that agree with `which` wherever that is not empty."""
@@ -87,6 +94,12 @@ async def _work(instance: Instance, window: int) -> list[tuple[Identity, Work]]:
     return [(identity, work) for identity, tally in _tallies(instance) if (work := tally.work(window, minute)).calls]
 
 
+async def _example(instance: Instance, which: Identity) -> list[Example]:
+    role = instance.catalog.role_named(which.user)
+    tally = None if role is None else instance.telemetry.statements.tallies.get(which._replace(user=str(role.id)))
+    return [] if tally is None or tally.example is None else [tally.example]
+
+
 async def _reset(instance: Instance, which: Identity) -> bool:
     table = instance.telemetry.statements
     for identity, tally in _tallies(instance):
@@ -102,4 +115,5 @@ _COUNTED: Final = Question("statements", NOTHING, Counted, _counted)
 _RESET: Final = Question("reset_statements", Identity, bool, _reset)
 _MISSES: Final = Question("plan_misses", NOTHING, list[tuple[Identity, dict[str, int]]], _misses)
 _WORK: Final = Question("statement_work", int, list[tuple[Identity, Work]], _work)
-QUESTIONS: Final = (_COUNTED, _MISSES, _RESET, _WORK)
+_EXAMPLE: Final = Question("statement_example", Identity, list[Example], _example, ClusterVersion.V0_7)
+QUESTIONS: Final = (_COUNTED, _EXAMPLE, _MISSES, _RESET, _WORK)

@@ -10,11 +10,14 @@ from shardforge.errors import QueryError, serialization_failure
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.expressions.former import visible_names
 from shardforge.sql.ddl.tables.storage_options import option_text
+from shardforge.sql.parse import parse
 from shardforge.sql.parse.options import flag
 from shardforge.sql.parse.without_effect import ignored_options
+from shardforge.sql.plan.explain import Audience
 from shardforge.sql.session.commands.explain_formats import FORMATS, NOTHING, UTILITY, without_costs
 from shardforge.sql.session.commands.prepared_sql import executed
 from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.preparing.statements import carried_query
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction.admission import Replanner, admit, require_recent_catalog
@@ -73,24 +76,25 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
     if inner.has_plan:  # the estimates tell of the rows, also without ANALYZE
         await session.audit_use(inner.kind, inner.needs)
     inner = session.runner.with_partitions(inner, None if len(params) < len(whole.parameter_types) else values)
+    audience = Audience(session.catalog)
     if inner.steps is not None:
-        lines = _explain_steps(session, inner)
+        lines = _explain_steps(session, inner, audience)
         if analyzes:
             lines.append(await _timed(session, whole, params))
     elif inner.executable is None:
         lines = [UTILITY]
     elif analyzes and (whole.kind == "createtableasstmt" or "intoClause" in whole.node.get("SelectStmt", ())):
-        lines = [*inner.executable.plan.explain(), await _timed(session, whole, params)]
+        lines = [*inner.executable.plan.explain(audience), await _timed(session, whole, params)]
     elif analyzes:
         lines = await _analyze(session, inner, values)
     elif is_unbound:
         inner.executable.check(None)
-        lines = inner.executable.explain()
+        lines = inner.executable.explain(audience)
     else:
         inner.executable.check(values)
         context = session.context()
         context.transaction = session.transaction()
-        lines = inner.executable.explain() + inner.executable.explain_columnar(context, values)
+        lines = inner.executable.explain(audience) + inner.executable.explain_columnar(context, values)
     lines = [visible_names(line, session.catalog, session.search_path) for line in lines]
     form = options["format"]
     if form != "text":
@@ -98,6 +102,28 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
     if not options.get("costs", True):
         lines = [without_costs(line) for line in lines]
     return Outcome("EXPLAIN", columns, rows=[(line,) for line in lines])
+
+
+def has_shown_plan(prepared: Prepared) -> bool:
+    """Whether a statement has a plan, or contains a query that has one."""
+    return prepared.has_plan or _query_in(prepared.node) is not None
+
+
+def _query_in(node: Node) -> Node | None:
+    ((name, inner),) = node.items()
+    query: Node | None = inner.get("query") if name in ("PrepareStmt", "CopyStmt") else carried_query(node)
+    return query
+
+
+def plan_of_text(session: SessionState, text: str, types: Sequence[int], audience: Audience) -> list[str]:
+    """The plan that a statement gets now, for any values of its parameters. Nothing runs. Raises DatabaseError."""
+    statement = parse(text)[0]
+    while (query := _query_in(statement.node)) is not None:
+        statement = replace(statement, node=query)
+    prepared = session.runner.prepare_parsed(statement, types)
+    session.check_privileges(prepared)
+    lines = _explain_prepared(session, prepared, audience)
+    return [visible_names(line, session.catalog, session.search_path) for line in lines]
 
 
 def _prepared(session: SessionState, outer: Prepared, node: Node) -> Prepared:
@@ -122,16 +148,18 @@ def _planned(session: SessionState, prepared: Prepared, params: Sequence[Any]) -
     return prepared, params
 
 
-def _explain_steps(session: SessionState, prepared: Prepared) -> list[str]:
+def _explain_prepared(session: SessionState, prepared: Prepared, audience: Audience) -> list[str]:
+    found = session.runner.with_partitions(prepared, None)
+    if found.executable is not None:
+        return found.executable.explain(audience)
+    return _explain_steps(session, found, audience) if found.steps is not None else [UTILITY]
+
+
+def _explain_steps(session: SessionState, prepared: Prepared, audience: Audience) -> list[str]:
     """The plans of the statements that rules make of one."""
     lines: list[str] = []
     for step in prepared.steps or ():
-        found = session.runner.with_partitions(step.prepared, None)
-        if found.executable is not None:
-            own = found.executable.explain()
-        else:
-            own = _explain_steps(session, found) if found.steps is not None else [UTILITY]
-        lines += ["", *own]
+        lines += ["", *_explain_prepared(session, step.prepared, audience)]
     return lines[1:] or [NOTHING]
 
 
@@ -144,7 +172,8 @@ async def _analyze(session: SessionState, inner: Prepared, params: Sequence[Any]
         raise serialization_failure(cause="change of a definition")
     begun_ns = session.instance.clock.monotonic_ns()
     planning = Replanner(session, inner, executable) if session.stale is None else None
-    return [*await executable.analyze(context, params, planning), _time_since(session, begun_ns)]
+    lines = await executable.analyze(context, params, planning, Audience(session.catalog))
+    return [*lines, _time_since(session, begun_ns)]
 
 
 async def _timed(session: SessionState, whole: Prepared, params: Sequence[Any]) -> str:
