@@ -15,6 +15,7 @@ from shardforge.ids import NodeId
 from shardforge.node import Node
 from shardforge.node.admin import LOCKS
 from shardforge.server.peer.network import PeerNetwork
+from tests.grpc_sql import Rpc
 
 LOGINS = {"sql", "grpc", "console"}
 ALL_DOORS = LOGINS | {"command"}
@@ -54,7 +55,7 @@ async def open_doors(node: Node, user: str = "shardforge", password: str | None 
         given = {"user": user, "password": password or "none", "database": "shardforge"}
         await (await asyncpg.connect(host=host, port=port, **given)).close()
 
-    async with client_of(node, user, password) as client:
+    async with Rpc(node.advertised, user=user, password=password, database="shardforge") as client:
         doors = {"sql": await is_admitted(by_sql()), "grpc": await is_admitted(client.execute("SELECT 1"))}
     doors["command"] = await is_admitted(ask_as_stranger(node, LOCKS.name))
     if node.http_port:

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from shardforge.client import AsyncClient, connect_async
 from shardforge.config import Config
 from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.server.grpc.gateway import Gateway
+from tests.grpc_sql import Rpc
 from tests.inprocess import MEMORY, running_node, session_of
 from tests.inprocess import run as run_sql
 from tests.peers import run, until
@@ -25,10 +25,10 @@ def gateway_of(node: Node) -> Gateway:
 
 
 @asynccontextmanager
-async def served(config: Config = MEMORY, **options: Any) -> AsyncIterator[tuple[Node, AsyncClient]]:
+async def served(config: Config = MEMORY, **options: Any) -> AsyncIterator[tuple[Node, Rpc]]:
     """A node and a client of it; nothing of the two is left at the end."""
     async with running_node(config) as node:
-        async with connect_async(f"127.0.0.1:{node.address[1]}", **options) as client:
+        async with Rpc(f"127.0.0.1:{node.address[1]}", **options) as client:
             yield node, client
         gateway = gateway_of(node)
         folders = list(gateway._servers)
@@ -41,7 +41,7 @@ async def served(config: Config = MEMORY, **options: Any) -> AsyncIterator[tuple
     assert not any(folder.exists() for folder in folders)
 
 
-Body = Callable[[Node, AsyncClient], Coroutine[Any, Any, None]]
+Body = Callable[[Node, Rpc], Coroutine[Any, Any, None]]
 
 
 def check(body: Body, config: Config = MEMORY, **options: Any) -> None:
@@ -61,13 +61,13 @@ async def failure(work: Awaitable[Any]) -> DatabaseError:
     return caught.value
 
 
-async def blocked(client: AsyncClient, **options: Any) -> asyncio.Task[Any]:
+async def blocked(client: Rpc, **options: Any) -> asyncio.Task[Any]:
     """A statement that waits for a lock."""
     return asyncio.create_task(client.execute("UPDATE t SET n = 5", **options))
 
 
 @asynccontextmanager
-async def row_locked(node: Node, client: AsyncClient) -> AsyncIterator[None]:
+async def row_locked(node: Node, client: Rpc) -> AsyncIterator[None]:
     """A row that another session has locked."""
     await client.execute("CREATE TABLE t (id int PRIMARY KEY, n int)")
     await client.execute("INSERT INTO t VALUES (1, 0)")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -12,10 +13,10 @@ import asyncpg
 import psycopg
 import pytest
 
-import shardforge.client
 from tests.e2e.clusters import STEADY, ClusterProcesses
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import SECONDS_MAX, until
+from tests.grpc_sql import execute_at
 
 pytestmark = pytest.mark.e2e
 
@@ -168,13 +169,13 @@ def test_a_follower_tells_how_far_it_is_behind(cluster: ClusterProcesses) -> Non
 def test_calls_are_answered_by_followers(cluster: ClusterProcesses) -> None:
     node = other_than(cluster, cluster.controller())
     bounded = {"shardforge.consistency_level": "bounded"}
-    with shardforge.client.connect(f"{node.host}:{node.port}") as client:
-        client.execute("CREATE TABLE called (a int PRIMARY KEY)")
-        assert client.execute("SELECT pg_is_in_recovery()").rows == [(False,)]
-        assert client.execute("SELECT pg_is_in_recovery()", settings=bounded).rows == [(True,)]
-        client.execute("INSERT INTO called VALUES (1)")
-        until(lambda: client.execute("SELECT to_regclass('called')::text", settings=bounded).rows == [("called",)])
-        until(lambda: client.execute("SELECT a FROM called", settings=bounded).rows == [(1,)])
+    execute = partial(execute_at, f"{node.host}:{node.port}")
+    execute("CREATE TABLE called (a int PRIMARY KEY)")
+    assert execute("SELECT pg_is_in_recovery()").rows == [(False,)]
+    assert execute("SELECT pg_is_in_recovery()", settings=bounded).rows == [(True,)]
+    execute("INSERT INTO called VALUES (1)")
+    until(lambda: execute("SELECT to_regclass('called')::text", settings=bounded).rows == [("called",)])
+    until(lambda: execute("SELECT a FROM called", settings=bounded).rows == [(1,)])
 
 
 @pytest.mark.slow

@@ -23,6 +23,7 @@ from shardforge.node import logs
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.sql.session.process import Origin
 from tests.asynchronous import async_fixture
+from tests.grpc_sql import Rpc
 from tests.inprocess import on_disk, running_node
 from tests.pairs import pair
 from tests.peers import until
@@ -217,8 +218,9 @@ async def test_a_routine_in_a_statement_without_lines_gets_its_own_once(audited)
 
 
 async def test_grpc_and_operators_commands_are_refused_too_but_the_node_may_stop(audited, tmp_path):
-    async with connect_async(f"127.0.0.1:{audited.node.address[1]}") as client, audited.broken():
-        for call in (lambda: client.execute("DELETE FROM t"), lambda: client.backup(tmp_path / "backup")):
+    address = f"127.0.0.1:{audited.node.address[1]}"
+    async with connect_async(address) as client, Rpc(address) as rpc, audited.broken():
+        for call in (lambda: rpc.execute("DELETE FROM t"), lambda: client.backup(tmp_path / "backup")):
             with pytest.raises(DatabaseError) as refusal:
                 await call()
             assert refusal.value.sqlstate == "53000"

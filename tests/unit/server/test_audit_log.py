@@ -22,6 +22,7 @@ from shardforge.rpc.calls import pack
 from shardforge.server.grpc.operations import described
 from shardforge.server.peer.network import PeerNetwork
 from shardforge.v1 import database_pb2 as pb
+from tests.grpc_sql import Rpc
 from tests.inprocess import run_each
 from tests.unit.server.test_web import console
 
@@ -86,9 +87,9 @@ async def test_function_calls_feeds_and_replication_commands_are_logged(node, se
 
 
 async def test_logins_of_an_audited_role_are_logged_by_each_protocol(trail):
-    def by_grpc(password, database="shardforge"):
-        with client_of(both.other, "ann", password, database) as client:
-            client.execute("SELECT 1")
+    async def by_grpc(password, database="shardforge"):
+        async with Rpc(both.other.advertised, user="ann", password=password, database=database) as rpc:
+            await rpc.execute("SELECT 1")
 
     async with console() as (both, tab):
         admin = await both.connect()
@@ -96,7 +97,7 @@ async def test_logins_of_an_audited_role_are_logged_by_each_protocol(trail):
         await admin.execute("ALTER SYSTEM SET security.rules = 'host all ann all md5\nhost all all all trust'")
         await both.connect()
         await both.connect(user="ann", password="right")
-        await asyncio.to_thread(by_grpc, "right")
+        await by_grpc("right")
         await tab.log_in("ann", "right")
         assert trail.take("user", "protocol") == [("ann", "postgresql"), ("ann", "grpc"), ("ann", "console")]
         for given in ({"password": "wrong"}, {"password": "right", "server_settings": {"pgaudit.log": "none"}}):
@@ -104,7 +105,7 @@ async def test_logins_of_an_audited_role_are_logged_by_each_protocol(trail):
                 await both.connect(user="ann", ssl=False, **given)
         for given in (("wrong",), ("right", "nowhere")):
             with pytest.raises(DatabaseError):
-                await asyncio.to_thread(by_grpc, *given)
+                await by_grpc(*given)
         await tab.log_in("ann", "wrong")
         assert trail.take("client", "sqlstate") == [
             ("127.0.0.1", one) for one in ("28P01", "42501", "28P01", "3D000", "28P01")

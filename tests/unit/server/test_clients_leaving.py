@@ -8,7 +8,6 @@ from collections.abc import Callable
 
 import pytest
 
-from shardforge.client import AsyncClient
 from shardforge.errors import ConsensusError, serialization_failure
 from shardforge.node import Node
 from shardforge.sql.session.instance import Instance
@@ -16,6 +15,7 @@ from shardforge.sql.session.resources import temporary
 from shardforge.txn.commit import CommitProcess
 from shardforge.txn.transaction import Transaction
 from tests.grpc_node import check
+from tests.grpc_sql import Rpc
 from tests.inprocess import open_feeds, running_node, session_of
 from tests.inprocess import run as run_sql
 from tests.peers import run, until
@@ -109,7 +109,7 @@ def test_nothing_is_left_of_a_client(leave: Callable[[Wire], None], caplog: pyte
 
 
 def test_nothing_is_left_of_a_call(caplog: pytest.LogCaptureFixture) -> None:
-    async def body(node: Node, client: AsyncClient) -> None:
+    async def body(node: Node, client: Rpc) -> None:
         assert node.instance is not None
         await client.execute("CREATE TABLE t (a int)")
         for sql in ("INSERT INTO t VALUES (1)", "CREATE TEMP TABLE x AS SELECT 1 a", "CREATE INDEX ON t (a)"):

@@ -14,7 +14,6 @@ import aiohttp
 import asyncpg
 import pytest
 
-from shardforge.client import connect_async
 from shardforge.config.sections import AUTO_PORT
 from shardforge.ids import NodeId
 from shardforge.server import lobby as lobbies
@@ -24,6 +23,7 @@ from shardforge.server.peer import frames
 from shardforge.server.peer.codec import Hello
 from shardforge.server.peer.opening import dial
 from tests import http2
+from tests.grpc_sql import Rpc
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import Authority, until
 from tests.wire import FLUSH
@@ -219,7 +219,7 @@ async def test_right_clients_get_in_while_every_port_is_flooded(monkeypatch, tmp
             await session.close()
 
         async def by_grpc():
-            async with connect_async(f"{host}:{port}", password="right", tls=tmp_path / "ca.pem") as client:
+            async with Rpc(f"{host}:{port}", password="right", tls=tmp_path / "ca.pem") as client:
                 await client.execute("SELECT 1")
 
         async def as_node():

@@ -10,7 +10,6 @@ import aiohttp
 import asyncpg
 import pytest
 
-from shardforge.client import connect_async
 from shardforge.errors import NetworkError
 from shardforge.server import authentication
 from shardforge.server.authentication import WAIT_SECONDS_MAX, Attempt, Logins, failed
@@ -18,6 +17,7 @@ from shardforge.server.failed_logins import FORGIVEN_SECONDS, FREE_FOR_AN_ADDRES
 from shardforge.server.lobby import Ticket
 from shardforge.sim.loop import SimLoop
 from shardforge.sql.session.process import Origin
+from tests.grpc_sql import Rpc
 from tests.inprocess import MEMORY, running_node
 from tests.pairs import pair
 from tests.peers import until
@@ -112,12 +112,12 @@ async def test_the_right_password_gets_in_at_every_port_though_its_turn_never_co
         await (await asyncpg.connect(host=host, port=port, user="shardforge", password="right")).close()
         async with aiohttp.ClientSession(f"http://{host}:{node.http_port}") as http:
             assert await Tab(http).log_in("shardforge", "right") == 200
-        async with connect_async(f"{host}:{port}", password="right") as client:
+        async with Rpc(f"{host}:{port}", password="right") as client:
             await client.execute("SELECT 1")
             asked.clear()
             await client.execute("SELECT 1")
             assert not asked, "a connection that has given the right password does not wait again"
-        async with connect_async(f"{host}:{port}", password="wrong") as client:
+        async with Rpc(f"{host}:{port}", password="wrong") as client:
             with pytest.raises(NetworkError, match="password authentication failed"):
                 await client.execute("SELECT 1")
             assert asked
@@ -132,7 +132,7 @@ async def test_the_first_password_holds_from_the_start_and_failures_are_slowed_c
         for _ in range(3):
             with pytest.raises(asyncpg.InvalidPasswordError):
                 await asyncpg.connect(host=host, port=port, user="shardforge", password="wrong")
-        async with connect_async(f"{host}:{port}", password="wrong") as client:
+        async with Rpc(f"{host}:{port}", password="wrong") as client:
             with pytest.raises(NetworkError, match="password authentication failed"):
                 await client.execute("SELECT 1")
         await (await asyncpg.connect(host=host, port=port, user="shardforge", password="it's right")).close()
@@ -164,9 +164,9 @@ async def test_rules_of_alter_system_hold_at_every_node_and_for_grpc(both):
         for user, database in (("ann", "shardforge"), ("bob", "postgres")):
             with pytest.raises(asyncpg.InvalidAuthorizationSpecificationError, match=r"no pg_hba\.conf entry"):
                 await both.connect(port=port, user=user, password="a", database=database)
-    async with connect_async(f"127.0.0.1:{both.port}", user="ann", password="a", database="postgres") as client:
+    async with Rpc(f"127.0.0.1:{both.port}", user="ann", password="a", database="postgres") as client:
         assert (await client.execute("SELECT 1")).rows == [(1,)]
-    async with connect_async(f"127.0.0.1:{both.port}", user="ann", password="a", database="shardforge") as client:
+    async with Rpc(f"127.0.0.1:{both.port}", user="ann", password="a", database="shardforge") as client:
         with pytest.raises(NetworkError, match=r"no pg_hba\.conf entry"):
             await client.execute("SELECT 1")
 

@@ -24,6 +24,7 @@ from shardforge.v1 import database_pb2 as pb
 from shardforge.v1 import database_pb2_grpc as pb_grpc
 from tests.asynchronous import given_by
 from tests.grpc_node import blocked, check, failure, gateway_of, row_locked, served, waiting
+from tests.grpc_sql import Rpc
 from tests.inprocess import MEMORY, running_node, session_of
 from tests.inprocess import run as run_sql
 from tests.peers import Authority, until
@@ -48,7 +49,7 @@ async def test_users_prove_themselves_as_over_postgresql() -> None:
         address = f"127.0.0.1:{node.address[1]}"
 
         async def who(user: str, password: str | None) -> Any:
-            async with connect_async(address, user=user, password=password, database="shardforge") as client:
+            async with Rpc(address, user=user, password=password, database="shardforge") as client:
                 return (await client.execute("SELECT current_user")).rows[0][0]
 
         for _ in range(2):
@@ -73,7 +74,7 @@ async def test_users_prove_themselves_as_over_postgresql() -> None:
 
 
 @given_by(check)
-async def test_a_request_that_is_none_is_refused(node: Node, _: AsyncClient) -> None:
+async def test_a_request_that_is_none_is_refused(node: Node, _: Rpc) -> None:
     async with grpc.aio.insecure_channel(f"127.0.0.1:{node.address[1]}") as channel:
         for method in ("ExecuteQuery", "ExecuteTransaction", "JoinCluster", "LeaveCluster"):
             with pytest.raises(grpc.aio.AioRpcError) as raw:
@@ -91,13 +92,13 @@ async def test_tls_by_alpn(tmp_path: Path) -> None:
 
     async with running_node(replace(MEMORY, security=security)) as node:
         address = f"127.0.0.1:{node.address[1]}"
-        async with connect_async(address, tls=authority.path) as client:
+        async with Rpc(address, tls=authority.path) as client:
             assert (await client.execute("SELECT 1")).rows == [(1,)]
         down = f"127.0.0.1:{free_port()}"
         for several in (f"{down},{address}", f"{address}, {down}"):
             async with connect_async(several, tls=authority.path) as client:
-                assert (await client.execute("SELECT 1")).rows == [(1,)]
-        async with connect_async(address) as client:
+                assert (await client.status())["nodes"]
+        async with Rpc(address) as client:
             error = await failure(client.execute("SELECT 1"))
             assert (error.sqlstate, error.message) == ("28000", "connection requires TLS")
 
@@ -141,7 +142,7 @@ async def test_the_cluster_is_told_and_changed(caplog: pytest.LogCaptureFixture)
                 await stub.JoinCluster(pb.JoinClusterRequest())
             assert raw.value.code() is grpc.StatusCode.INVALID_ARGUMENT
 
-    async with served() as (node, client):
+    async with served() as (node, _), connect_async(node.advertised) as client:
         until_governed = asyncio.create_task(_governed(node))
         await until_governed
         await body(node, client)
@@ -152,7 +153,7 @@ async def _governed(node: Node) -> None:
 
 
 @given_by(check)
-async def test_health_and_reflection(node: Node, client: AsyncClient) -> None:
+async def test_health_and_reflection(node: Node, client: Rpc) -> None:
     async with grpc.aio.insecure_channel(f"127.0.0.1:{node.address[1]}") as channel:
         health = health_pb2_grpc.HealthStub(channel)
         serving = health_pb2.HealthCheckResponse.SERVING
@@ -180,7 +181,7 @@ async def test_health_and_reflection(node: Node, client: AsyncClient) -> None:
 
 
 @given_by(check)
-async def test_a_node_that_serves_no_more_says_so(node: Node, client: AsyncClient) -> None:
+async def test_a_node_that_serves_no_more_says_so(node: Node, client: Rpc) -> None:
     await client.execute("SELECT 1")
     node.sessions.serving_seconds = 0.1
     async with row_locked(node, client):
@@ -190,7 +191,7 @@ async def test_a_node_that_serves_no_more_says_so(node: Node, client: AsyncClien
         await node.sessions.end_incarnation(TransactionError("another node leads", "57P01"))
         assert (await failure(task)).sqlstate == "57P01"
         assert (await failure(client.execute("SELECT 1"))).sqlstate == "57P03"
-        assert (await client.status())["nodes"]
+        assert '"nodes"' in (await client.call("GetClusterStatus", pb.GetClusterStatusRequest())).json
         node.sessions.instance = instance
 
 
@@ -216,7 +217,7 @@ def descriptors() -> int:
     ids=["one byte", "part", "http/1", "ones", "random", "huge", "cut"],
 )
 @given_by(check)
-async def test_garbage_leaks_nothing(node: Node, client: AsyncClient, *, sent: bytes) -> None:
+async def test_garbage_leaks_nothing(node: Node, client: Rpc, *, sent: bytes) -> None:
     await client.execute("SELECT 1")
     gateway, before = gateway_of(node), descriptors()
     for abrupt in (False, True):
@@ -244,7 +245,7 @@ async def test_a_client_that_leaves_at_once_starts_nothing_twice() -> None:
             _, writer = await asyncio.open_connection(*node.address)
             writer.write(PREFACE)
             writer.close()
-        async with connect_async(f"127.0.0.1:{node.address[1]}") as client:
+        async with Rpc(f"127.0.0.1:{node.address[1]}") as client:
             assert (await client.execute("SELECT 1")).rows == [(1,)]
         gateway = gateway_of(node)
         await until(lambda: not gateway._pipes)

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import datetime as dt
 import stat
 from dataclasses import replace
-from decimal import Decimal
 from typing import Any
-from uuid import UUID
 
 import grpc
 import pytest
 
-from shardforge.client import AsyncClient, connect_async
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError
 from shardforge.node import Node
 from shardforge.shard.leader.leader import lost_locks
@@ -23,6 +19,7 @@ from shardforge.v1 import database_pb2_grpc as pb_grpc
 from shardforge.v1.details import DETAILS, error_of
 from tests.asynchronous import given_by
 from tests.grpc_node import blocked, check, failure, gateway_of, row_locked, served, waiting
+from tests.grpc_sql import Rpc, typed
 from tests.inprocess import MEMORY
 from tests.peers import LOOPS, until
 
@@ -41,17 +38,17 @@ async def test_rows_have_types(loop: str) -> None:
             1,
             2,
             1.5,
-            Decimal("1.50"),
+            "1.50",
             "x",
             True,
             b"\x01\xff",
             None,
-            dt.date(2024, 2, 29),
-            [1, 2],
-            {"k": 1},
+            "2024-02-29",
+            "{1,2}",
+            '{"k": 1}',
             "abc",
             7,
-            UUID("3e2c9d6a-0000-4000-8000-000000000001"),
+            "3e2c9d6a-0000-4000-8000-000000000001",
             "1 day",
         )
         assert str(result.rows[0][-1]) == "nan"
@@ -70,39 +67,24 @@ async def test_rows_have_types(loop: str) -> None:
 
 
 @given_by(check)
-async def test_now_as_a_parameter_is_the_time_of_its_call(_: Node, client: AsyncClient) -> None:
+async def test_now_as_a_parameter_is_the_time_of_its_call(_: Node, client: Rpc) -> None:
     for _call in range(2):
         result = await client.execute("SELECT $1::timestamptz = now(), lower($2::tstzrange) = now()", ["now", "[now,)"])
         assert result.rows == [(True, True)]
 
 
 @given_by(check)
-async def test_parameters_come_back_as_they_went(_: Node, client: AsyncClient) -> None:
-    given = [
-        1,
-        1 << 40,
-        1 << 70,
-        0.1,
-        Decimal("-1.20"),
-        True,
-        "\u00e4'\\",
-        b"\0\xff",
-        dt.date(1, 1, 1),
-        dt.datetime.fromisoformat("2024-01-02 03:04:05.000006"),
-        dt.datetime(2024, 1, 2, tzinfo=dt.UTC),
-        UUID(int=5),
-        {"a": [None]},
-    ]
-
-    marks = ", ".join(f"${n}" for n in range(1, len(given) + 1))
-    more = [[1, 2], ["a", 'b"'], None]
-    result = await client.execute(f"SELECT {marks}, $14::int[], $15::text[], $16::int", [*given, *more])
-    assert list(result.rows[0]) == [*given, *more]
+async def test_parameters_come_back_as_they_went(_: Node, client: Rpc) -> None:
+    given = [1, -1, 1 << 40, -(1 << 63), 0.1, True, "\u00e4'\\", b"\0\xff", None]
+    named = {"numeric": "-1.20", "date": "0001-01-01", "jsonb": '{"a": [null]}', "text[]": '{a,"b\\""}'}
+    marks = ", ".join(f"${n}" for n in range(1, len(given) + len(named) + 1))
+    result = await client.execute(f"SELECT {marks}", [*given, *(typed(*pair) for pair in named.items())])
+    assert list(result.rows[0]) == [*given, *named.values()]
 
 
 @given_by(check)
-async def test_large_values_stand_among_small_ones(_: Node, client: AsyncClient) -> None:
-    text, data, document = "\u00e4b" * 600_000, bytes(range(256)) * 5000, {"k": "v" * 1_100_000}
+async def test_large_values_stand_among_small_ones(_: Node, client: Rpc) -> None:
+    text, data, document = "\u00e4b" * 600_000, bytes(range(256)) * 5000, f'{{"k": "{"v" * 1_100_000}"}}'
     await client.execute("CREATE TABLE large (id int PRIMARY KEY, t text, b bytea, j jsonb, n text)")
     for number in range(2):
         await client.execute("INSERT INTO large VALUES ($1, $2, $3, $4, NULL)", [number, text, data, document])
@@ -112,12 +94,12 @@ async def test_large_values_stand_among_small_ones(_: Node, client: AsyncClient)
 
 
 @given_by(check)
-async def test_a_string_takes_the_type_that_is_wanted(_: Node, client: AsyncClient) -> None:
+async def test_a_string_takes_the_type_that_is_wanted(_: Node, client: Rpc) -> None:
     await client.execute("CREATE TABLE t (id smallint PRIMARY KEY, at timestamptz, n numeric(5,2))")
     done = await client.execute("INSERT INTO t VALUES ($1, $2, $3)", [1, "2024-01-01 00:00+00", "1.239"])
     assert (done.tag, done.rows_affected, done.rows) == ("INSERT 0 1", 1, [])
-    result = await client.execute("SELECT * FROM t WHERE id = ANY($1)", [[1, 2]])
-    assert result.rows == [(1, dt.datetime(2024, 1, 1, tzinfo=dt.UTC), Decimal("1.24"))]
+    result = await client.execute("SELECT * FROM t WHERE id = ANY($1)", ["{1,2}"])
+    assert result.rows == [(1, "2024-01-01 00:00:00+00", "1.24")]
     error = await failure(client.execute("INSERT INTO t VALUES ($1, $2)", [2, "no"]))
     assert error.sqlstate == "22007"
     assert error.message == 'invalid input syntax for type timestamp with time zone: "no"'
@@ -126,7 +108,7 @@ async def test_a_string_takes_the_type_that_is_wanted(_: Node, client: AsyncClie
 
 
 @given_by(check)
-async def test_every_kind_of_statement_or_a_refusal(_: Node, client: AsyncClient) -> None:
+async def test_every_kind_of_statement_or_a_refusal(_: Node, client: Rpc) -> None:
     await client.execute("CREATE TABLE t (id int PRIMARY KEY)")
     result = await client.execute("INSERT INTO t SELECT generate_series(1, 5) RETURNING id")
     assert (result.tag, len(result.rows)) == ("INSERT 0 5", 5)
@@ -142,7 +124,7 @@ async def test_every_kind_of_statement_or_a_refusal(_: Node, client: AsyncClient
 
 
 @given_by(check)
-async def test_settings_are_of_one_call(_: Node, client: AsyncClient) -> None:
+async def test_settings_are_of_one_call(_: Node, client: Rpc) -> None:
     found = await client.execute("SHOW application_name", settings={"application_name": "me"})
     assert found.rows == [("me",)]
     assert (await client.execute("SHOW application_name")).rows == [("",)]
@@ -156,7 +138,7 @@ async def test_settings_are_of_one_call(_: Node, client: AsyncClient) -> None:
 
 
 @given_by(check)
-async def test_errors_have_all_their_fields(node: Node, client: AsyncClient) -> None:
+async def test_errors_have_all_their_fields(node: Node, client: Rpc) -> None:
     await client.execute("CREATE TABLE t (id int PRIMARY KEY, n int CHECK (n > 0))")
     error = await failure(client.execute("INSERT INTO t VALUES (1, 0)"))
     assert (type(error), error.sqlstate, error.table, error.constraint) == (
@@ -179,7 +161,7 @@ async def test_errors_have_all_their_fields(node: Node, client: AsyncClient) -> 
 
 @pytest.mark.parametrize("letter", ["x", "\u00e9"])
 @given_by(check)
-async def test_a_long_error_keeps_its_sqlstate(_: Node, client: AsyncClient, *, letter: str) -> None:
+async def test_a_long_error_keeps_its_sqlstate(_: Node, client: Rpc, *, letter: str) -> None:
     error = await failure(client.execute(f"SELECT '{letter * 20_000}'::int"))
     assert error.sqlstate == "22P02"
     assert error.message.startswith(f'invalid input syntax for type integer: "{letter * 100}')
@@ -189,10 +171,10 @@ async def test_a_long_error_keeps_its_sqlstate(_: Node, client: AsyncClient, *, 
 
 
 @given_by(check)
-async def test_a_transaction_is_all_or_nothing(_: Node, client: AsyncClient) -> None:
+async def test_a_transaction_is_all_or_nothing(_: Node, client: Rpc) -> None:
     await client.execute("CREATE TABLE t (id int PRIMARY KEY)")
     done = await client.transaction(
-        [("INSERT INTO t VALUES ($1)", [1]), "SELECT count(*) FROM t"], isolation="serializable"
+        [("INSERT INTO t VALUES ($1)", [1]), "SELECT count(*) FROM t"], isolation_level=pb.ISOLATION_LEVEL_SERIALIZABLE
     )
     assert [r.tag for r in done.results] == ["INSERT 0 1", "SELECT 1"]
     assert done.results[1].rows == [(1,)]
@@ -202,14 +184,14 @@ async def test_a_transaction_is_all_or_nothing(_: Node, client: AsyncClient) -> 
     error = await failure(client.transaction(["INSERT INTO t VALUES (3)"], read_only=True))
     assert error.sqlstate == "25006"
     assert (await failure(client.transaction(["COMMIT"]))).sqlstate == "0A000"
-    assert (await failure(client.transaction([], isolation="chaos"))).sqlstate == "22023"
+    assert (await failure(client.transaction([], isolation_level=9))).sqlstate == "22023"
     assert (await client.transaction([])).results == []
-    shown = await client.transaction(["SHOW transaction_isolation"], isolation="repeatable read")
+    shown = await client.transaction(["SHOW transaction_isolation"], isolation_level=pb.ISOLATION_LEVEL_REPEATABLE_READ)
     assert shown.results[0].rows == [("repeatable read",)]
 
 
 @given_by(check)
-async def test_a_transaction_tells_which_statement_failed(node: Node, client: AsyncClient) -> None:
+async def test_a_transaction_tells_which_statement_failed(node: Node, client: Rpc) -> None:
     async with grpc.aio.insecure_channel(f"127.0.0.1:{node.address[1]}") as channel:
         stub = pb_grpc.DatabaseServiceStub(channel)
         wanted = [pb.Statement(sql="SELECT 1"), pb.Statement(sql="SELECT 1/0")]
@@ -228,7 +210,7 @@ async def test_a_transaction_tells_which_statement_failed(node: Node, client: As
 
 
 @given_by(check)
-async def test_a_deferred_constraint_fails_the_commit(_: Node, client: AsyncClient) -> None:
+async def test_a_deferred_constraint_fails_the_commit(_: Node, client: Rpc) -> None:
     await client.execute("CREATE TABLE p (id int PRIMARY KEY)")
     await client.execute("CREATE TABLE c (p int REFERENCES p DEFERRABLE INITIALLY DEFERRED)")
     error = await failure(client.transaction(["INSERT INTO c VALUES (1)"]))
@@ -237,7 +219,7 @@ async def test_a_deferred_constraint_fails_the_commit(_: Node, client: AsyncClie
 
 
 @given_by(check)
-async def test_a_commit_key_commits_once(_: Node, client: AsyncClient) -> None:
+async def test_a_commit_key_commits_once(_: Node, client: Rpc) -> None:
     await client.execute("CREATE TABLE t (id int PRIMARY KEY, n int)")
     await client.execute("CREATE TABLE u (id int PRIMARY KEY)")
     await client.execute("INSERT INTO t VALUES (1, 0)")
@@ -256,13 +238,13 @@ async def test_a_commit_key_commits_once(_: Node, client: AsyncClient) -> None:
 
 
 @given_by(check)
-async def test_conflicts_are_retried_here(node: Node, client: AsyncClient) -> None:
+async def test_conflicts_are_retried_here(node: Node, client: Rpc) -> None:
     await client.execute("CREATE TABLE counter (n int)")
     await client.execute("INSERT INTO counter VALUES (0)")
     adding = ["SELECT n FROM counter", "UPDATE t SET n = n + 1", "UPDATE counter SET n = n + 1"]
     for retries in (0, 5):
         async with row_locked(node, client):
-            work = client.transaction(adding, isolation="serializable", retries=retries)
+            work = client.transaction(adding, isolation_level=pb.ISOLATION_LEVEL_SERIALIZABLE, max_retries=retries)
             task = asyncio.create_task(work)
             await until(lambda: waiting(node))
             await client.execute("UPDATE counter SET n = n + 10")
@@ -272,14 +254,14 @@ async def test_conflicts_are_retried_here(node: Node, client: AsyncClient) -> No
             assert (await failure(task)).sqlstate == "40001"
         await client.execute("DROP TABLE t")
     assert (await client.execute("SELECT n FROM counter")).rows == [(21,)]
-    assert (await failure(client.transaction(adding, retries=101))).sqlstate == "22023"
+    assert (await failure(client.transaction(adding, max_retries=101))).sqlstate == "22023"
 
 
 # ---- limits, timeouts, cancellation ------------------------------------------------------------------
 
 
 @given_by(check)
-async def test_too_large_a_result_changes_nothing(node: Node, client: AsyncClient) -> None:
+async def test_too_large_a_result_changes_nothing(node: Node, client: Rpc) -> None:
     await client.execute("CREATE TABLE t (id int PRIMARY KEY, v text)")
     async with grpc.aio.insecure_channel(f"127.0.0.1:{node.address[1]}") as channel:
         stub = pb_grpc.DatabaseServiceStub(channel)
@@ -299,12 +281,12 @@ async def test_too_large_a_result_changes_nothing(node: Node, client: AsyncClien
 
 
 @given_by(check)
-async def test_a_cancelled_call_is_rolled_back(node: Node, client: AsyncClient) -> None:
+async def test_a_cancelled_call_is_rolled_back(node: Node, client: Rpc) -> None:
     calls = node.sessions.clients
     async with row_locked(node, client):
         ends = ["cancel", "timeout", "close", "statement_timeout"]
         for end in ends:
-            other = connect_async(f"127.0.0.1:{node.address[1]}")
+            other = Rpc(f"127.0.0.1:{node.address[1]}")
             options: dict[str, Any] = {}
             if end == "timeout":
                 options["timeout"] = 0.2
@@ -322,9 +304,11 @@ async def test_a_cancelled_call_is_rolled_back(node: Node, client: AsyncClient) 
             elif end == "close":
                 await other.close()
                 await asyncio.gather(task, return_exceptions=True)
+            elif end == "timeout":
+                with pytest.raises(grpc.aio.AioRpcError, match="DEADLINE_EXCEEDED"):
+                    await task
             else:
-                error = await failure(task)
-                assert error.sqlstate == ("08007" if end == "timeout" else "57014"), end
+                assert (await failure(task)).sqlstate == "57014"
             await until(lambda: not calls)
             await other.close()
     assert (await client.execute("SELECT n FROM t")).rows == [(0,)]
@@ -332,7 +316,7 @@ async def test_a_cancelled_call_is_rolled_back(node: Node, client: AsyncClient) 
 
 
 @given_by(check)
-async def test_calls_cancelled_at_any_moment_leave_nothing(node: Node, client: AsyncClient) -> None:
+async def test_calls_cancelled_at_any_moment_leave_nothing(node: Node, client: Rpc) -> None:
     await client.execute("CREATE TABLE t (id int PRIMARY KEY, n int)")
     await client.execute("INSERT INTO t VALUES (1, 0)")
     for moment in range(60):
@@ -343,12 +327,12 @@ async def test_calls_cancelled_at_any_moment_leave_nothing(node: Node, client: A
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
     # Over another connection: gRPC may refuse calls on one whose cancelled calls have not all ended yet.
-    async with connect_async("{}:{}".format(*node.address)) as other:
+    async with Rpc("{}:{}".format(*node.address)) as other:
         assert (await other.execute("UPDATE t SET n = n + 1")).rows_affected == 1
 
 
 @given_by(check)
-async def test_every_call_is_answered_when_a_node_ceases_to_serve(node: Node, client: AsyncClient) -> None:
+async def test_every_call_is_answered_when_a_node_ceases_to_serve(node: Node, client: Rpc) -> None:
     sessions, instance = node.sessions, node.instance
     await client.execute("CREATE TABLE t (id serial PRIMARY KEY, n int)")
     sessions.serving_seconds = 0.01
@@ -375,7 +359,7 @@ async def test_every_call_is_answered_when_a_node_ceases_to_serve(node: Node, cl
 
 
 @given_by(check)
-async def test_a_session_can_be_cancelled_and_terminated_by_its_number(node: Node, client: AsyncClient) -> None:
+async def test_a_session_can_be_cancelled_and_terminated_by_its_number(node: Node, client: Rpc) -> None:
     async with row_locked(node, client):
         for function, sqlstate in (
             ("pg_cancel_backend", "57014"),
@@ -390,7 +374,7 @@ async def test_a_session_can_be_cancelled_and_terminated_by_its_number(node: Nod
 
 
 async def test_a_stop_lets_calls_end_or_ends_them(node: Node) -> None:
-    client = connect_async(f"127.0.0.1:{node.address[1]}")
+    client = Rpc(f"127.0.0.1:{node.address[1]}")
     async with row_locked(node, client):
         task = await blocked(client)
         await until(lambda: waiting(node))
@@ -398,7 +382,7 @@ async def test_a_stop_lets_calls_end_or_ends_them(node: Node) -> None:
         assert stat.S_IMODE(folder.stat().st_mode) == 0o700
         assert [path.name for path in folder.iterdir()] == ["s"], "nothing but the server's socket"
         await gateway_of(node).stop(0.05)
-        with pytest.raises(DatabaseError):
+        with pytest.raises(grpc.aio.AioRpcError):
             await task
         assert not folder.exists()
     await client.close()
@@ -407,7 +391,7 @@ async def test_a_stop_lets_calls_end_or_ends_them(node: Node) -> None:
 def test_sessions_are_limited_as_all_are() -> None:
     few = replace(MEMORY, sql=replace(MEMORY.sql, max_connections=3))
 
-    async def body(node: Node, client: AsyncClient) -> None:
+    async def body(node: Node, client: Rpc) -> None:
         async with row_locked(node, client):
             tasks = [await blocked(client) for _ in range(2)]
             assert node.instance is not None

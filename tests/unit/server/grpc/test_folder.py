@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from shardforge.client import connect_async
 from shardforge.server.grpc import folder as folders
 from shardforge.server.grpc.folder import PREFIX, SOCKET, connect, make_folder
 from tests.asynchronous import given_by
 from tests.grpc_node import check, gateway_of
+from tests.grpc_sql import Rpc
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ async def test_a_removed_socket_is_made_again(node, client, *, removed):
         shutil.rmtree(folder)
     else:
         (folder / SOCKET).unlink()
-    async with connect_async(f"127.0.0.1:{node.address[1]}") as newcomer:
+    async with Rpc(f"127.0.0.1:{node.address[1]}") as newcomer:
         for one in (newcomer, client):
             assert (await one.execute("SELECT 1")).rows == [(1,)]
 

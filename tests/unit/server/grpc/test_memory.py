@@ -11,7 +11,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shardforge.client import connect_async
 from shardforge.server import reservation
 from shardforge.server.grpc.frames import TAG, Announcement, Frames, Messages
 from shardforge.server.grpc.reading import Reader
@@ -19,6 +18,7 @@ from shardforge.v1 import database_pb2 as pb
 from tests import http2
 from tests.asynchronous import given_by
 from tests.grpc_node import check, failure, gateway_of
+from tests.grpc_sql import Rpc
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.peers import until
 from tests.unit.server.pgwire.test_long_messages import MB, leave
@@ -60,12 +60,12 @@ async def test_a_long_request_is_not_read_before_its_login(monkeypatch, rules) -
         assert received == []
         assert await outcome(node, http2.CHECK, padded(4 * MB), grpc.Compression.Gzip) == "54000"
         sql, address = "SELECT 1" + " " * 100_000, f"127.0.0.1:{node.address[1]}"
-        async with connect_async(address, password="right") as client:
+        async with Rpc(address, password="right") as client:
             assert (await client.execute(sql)).rows == [(1,)]
             await until(lambda: not len(node.sessions.lobby))
         if rules:
             await run(session, "CREATE DATABASE other")
-            async with connect_async(address, database="other") as client:
+            async with Rpc(address, database="other") as client:
                 assert (await client.execute(sql)).rows == [(1,)]
             assert await outcome(node, http2.QUERY, padded(100_000)) == "28P01", "for its own database"
         await session.close()

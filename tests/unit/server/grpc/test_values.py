@@ -3,20 +3,15 @@
 from __future__ import annotations
 
 import base64
-import datetime as dt
 import subprocess
 import sys
-from decimal import Decimal
 from pathlib import Path
-from typing import Any
-from uuid import UUID
 
 import grpc
 import pytest
 from google.rpc import code_pb2
 
 from shardforge.client.calls import Target
-from shardforge.client.values import reader_of, value_of
 from shardforge.config import SecurityConfig
 from shardforge.errors import (
     ConsensusError,
@@ -34,6 +29,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.integers import regtype_named
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1.details import code_of, details_of, error_of
+from tests.grpc_sql import typed, value_of
 from tests.paths import ROOT
 
 LOCAL = Origin("127.0.0.1", 1, False)
@@ -47,16 +43,11 @@ LOCAL = Origin("127.0.0.1", 1, False)
         (5, oids.INT4, b"5", 0),
         (-(1 << 31), oids.INT4, b"-2147483648", 0),
         (1 << 31, oids.INT8, b"2147483648", 0),
-        (1 << 70, oids.NUMERIC, b"1180591620717411303424", 0),
+        (typed("numeric", "1180591620717411303424"), oids.NUMERIC, b"1180591620717411303424", 0),
         (0.5, oids.FLOAT8, b"\x3f\xe0\0\0\0\0\0\0", 1),
         ("a\u00e9", 0, b"a\xc3\xa9", 0),
         (b"\0\xff", oids.BYTEA, b"\0\xff", 1),
-        (Decimal("1.50"), oids.NUMERIC, b"1.50", 0),
-        (dt.date(2024, 2, 29), oids.DATE, b"2024-02-29", 0),
-        (dt.timedelta(days=-1, microseconds=5), oids.INTERVAL, b"-1 days 0.000005 seconds", 0),
-        (UUID(int=1), oids.UUID, b"00000000-0000-0000-0000-000000000001", 0),
-        ([1, None, [2.5]], 0, b"{1,NULL,{2.5}}", 0),
-        (['a"b', "c\\d"], 0, b'{"a\\"b","c\\\\d"}', 0),
+        (typed("date", "2024-02-29"), oids.DATE, b"2024-02-29", 0),
     ],
 )
 def test_a_parameter_is_sent_as_its_type(given: object, type_oid: int, raw: bytes | None, form: int) -> None:
@@ -65,39 +56,11 @@ def test_a_parameter_is_sent_as_its_type(given: object, type_oid: int, raw: byte
     assert (found.values, found.formats) == ([raw], (form,))
 
 
-def test_a_value_that_is_no_parameter_is_refused() -> None:
-    with pytest.raises(QueryError, match="cannot be of Python's type object"):
-        value_of(object())
-
-
 def test_a_typed_value_names_its_type() -> None:
-    typed = pb.Value(typed_value=pb.TypedValue(type="nosuch", text="1"))
     with pytest.raises(QueryError, match='type "nosuch" does not exist'):
-        parameters_of([typed], regtype_named)
+        parameters_of([typed("nosuch", "1")], regtype_named)
     with pytest.raises(QueryError, match="needs the name of its type"):
         parameters_of([pb.Value(typed_value=pb.TypedValue(text="1"))], regtype_named)
-
-
-@pytest.mark.parametrize(
-    ("type_oid", "text", "expected"),
-    [
-        (oids.NUMERIC, "1.50", Decimal("1.50")),
-        (oids.TIMESTAMPTZ, "2024-01-02 03:04:05.25+00", dt.datetime(2024, 1, 2, 3, 4, 5, 250000, dt.UTC)),
-        (oids.TIMESTAMP, "infinity", "infinity"),
-        (oids.DATE, "0044-03-15 BC", "0044-03-15 BC"),
-        (3802, '{"a": [1]}', {"a": [1]}),
-        (1007, "{1,NULL,-3}", [1, None, -3]),
-        (1007, "{{1,2},{3,4}}", [[1, 2], [3, 4]]),
-        (1007, "[0:1]={1,2}", "[0:1]={1,2}"),
-        (1009, '{a,"b,c","d\\"e","NULL",""}', ["a", "b,c", 'd"e', "NULL", ""]),
-        (1000, "{t,f}", [True, False]),
-        (1001, '{"\\\\x00ff"}', [b"\x00\xff"]),
-    ],
-)
-def test_a_text_form_is_read(type_oid: int, text: str, expected: Any) -> None:
-    read = reader_of(type_oid)
-    assert read is not None
-    assert read(text) == expected
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from io import BytesIO
 import asyncpg
 import pytest
 
-from shardforge.client import connect_async
+from tests.grpc_sql import Rpc
 from tests.inprocess import run
 
 
@@ -22,7 +22,7 @@ async def test_they_pass_through_every_format_of_copy_and_through_grpc(node) -> 
         await connection.execute("DELETE FROM t")
         await connection.copy_to_table("t", source=BytesIO(data.getvalue()), format=form)
     await connection.close()
-    async with connect_async(f"{host}:{port}") as client:
+    async with Rpc(f"{host}:{port}") as client:
         result = await client.execute("SELECT i FROM t ORDER BY i")
     assert [row[0] for row in result.rows] == ["-infinity", "1 day", "infinity"]
 
