@@ -38,7 +38,8 @@ COMPILED: Final = {
     "encoding": "accounts colocated_keys integer_keys json_texts keys term_keys",
     "raft": "core election follower leader log membership progress quorum rawnode replication state tracker",
     "scheduler": "keytables sliced slices waiting yielding",
-    "server": "begun formats sessions statement_log",
+    "server": "begun formats row_cells sessions statement_log",
+    "server.grpc": "row_writer",
     "server.peer": "frames incoming outgoing unanswered",
     "server.pgwire": (
         "backend connection conversation extended flow frontend output reported row_writer rows simple statement_timer"
@@ -107,8 +108,10 @@ COMPILED: Final = {
 
 BYTE_LOOPS: Final = (
     "server.formats",
+    "server.grpc.row_writer",
     "server.pgwire.frontend",
     "server.pgwire.row_writer",
+    "server.row_cells",
     "sql.bulk.framing",
     "sql.types.cells",
     "sql.types.json.stored_text",

@@ -35,6 +35,7 @@ async def served(config: Config = MEMORY, **options: Any) -> AsyncIterator[tuple
         await until(lambda: not node.sessions.clients)  # a cancelled call ends in the loop's next turns
         assert node.instance is not None
         assert not node.instance.sessions
+        await asyncio.sleep(0)  # a task holds the future that has woken it until it next waits
         gc.collect()  # errors of gRPC keep their connections alive
         await until(lambda: not gateway.unhandled and not gateway._pipes)
         await until(lambda: not node.sessions.budget.messages)

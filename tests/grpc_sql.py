@@ -91,6 +91,11 @@ class Rpc:
         response = await self.call("ExecuteQuery", request, timeout)
         return result_of(response.result, response.notices)
 
+    def stream(self, sql, parameters=(), **fields):
+        """The call of StreamQuery."""
+        request = pb.StreamQueryRequest(database=self.database, sql=sql, parameters=map(value_of, parameters), **fields)
+        return self.stub.StreamQuery(request, metadata=self.metadata)
+
     async def transaction(self, statements, **fields):
         """A statement is its text, or a pair of that and its parameters."""
         pairs = [(one, ()) if isinstance(one, str) else one for one in statements]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\x04\0\0\0\0\0"
-DATA, HEADERS, RST_STREAM, CONTINUATION = 0, 1, 3, 9
+DATA, HEADERS, RST_STREAM, PING, GOAWAY, CONTINUATION = 0, 1, 3, 6, 7, 9
 END_STREAM, END_HEADERS, PADDED = 1, 4, 8
 QUERY = "/shardforge.v1.DatabaseService/ExecuteQuery"
 CHECK = "/grpc.health.v1.Health/Check"

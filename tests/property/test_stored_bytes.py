@@ -12,6 +12,7 @@ import pytest
 
 from shardforge.errors import StorageError
 from shardforge.server.formats import encoder
+from shardforge.server.grpc import row_writer as grpc_writer
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.row_writer import RowWriter
 from shardforge.sql.functions.json import binary
@@ -23,11 +24,13 @@ from shardforge.sql.types.datetime.timezone import session_zone
 from shardforge.sql.types.json import stored_text
 from shardforge.sql.types.json.codecs import ordered_object
 from shardforge.sql.types.json.jsonb import plain_member
-from shardforge.sql.types.registry import type_by_oid
+from shardforge.sql.types.registry import output_function, type_by_oid
 from shardforge.sql.types.values import Array, Interval, Jsonb
 from shardforge.storage.rows.packing import VALUE, Packing
 from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.storage.rows.valuecodec import variable
+from shardforge.v1 import database_pb2 as pb
+from tests.grpc_sql import result_of
 
 DAY = 86_400_000_000
 WORDS = (
@@ -193,6 +196,43 @@ def test_messages_are_those_of_the_plain_writer() -> None:
         from_values, from_bytes = written(writer, values), written(writer, packed)
         assert from_values == from_bytes == plainly_written(encoders, list(map(as_trees, values))), seed
         assert repr(packing.values(packed)) == repr(values), seed
+
+
+def grpc_rows(types: list[int], settings: Any, rows: list[Any], *, writes_cells: bool) -> list[Any]:
+    writer, data, written = grpc_writer.RowWriter(types, settings, writes_cells=writes_cells), b"", 0
+    while written < len(rows):
+        piece, written = writer.piece(rows, written)
+        data += piece
+    message = pb.QueryResult.FromString(data)
+    assert message.SerializeToString() == data
+    return result_of(message).rows
+
+
+def test_rows_of_grpc_have_the_values_or_their_text_forms() -> None:
+    native = (oids.BOOL, oids.INT2, oids.INT4, oids.INT8, oids.OID, oids.FLOAT4, oids.FLOAT8, oids.BYTEA)
+    for seed in range(60):
+        dice = random.Random(seed)
+        settings = replace(STORED_TEXT, timezone=dice.choice(ZONES), client_encoding=dice.choice(("UTF8", "LATIN1")))
+        codec, types, rows = table(dice, 12)
+        values = list(map(codec.plain_decoder(range(len(types))), rows))
+        outputs = [None if oid in native else output_function(oid, settings) for oid in types]
+        expected = [
+            tuple(v if v is None or text is None else text(v) for v, text in zip(as_trees(row), outputs, strict=True))
+            for row in values
+        ]
+        packing = Packing({1: codec}, [(1, position) for position in range(len(types))])
+        for batch in (values, [(packing, row) for row in rows]):
+            for writes_cells in (False, True):
+                assert repr(grpc_rows(types, settings, batch, writes_cells=writes_cells)) == repr(expected), seed
+
+
+def test_large_values_of_grpc_stand_among_small_rows() -> None:
+    types = [oids.INT4, oids.TEXT, oids.BYTEA]
+    codec = RowCodec([list(enumerate(types))])
+    values = [(-size, "x" * size, bytes(size)) for size in (0, 125, 126, 128, 16_384, 600_000, 1, 1_100_000, 2)]
+    packing = Packing({1: codec}, [(1, 0), (1, 1), (1, 2)])
+    for batch in (values, [(packing, codec.encode(row)) for row in values]):
+        assert grpc_rows(types, STORED_TEXT, batch, writes_cells=True) == values
 
 
 def test_large_values_go_out_among_small_rows() -> None:

@@ -256,11 +256,17 @@ class Sessions:
     # ---- beginning -------------------------------------------------------------------------------
 
     async def log_in(
-        self, instance: Instance, role: Role | None, attempt: Attempt, given: Mapping[str, str], secret: bytes = b""
+        self,
+        instance: Instance,
+        role: Role | None,
+        attempt: Attempt,
+        given: Mapping[str, str],
+        secret: bytes = b"",
+        idle: Session | None = None,
     ) -> Session:
         """As `begin`, once no DROP or RENAME of the database is under way, and with the limits of the whole cluster."""
         await _until_open(instance.catalog, attempt.database)
-        session = self.begin(instance, role, attempt, given, secret)
+        session = self.begin(instance, role, attempt, given, secret, idle)
         await self._admit(session, role)
         return session
 
@@ -271,9 +277,12 @@ class Sessions:
         attempt: Attempt,
         given: Mapping[str, str],
         secret: bytes = b"",
+        idle: Session | None = None,
     ) -> Session:
         """A session for a user who has proved to be one. `given`: the settings that the client asks for.
 
+        `idle` is a suspended session of this instance that began with the same `given`. It passes the same checks as a
+        new one, and is resumed unless its role, its database or the configuration has changed.
         Raises DatabaseError when there can be none.
         """
         origin, user, database = attempt
@@ -295,6 +304,27 @@ class Sessions:
         if 0 <= role.connection_limit <= self._sessions_of(user) and not role.superuser:
             raise _too_many("role", user)
         own = session_defaults(found, role)
+        given = {ascii_lower(name): value for name, value in given.items()}
+        as_role = given.pop(ROLE, own.get(ROLE, NO_ROLE))
+        origin = origin._replace(system_user=system_user(instance, attempt))
+        source = (role, found, self.live.changes)
+        if idle is not None and idle.source_of_defaults == source:
+            session = idle
+            session.resume(origin)
+        else:
+            settings = self._settings_for(instance, role, origin, own, given)
+            self._attach(instance)
+            session = Session(instance, user=user, database=database, secret=secret, origin=origin, settings=settings)
+            session.source_of_defaults = source
+            session.timer.terminate = partial(self._terminate, session)
+        if as_role != NO_ROLE:
+            _become(session, as_role)
+        return session
+
+    def _settings_for(
+        self, instance: Instance, role: Role, origin: Origin, own: Mapping[str, str], given: Mapping[str, str]
+    ) -> Settings:
+        """A new session's settings: those `given` by its client, over its role's `own`, over the cluster's."""
         inherited = defaults_of(self.live)
         chosen = {
             "session_authorization": role.name,
@@ -304,21 +334,13 @@ class Sessions:
             **(_STANDBY if instance.is_stale else {}),
         }
         defaults = inherited | chosen
-        given = {ascii_lower(name): value for name, value in given.items()}
-        as_role = given.pop(ROLE, own.get(ROLE, NO_ROLE))
         settings = Settings(defaults)
         for name, value in given.items():
             settings.set(name, value)
         settings.end_transaction(committed=True)
         settings = Settings(dict(defaults, **{name: settings.show(name) for name in given}))
         settings.inherited, settings.chosen = inherited, frozenset((*chosen, *given))
-        self._attach(instance)
-        origin = origin._replace(system_user=system_user(instance, attempt))
-        session = Session(instance, user=user, database=database, secret=secret, origin=origin, settings=settings)
-        session.timer.terminate = partial(self._terminate, session)
-        if as_role != NO_ROLE:
-            _become(session, as_role)
-        return session
+        return settings
 
     async def _admit(self, session: Session, role: Role | None) -> None:
         """Remove a session that has just begun, and raise 53300, if its role or database has too many in the cluster.
@@ -345,10 +367,10 @@ class Sessions:
     def _check_room(self, role: Role) -> None:
         """Raises 53300 at max_connections. A few superusers get in beyond it, so that they can end other sessions."""
         limits = self.config.sql
-        sessions = [session for one in self.instances for session in one.sessions.values()]
         elsewhere = 0 if self._siblings is None else self._siblings.other_sessions()
-        if elsewhere + len(sessions) < limits.max_connections:
+        if elsewhere + sum([len(one.sessions) for one in self.instances]) < limits.max_connections:
             return
+        sessions = [session for one in self.instances for session in one.sessions.values()]
         superusers = sum(session.settings.show("is_superuser") == "on" for session in sessions)
         if not role.superuser or superusers >= min(limits.superuser_reserved_connections, limits.max_connections):
             self.telemetry.connections_refused_total += 1

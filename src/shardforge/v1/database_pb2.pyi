@@ -190,6 +190,33 @@ class ExecuteQueryResponse(_message.Message):
     notices: _containers.RepeatedCompositeFieldContainer[Notice]
     def __init__(self, result: _Optional[_Union[QueryResult, _Mapping]] = ..., notices: _Optional[_Iterable[_Union[Notice, _Mapping]]] = ...) -> None: ...
 
+class StreamQueryRequest(_message.Message):
+    __slots__ = ("database", "sql", "parameters", "settings")
+    class SettingsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
+    SQL_FIELD_NUMBER: _ClassVar[int]
+    PARAMETERS_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    database: str
+    sql: str
+    parameters: _containers.RepeatedCompositeFieldContainer[Value]
+    settings: _containers.ScalarMap[str, str]
+    def __init__(self, database: _Optional[str] = ..., sql: _Optional[str] = ..., parameters: _Optional[_Iterable[_Union[Value, _Mapping]]] = ..., settings: _Optional[_Mapping[str, str]] = ...) -> None: ...
+
+class StreamQueryResponse(_message.Message):
+    __slots__ = ("result", "notices")
+    RESULT_FIELD_NUMBER: _ClassVar[int]
+    NOTICES_FIELD_NUMBER: _ClassVar[int]
+    result: QueryResult
+    notices: _containers.RepeatedCompositeFieldContainer[Notice]
+    def __init__(self, result: _Optional[_Union[QueryResult, _Mapping]] = ..., notices: _Optional[_Iterable[_Union[Notice, _Mapping]]] = ...) -> None: ...
+
 class Statement(_message.Message):
     __slots__ = ("sql", "parameters")
     SQL_FIELD_NUMBER: _ClassVar[int]

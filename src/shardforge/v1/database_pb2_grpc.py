@@ -44,6 +44,11 @@ class DatabaseServiceStub:
                 request_serializer=shardforge_dot_v1_dot_database__pb2.ExecuteQueryRequest.SerializeToString,
                 response_deserializer=shardforge_dot_v1_dot_database__pb2.ExecuteQueryResponse.FromString,
                 _registered_method=True)
+        self.StreamQuery = channel.unary_stream(
+                '/shardforge.v1.DatabaseService/StreamQuery',
+                request_serializer=shardforge_dot_v1_dot_database__pb2.StreamQueryRequest.SerializeToString,
+                response_deserializer=shardforge_dot_v1_dot_database__pb2.StreamQueryResponse.FromString,
+                _registered_method=True)
         self.ExecuteTransaction = channel.unary_unary(
                 '/shardforge.v1.DatabaseService/ExecuteTransaction',
                 request_serializer=shardforge_dot_v1_dot_database__pb2.ExecuteTransactionRequest.SerializeToString,
@@ -138,6 +143,14 @@ class DatabaseServiceServicer:
 
     def ExecuteQuery(self, request, context):
         """Runs one statement in a transaction of its own, and answers once it is committed.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def StreamQuery(self, request, context):
+        """As ExecuteQuery, for a result of any size. It commits before its last message, so the rows of a statement that
+        writes count only once the call has ended with OK.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -270,6 +283,11 @@ def add_DatabaseServiceServicer_to_server(servicer, server):
                     servicer.ExecuteQuery,
                     request_deserializer=shardforge_dot_v1_dot_database__pb2.ExecuteQueryRequest.FromString,
                     response_serializer=shardforge_dot_v1_dot_database__pb2.ExecuteQueryResponse.SerializeToString,
+            ),
+            'StreamQuery': grpc.unary_stream_rpc_method_handler(
+                    servicer.StreamQuery,
+                    request_deserializer=shardforge_dot_v1_dot_database__pb2.StreamQueryRequest.FromString,
+                    response_serializer=shardforge_dot_v1_dot_database__pb2.StreamQueryResponse.SerializeToString,
             ),
             'ExecuteTransaction': grpc.unary_unary_rpc_method_handler(
                     servicer.ExecuteTransaction,
@@ -406,6 +424,33 @@ class DatabaseService:
             '/shardforge.v1.DatabaseService/ExecuteQuery',
             shardforge_dot_v1_dot_database__pb2.ExecuteQueryRequest.SerializeToString,
             shardforge_dot_v1_dot_database__pb2.ExecuteQueryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StreamQuery(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/shardforge.v1.DatabaseService/StreamQuery',
+            shardforge_dot_v1_dot_database__pb2.StreamQueryRequest.SerializeToString,
+            shardforge_dot_v1_dot_database__pb2.StreamQueryResponse.FromString,
             options,
             channel_credentials,
             insecure,

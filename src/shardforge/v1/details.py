@@ -94,6 +94,11 @@ def code_of(sqlstate: str) -> int:
     return _CODES.get(sqlstate) or _CODES.get(sqlstate[:2]) or code_pb2.FAILED_PRECONDITION
 
 
+def invites_retry(error: DatabaseError) -> bool:
+    """Whether the status code or the details of an error tell the client that it may try again."""
+    return error.reaction in _RETRYABLE or code_of(error.sqlstate) in (code_pb2.ABORTED, code_pb2.UNAVAILABLE)
+
+
 def cut(text: str) -> str:
     """A text that fits into a status."""
     raw = text.encode(errors="replace")

@@ -38,8 +38,10 @@ DOORS = {
     "librt": {
         "encoding/integer_keys.py",
         "server/formats.py",
+        "server/grpc/row_writer.py",
         "server/pgwire/frontend.py",
         "server/pgwire/row_writer.py",
+        "server/row_cells.py",
         "sql/bulk/framing.py",
         "sql/types/cells.py",
         "sql/types/json/stored_text.py",

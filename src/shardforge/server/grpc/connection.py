@@ -104,6 +104,7 @@ class Connection(End):
         self._frames = Frames()
         self._streams: dict[int, Stream] = {}
         self._has_called = False
+        self._early_resets = 0
         self._size = 0
         self._reservation = Reservation(gateway.sessions.budget)
 
@@ -151,12 +152,19 @@ class Connection(End):
             self._streams[stream].receive(data, start, end)
 
     def end(self, stream: int, *, is_reset: bool) -> None:
-        """The client sends no more for a call."""
+        """The client sends no more for a call. Raises NetworkError.
+
+        grpcio may hold a call that is reset before its handler starts, and nothing is charged for that. So a connection
+        may do this only `STREAMS_MAX` times before it logs in.
+        """
         found = self._streams.get(stream)
         if found is not None:
             found.end()
             if is_reset and found in self._gateway.unhandled:
                 self.forget(found)
+                self._early_resets += 1
+                if self._early_resets > STREAMS_MAX and self.ticket.lobby is not None:
+                    raise NetworkError("too many calls were reset before a login", "08P01")
 
     # ---- memory ----------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
@@ -27,18 +27,13 @@ from shardforge.server.follower import READ_ONLY, follower_of
 from shardforge.server.grpc.access import credentials_in
 from shardforge.server.grpc.backups import BackupCalls
 from shardforge.server.grpc.connection import STREAMS_MAX, Connection
-from shardforge.server.grpc.execution import (
-    Caller,
-    StatementFailed,
-    execute_query,
-    execute_transaction,
-)
+from shardforge.server.grpc.execution import Caller, SqlCalls, StatementFailed
 from shardforge.server.grpc.frames import FRAME_BYTES_MAX, TAG
 from shardforge.server.grpc.health import Health
 from shardforge.server.grpc.login import Authenticator
 from shardforge.server.grpc.operations import PAGES, described
 from shardforge.server.grpc.reading import REQUEST_BYTES_MAX, Reader, admit_all, admit_nobody
-from shardforge.server.grpc.requests import answer, check_superuser, read, read_large
+from shardforge.server.grpc.requests import M, answer, check_superuser, read, read_large
 from shardforge.server.grpc.tokens import ExpiredError
 from shardforge.telemetry.spans import TRACEPARENT
 from shardforge.v1 import database_pb2 as pb
@@ -70,13 +65,11 @@ OPTIONS = (
     ("grpc.max_connection_idle_ms", IDLE_MS),
     ("grpc.keepalive_time_ms", 30_000),
     ("grpc.keepalive_timeout_ms", 20_000),
-    ("grpc.http2.min_recv_ping_interval_without_data_ms", 2_000),
+    ("grpc.http2.max_ping_strikes", 0),  # else a client's keepalive pings end its long calls
+    # It counts calls whose objects are not freed yet, and so refuses a client that keeps to STREAMS_MAX.
+    ("grpc.http.overload_protection", 0),
     ("grpc.so_reuseport", 0),
 )
-_STATEMENTS: dict[str, type[Message]] = {
-    "ExecuteQuery": pb.ExecuteQueryRequest,
-    "ExecuteTransaction": pb.ExecuteTransactionRequest,
-}
 _STATUS_CODES = {code.value[0]: code for code in grpc.StatusCode}
 
 log = logging.getLogger("shardforge.grpc")
@@ -88,6 +81,7 @@ class Call(NamedTuple):
     context: Context
     reader: Reader
     connection: Connection
+    metadata: Sequence[tuple[str, str | bytes]]
 
     async def send(self, data: bytes) -> None:
         """Send a message. Before a login it is charged, because the client may never read it."""
@@ -109,9 +103,8 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         self._authenticator = Authenticator(gateway.sessions, gateway.blocking)
         self._health = Health({"", SERVICE}, lambda: self._sessions.ready)
         self._reflection = reflection.aio.ReflectionServicer((SERVICE, HEALTH, reflection.SERVICE_NAME))
+        self._sql = SqlCalls(gateway.sessions)
         served: dict[str, Work] = {
-            "ExecuteQuery": self._execute_query,
-            "ExecuteTransaction": self._execute_transaction,
             "JoinCluster": self._join_cluster,
             "LeaveCluster": self._leave_cluster,
             "Operate": self._operate,
@@ -119,6 +112,9 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         }
         self._methods: dict[str, Method] = {
             **{f"/{SERVICE}/{name}": partial(self._serve, name, work) for name, work in served.items()},
+            f"/{SERVICE}/ExecuteQuery": self._execute_query,
+            f"/{SERVICE}/StreamQuery": self._stream_query,
+            f"/{SERVICE}/ExecuteTransaction": self._execute_transaction,
             f"/{SERVICE}/LogIn": self._exchange_scram,
             f"/{SERVICE}/GetClusterStatus": self._get_cluster_status,
             f"/{SERVICE}/GetMetrics": self._get_metrics,
@@ -157,14 +153,15 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         return grpc.stream_stream_rpc_method_handler(handle)
 
     async def _handle(self, method: Method, context: Context) -> None:
-        tags = [value for name, value in context.invocation_metadata() if name == TAG]
+        metadata = tuple(context.invocation_metadata())
+        tags = [value for name, value in metadata if name == TAG]
         stream = self._gateway.unhandled.take(tags[-1]) if tags else None
         if stream is None:
             raise NetworkError("the connection is being closed", "08006")
         reader = Reader(stream, self._sessions.budget, context.read)
         try:
             with stream.connection.ticket.delayed():
-                await method(Call(context, reader, stream.connection))
+                await method(Call(context, reader, stream.connection, metadata))
         finally:
             reader.close()
 
@@ -172,6 +169,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         """Take no more calls; cancel what still runs after a while."""
         self._health.stop()
         await self._grpc.stop(seconds)
+        self._sql.idle.clear()
 
     # ---- the calls -------------------------------------------------------------------------------
 
@@ -183,13 +181,17 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
             self._gateway.note_login(call.connection)
         await call.send(answer(response))
 
-    async def _execute_query(self, instance: Instance, caller: Caller, data: bytes) -> bytes:
-        return await execute_query(self._sessions, instance, caller, await read_large(pb.ExecuteQueryRequest, data))
+    async def _execute_query(self, call: Call) -> None:
+        admitted = await self._admit_statements(call, pb.ExecuteQueryRequest)
+        await call.context.write(await self._sql.execute_query(*admitted))
 
-    async def _execute_transaction(self, instance: Instance, caller: Caller, data: bytes) -> bytes:
-        return await execute_transaction(
-            self._sessions, instance, caller, await read_large(pb.ExecuteTransactionRequest, data)
-        )
+    async def _stream_query(self, call: Call) -> None:
+        admitted = await self._admit_statements(call, pb.StreamQueryRequest)
+        await call.context.write(await self._sql.stream_query(*admitted, call.context.write))
+
+    async def _execute_transaction(self, call: Call) -> None:
+        admitted = await self._admit_statements(call, pb.ExecuteTransactionRequest)
+        await call.context.write(await self._sql.execute_transaction(*admitted))
 
     async def _get_cluster_status(self, call: Call) -> None:
         """Only a superuser sees keys of rows."""
@@ -275,7 +277,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
         Without a majority a password may be outdated, so it earns only an ordinary role's view.
         """
         sessions, client = self._sessions, self._client(call)
-        given = credentials_in(tuple(call.context.invocation_metadata()))
+        given = credentials_in(call.metadata)
         await call.reader.only(admit_nobody)
         if given.user == SUPERUSER and (sessions.logins.is_secret(given.password) or sessions.trusts(client)):
             return True
@@ -283,36 +285,39 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
 
     async def _serve(self, method: str, work: Work, call: Call) -> None:
         """Answer with the result of `work` for a caller who is let in. Raises what it raises, and DatabaseError."""
-        sessions, client = self._sessions, self._client(call)
-        user = credentials_in(tuple(call.context.invocation_metadata())).user
-        follows = sessions.stale_reads is not None and sessions.stale_reads.follows
-        if method in _STATEMENTS and (follows or sessions.config.security.rules):  # the login depends on the request
-            request = await call.reader.only(partial(self._log_in_anywhere, call, user))
-            message: Any = await read_large(_STATEMENTS[method], request)
-            instance = await self._follower(message, user) or await sessions.serving()
-            database = (message.database or user) if sessions.config.security.rules else ""
-            del message
-            caller = await self._log_in(call, instance, database)
-        else:
-            instance = await sessions.serving()
-            caller = await self._log_in(call, instance, "")
-            request = await call.reader.only(admit_all)
+        instance = await self._sessions.serving()
+        caller = await self._log_in(call, instance, "")
+        request = await call.reader.only(admit_all)
         run = partial(work, instance, caller, request)
-        if method in _STATEMENTS or (method in PAGES and caller.role.superuser):
+        if method in PAGES and caller.role.superuser:
             result = await run()
         else:
             command, details = described(method, request)
-            result = await sessions.audit.operation(command, client, user, details, run)
+            result = await self._sessions.audit.operation(command, caller.origin, caller.credentials.user, details, run)
         await call.context.write(result)
 
+    async def _admit_statements(self, call: Call, kind: type[M]) -> tuple[Instance, Caller, M]:
+        """Log in the caller of SQL, and read its request. Raises DatabaseError."""
+        sessions = self._sessions
+        self._client(call)
+        follows = sessions.stale_reads is not None and sessions.stale_reads.follows
+        if not follows and not sessions.config.security.rules:
+            instance = await sessions.serving()
+            caller = await self._log_in(call, instance, "")
+            return instance, caller, await read_large(kind, await call.reader.only(admit_all))
+        user = credentials_in(call.metadata).user  # the login depends on the request
+        message: Any = await read_large(kind, await call.reader.only(partial(self._log_in_anywhere, call, user)))
+        instance = await self._follower(message, user) or await sessions.serving()
+        database = (message.database or user) if sessions.config.security.rules else ""
+        return instance, await self._log_in(call, instance, database), message
+
     async def _log_in(self, call: Call, instance: Instance, database: str) -> Caller:
-        client, given = self._client(call), credentials_in(tuple(call.context.invocation_metadata()))
+        client, given = self._client(call), credentials_in(call.metadata)
         role = await self._authenticator.role_of(
             call.connection, instance, Attempt(client, given.user, database), given
         )
         self._gateway.note_login(call.connection)
-        traceparent = dict(tuple(call.context.invocation_metadata())).get(TRACEPARENT, "")
-        return Caller(client, given, role, str(traceparent))
+        return Caller(client, given, role, str(dict(call.metadata).get(TRACEPARENT, "")))
 
     async def _log_in_anywhere(self, call: Call, user: str) -> None:
         """A long request names its database, but is read only for a caller who may log in to at least one."""

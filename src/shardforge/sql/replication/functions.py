@@ -99,7 +99,7 @@ class ReplicationFunctions:
             with closing(await Decoder.open(session, options, slot, Timestamp(0))) as decoder:
                 end = await answer.fill(decoder, Timestamp(last or INFINITY), enough)
             if consumes:
-                session.has_lasting_effects = True
+                session.has_lasting_effects = session.has_committed = True
                 await slots.confirm(name, max(end, slot.confirmed), decoder.positions, decoder.position)
             else:
                 await slots.note_peek(name, decoder.positions)

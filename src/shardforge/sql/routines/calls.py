@@ -149,6 +149,10 @@ class Routines:
         if has_stored_types(error):
             name_types(error, self._host.catalog, self._host.search_path)
 
+    def forget_portals(self) -> None:
+        """Number the cursors without a name from 1 again."""
+        self._portals = 0
+
     def portal_name(self) -> str:
         """A name for a cursor that was given none."""
         self._portals += 1

@@ -64,6 +64,11 @@ class Interpreter:
         self._process: Process | None = None
         self._known: set[str] = set()
 
+    @property
+    def is_running(self) -> bool:
+        """Whether it has a process."""
+        return self._process is not None
+
     async def call(self, frame: Frame) -> Any:
         """A function's result as a Python value. Raises: 38000 for an exception."""
         if not self._enabled:

@@ -220,6 +220,10 @@ class Instance:
         if database is not None:
             session.settings.force("lc_ctype", database.ctype)
             session.settings.force("lc_collate", database.collate)
+        self.register(session)
+
+    def register(self, session: Process) -> None:
+        """List and count a session that begins, or is resumed."""
         self.sessions[session.process_id] = session
         self.telemetry.count_connections(1)
         if session.origin.host:

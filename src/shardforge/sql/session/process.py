@@ -93,6 +93,11 @@ class Process:
         """The snapshots that it keeps for others."""
         self._transaction: Transaction | None = None
 
+    def renew(self, process_id: int, origin: Origin) -> None:
+        """Take the identity of another client. Each class replaces what it knows of the last one."""
+        self.process_id, self.origin = process_id, origin
+        self.lock_owner = LockOwner(process_id)
+
     def set_transaction_time(self, now_us: int) -> None:
         """Set the time that `now()` gives, and that input such as 'today' reads."""
         self.transaction_us = now_us

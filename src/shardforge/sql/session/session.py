@@ -84,6 +84,8 @@ class Session(TransactionControl):
         self.numbers = SessionNumbers(self)
         self.slots = instance.features.slots(self)
         self.replication_functions = instance.features.replication_functions(self)
+        self.source_of_defaults: object = None
+        """The definitions that the server has taken its first settings from."""
         instance.add(self)
 
     def virtual_context(self) -> Introspection:
@@ -125,7 +127,9 @@ class Session(TransactionControl):
         self.transaction()  # the search for deadlocks follows transactions
         await lock_tables(self, prepared.locks)
         if is_first:  # the statement may be retried, and may commit by itself, only if it is its whole transaction
+            before = self.has_lasting_effects, self.has_committed
             await self.finish_implicit()
+            self.has_lasting_effects, self.has_committed = before  # it has only waited
 
     def cached(self, text: str, declared_types: Sequence[int] = ()) -> Prepared | None:
         """Look a statement up in the plan cache, by its exact text or by its text without the literals."""
@@ -357,6 +361,37 @@ class Session(TransactionControl):
             raise too_deep() from None
         await self.finish_implicit()
         return result
+
+    # ------------------------------------------------------------ ending
+
+    def try_suspend(self) -> bool:
+        """End the session at once, reset so that it can `resume` with its caches. It then needs no `close`.
+
+        Returns False if it holds something that takes waiting to give up. The caller then closes it.
+        """
+        if self.in_block or self.has_implicit_transaction or self.cursors or self.sending or not self.advisory.is_idle:
+            return False
+        if self.routines.python.is_running or temporary.schema_of(self):
+            return False
+        self.settings.forget_custom()
+        try:
+            self.discard_all()
+        except DatabaseError:  # its role or its database has been dropped
+            return False
+        self.settings.end_transaction(committed=True)
+        self.adopt_transaction_defaults()
+        if not self.settings.is_initial:  # a SECURITY DEFINER function has set what the user may not reset
+            return False
+        self.timer.stop()
+        self.forget_statement()
+        self.instance.remove(self)
+        return True
+
+    def resume(self, origin: Origin) -> None:
+        """Begin a suspended session again, with a new process id, for a client of the same role. Raises: 53300."""
+        self.renew(self.instance.process_ids.take(self.instance.sessions), origin)
+        self.routines.forget_portals()
+        self.instance.register(self)
 
     async def close(self) -> None:
         """Roll back and free everything, because the client is gone. An error or a cancel skips none of the steps."""

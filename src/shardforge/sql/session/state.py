@@ -77,6 +77,14 @@ class SessionState(Process):
         """Whether the statement has done what no rollback undoes: it has committed, or changed a session's lock."""
         self.irreversible_calls = 0
         """The number of calls whose effects a retry of their statement could neither undo nor replay."""
+        self.has_committed = False
+        """Whether anything may have been committed since the session began."""
+        self.has_repeated_key = False
+        """Whether it has met a commit key that was committed before."""
+        self.has_shown_writes = False
+        """Whether the client has got rows since the transaction's first write."""
+        self._answered_key = ""
+        """The commit key at the end of the client's last statement in this transaction."""
         self.coordinator: Coordinator = instance.store.coordinator
         self.passes_gate = True
         """Whether it may write only while the cluster takes the writes of clients."""
@@ -114,6 +122,28 @@ class SessionState(Process):
         settings.follows = instance.is_stale and not instance.standby
         if self.is_barred:
             self.adopt_transaction_defaults()
+
+    def renew(self, process_id: int, origin: Origin) -> None:
+        """Take the identity of another client, and forget what DISCARD ALL leaves of the last one."""
+        super().renew(process_id, origin)
+        instance = self.instance
+        self.started_us = self.state_us = self.statement_us = instance.clock.wall_us()
+        self.has_committed = self.has_repeated_key = False
+        self.auditor = Auditor(self)
+        self.channels = SessionChannels(instance.channels, self.database, process_id, self._begin_for_channels)
+        self.statistics.forget()
+        self._gaps.forget()
+        if self._context is not None:
+            self._context.eval.random = instance.random
+        self.adopt_transaction_defaults()
+
+    def forget_statement(self) -> None:
+        """Drop the text, the values and the notices of the last statement, which may be large."""
+        self.state, self.query = "idle", ""
+        self.notices.clear()
+        if self._context is not None:
+            self._context.params = ()
+            self._context.outer.clear()
 
     # ------------------------------------------------------------ catalog
 
@@ -426,6 +456,13 @@ class SessionState(Process):
             self._gaps.pass_over(transaction)
         self.lock_owner.transaction = transaction.id
         return transaction
+
+    def note_answer(self, *, has_rows: bool) -> None:
+        """Note that the client has got a statement's answer. The `set_config` of a commit key shows no writes."""
+        transaction, key = self._transaction, self.settings.commit_key
+        if has_rows and key == self._answered_key and transaction is not None and transaction.has_written:
+            self.has_shown_writes = True
+        self._answered_key = key
 
     def keep_time(self) -> None:
         """Give the next transaction its time now, unless it has one. Input such as 'now' is about to be read."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import stat
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import grpc
@@ -12,11 +13,13 @@ import pytest
 
 from shardforge.errors import DatabaseError, NetworkError, QueryError, TransactionError
 from shardforge.node import Node
+from shardforge.server.grpc.service import OPTIONS
 from shardforge.shard.leader.leader import lost_locks
 from shardforge.txn.transaction import Transaction
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1 import database_pb2_grpc as pb_grpc
 from shardforge.v1.details import DETAILS, error_of
+from tests import http2
 from tests.asynchronous import given_by
 from tests.grpc_node import blocked, check, failure, gateway_of, row_locked, served, waiting
 from tests.grpc_sql import Rpc, typed
@@ -238,6 +241,52 @@ async def test_a_commit_key_commits_once(_: Node, client: Rpc) -> None:
 
 
 @given_by(check)
+async def test_a_repeated_key_returns_no_value_however_it_was_set(node: Node, client: Rpc) -> None:
+    await client.execute("CREATE TABLE t (id serial)")
+    insert, config = "INSERT INTO t DEFAULT VALUES RETURNING id", "set_config('shardforge.commit_key', '{}', true)"
+    for statements in (["SET LOCAL shardforge.commit_key = 'a'", insert], [insert, f"SELECT {config.format('b')}"]):
+        assert not (await client.transaction(statements)).committed_before
+        assert (await client.transaction(statements))[:2] == ([], True)
+    await client.execute(f"{insert}, {config.format('c')}")
+    assert (await failure(client.execute(f"{insert}, {config.format('c')}"))).sqlstate == "23505"
+    forged = await client.transaction(["DO $$ BEGIN RAISE NOTICE SQLSTATE '01S00'; END $$", insert], commit_key="d")
+    assert not forged.committed_before
+    await client.transaction([insert], commit_key="e\\", settings={"standard_conforming_strings": "off"})
+    assert (await client.transaction([insert], commit_key="e\\")).committed_before
+    assert (await client.execute("SELECT count(*) FROM t")).rows == [(5,)]
+
+
+@given_by(check)
+async def test_no_error_invites_a_retry_after_a_commit(node: Node, client: Rpc) -> None:
+    def block(first: str, then: str) -> str:
+        return f"DO $$ BEGIN INSERT INTO paid VALUES (1); {first}; {then}; END $$"
+
+    await client.execute("CREATE TABLE paid (n int)")
+    async with row_locked(node, client):
+        for then, sqlstate in (("PERFORM FROM t FOR UPDATE NOWAIT", "55P03"), ("RAISE SQLSTATE '40001'", "40001")):
+            assert (await failure(client.execute(block("NULL", then)))).sqlstate == sqlstate
+            error = await failure(client.execute(block("COMMIT", then)))
+            assert (error.sqlstate, sqlstate in error.detail) == ("40003", True)
+        assert (await failure(client.execute(block("COMMIT", "PERFORM 1/0")))).sqlstate == "22012"
+        task = asyncio.create_task(client.execute(block("COMMIT", "UPDATE t SET n = 5")))
+        while (await client.execute("SELECT count(*) FROM paid")).rows != [(4,)]:  # noqa: ASYNC110
+            await asyncio.sleep(0.005)
+        await client.execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE 'DO%'")
+        assert (await failure(task)).sqlstate == "40003"
+
+
+@given_by(check)
+async def test_a_long_transaction_lets_others_run(node: Node, client: Rpc) -> None:
+    await client.execute("SELECT 1")
+    task, seen = asyncio.create_task(client.transaction([f"SET LOCAL app.n = {n % 7}" for n in range(700)])), set()
+    while not task.done():
+        await asyncio.sleep(0)
+        seen.update(one.query for one in node.sessions.clients if one.query.startswith("SET"))
+    assert len((await task).results) == 700
+    assert len(seen) > 1
+
+
+@given_by(check)
 async def test_conflicts_are_retried_here(node: Node, client: Rpc) -> None:
     await client.execute("CREATE TABLE counter (n int)")
     await client.execute("INSERT INTO counter VALUES (0)")
@@ -278,6 +327,37 @@ async def test_too_large_a_result_changes_nothing(node: Node, client: Rpc) -> No
     error = await failure(client.execute("SELECT $1::text", ["x" * (17 << 20)]))
     assert error.sqlstate == "54000", "a request too large"
     assert (await client.execute("SELECT 1")).rows == [(1,)]
+
+
+@given_by(check)
+async def test_calls_beyond_the_limit_of_a_connection_wait_their_turn(_: Node, client: Rpc) -> None:
+    async def call(number: int) -> object:
+        if number % 2:
+            return (await failure(client.execute("SELECT 1/0"))).sqlstate
+        return (await client.execute("SELECT $1::int", [number])).rows
+
+    found = await asyncio.gather(*map(call, range(400)))
+    assert found == ["22012" if number % 2 else [(number,)] for number in range(400)]
+
+
+@given_by(check)
+async def test_keepalive_pings_never_end_a_call(node: Node, client: Rpc) -> None:
+    reader, writer = await asyncio.open_connection(*node.address)
+    writer.write(http2.PREFACE + http2.call(1, http2.QUERY, announced=100))
+    for number in range(10):
+        writer.write(http2.frame(http2.PING, 0, 0, b"ping %3d" % number))
+        payload = b""
+        while payload != b"ping %3d" % number:
+            head = await reader.readexactly(9)
+            assert head[3] != http2.GOAWAY
+            payload = await reader.readexactly(int.from_bytes(head[:3], "big"))
+    writer.close()
+
+
+def test_grpc_knows_each_option() -> None:
+    """It ignores a name that it does not know."""
+    library = Path(grpc._cython.cygrpc.__file__).read_bytes()
+    assert [name for name, _ in OPTIONS if name.encode() not in library] == []
 
 
 @given_by(check)
@@ -326,9 +406,7 @@ async def test_calls_cancelled_at_any_moment_leave_nothing(node: Node, client: R
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-    # Over another connection: gRPC may refuse calls on one whose cancelled calls have not all ended yet.
-    async with Rpc("{}:{}".format(*node.address)) as other:
-        assert (await other.execute("UPDATE t SET n = n + 1")).rows_affected == 1
+    assert (await client.execute("UPDATE t SET n = n + 1")).rows_affected == 1
 
 
 @given_by(check)

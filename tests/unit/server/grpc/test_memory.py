@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from contextlib import suppress
 from dataclasses import replace
 
 import grpc
@@ -12,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from shardforge.server import reservation
+from shardforge.server.grpc.connection import STREAMS_MAX
 from shardforge.server.grpc.frames import TAG, Announcement, Frames, Messages
 from shardforge.server.grpc.reading import Reader
 from shardforge.v1 import database_pb2 as pb
@@ -106,6 +108,18 @@ async def test_a_client_of_the_private_socket_cannot_pass_for_a_call(node, clien
     async with grpc.aio.insecure_channel(f"unix:{folder}/s") as channel:
         with pytest.raises(grpc.aio.AioRpcError, match="is being closed"):
             await channel.unary_unary(http2.QUERY)(padded(0), metadata=[(TAG, "0" * 16)])
+
+
+@given_by(check)
+async def test_a_connection_that_only_resets_calls_is_closed(node, client) -> None:
+    await client.execute("SELECT 1")
+    reader, writer = await asyncio.open_connection(*node.address)
+    writer.write(http2.PREFACE)
+    for stream in range(1, 2 * STREAMS_MAX + 3, 2):
+        writer.write(http2.call(stream, http2.CHECK) + http2.frame(http2.RST_STREAM, 0, stream, bytes(4)))
+    with suppress(ConnectionError):
+        await asyncio.wait_for(reader.read(), 8)
+    writer.close()
 
 
 class Noted:

@@ -23,7 +23,7 @@ from shardforge.errors import (
 )
 from shardforge.server.authentication import check_tls
 from shardforge.server.grpc.access import Credentials, credentials_in
-from shardforge.server.grpc.values import Budget, parameters_of
+from shardforge.server.grpc.values import parameters_of
 from shardforge.sql.session.process import Origin
 from shardforge.sql.types import oids
 from shardforge.sql.types.integers import regtype_named
@@ -154,13 +154,6 @@ def test_addresses_as_grpc_wants_them(address: str, target: str) -> None:
 def test_several_addresses_are_numbers(address: str) -> None:
     with pytest.raises(NetworkError, match="are not several addresses"):
         assert Target(address, "u", None, "", False).grpc_target
-
-
-def test_results_have_a_limit() -> None:
-    budget = Budget(10)
-    budget.spend(10)
-    with pytest.raises(QueryError, match="larger than 10 bytes"):
-        budget.spend(1)
 
 
 def test_the_stubs_are_made_from_the_proto(tmp_path: Path) -> None:

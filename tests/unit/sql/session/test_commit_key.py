@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 
+import asyncpg
 import pytest
 
 from shardforge.node import Node
@@ -13,6 +14,7 @@ from shardforge.txn.commit_keys import RETENTION_US, CommitKeyCollector
 from tests.asynchronous import async_fixture
 from tests.inprocess import failure, run, run_each, session_of
 from tests.refusals import fails_with
+from tests.wire import connect
 
 KEY = "SET LOCAL shardforge.commit_key = 'a'"
 ADD = "UPDATE t SET v = v + 1 WHERE id = 1"
@@ -200,3 +202,22 @@ async def test_keys_are_kept_for_a_day(node: Node, session: Session) -> None:
     assert notices(session) == []
     assert await collector.collect(RETENTION_US) == 0
     assert await value(session) == 2
+
+
+async def test_a_repetition_that_has_shown_its_writes_fails_its_commit(node: Node, session: Session) -> None:
+    connection = await connect(node)
+    read, late = "SELECT v FROM t", "SELECT set_config('shardforge.commit_key', 'a', true)"
+
+    async def transact(*statements: str) -> None:
+        async with connection.transaction():
+            for sql in statements:
+                await connection.fetch(sql)
+
+    await transact(KEY, f"{ADD} RETURNING v")
+    for shown in ((KEY, f"{ADD} RETURNING v"), (KEY, ADD, read), (f"{ADD} RETURNING v", late)):
+        with pytest.raises(asyncpg.UniqueViolationError, match="was committed before"):
+            await transact(*shown)
+    await transact(KEY, read, ADD)
+    await transact(ADD, late)
+    assert await connection.fetchval(read) == 1
+    await connection.close()

@@ -62,6 +62,7 @@ async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, p
         except DatabaseError as error:
             failures.append(error)
 
+    session.has_committed = True
     await asyncio.shield(instance.tasks.spawn(store()))  # once it is committed, all processes must hear of it
     if failures:
         raise failures[0]

@@ -38,7 +38,6 @@ from shardforge.sql.session.results.cursors import close_cursors
 from shardforge.sql.session.results.outcome import Outcome, text_columns
 from shardforge.sql.session.results.parked import Parked
 from shardforge.sql.session.settings.parameters import parameter
-from shardforge.sql.session.settings.roles import SESSION
 from shardforge.sql.session.transaction import read_only
 from shardforge.sql.session.transaction.admission import take_lasting_snapshot
 from shardforge.sql.session.transaction.control import TransactionControl
@@ -153,14 +152,10 @@ async def _discard(session: TransactionControl, node: Node, prepared: Prepared, 
         if session.in_block:
             raise TransactionError("DISCARD ALL cannot run inside a transaction block", "25001")
         await close_cursors(session.cursors)
-        prepared_sql.deallocate_all(session)
-        session.settings.reset(SESSION)
-        session.settings.reset_all()
-        session.channels.unlisten()
-        session.advisory.release_all()
+        session.discard_all()
     if target in ("DISCARD_ALL", "DISCARD_TEMP"):
         await temporary.discard(session, session.runner.execute)
-    if target in ("DISCARD_ALL", "DISCARD_SEQUENCES"):
+    if target == "DISCARD_SEQUENCES":
         session.sequences.forget()
     return Outcome(target.replace("_", " "))
 

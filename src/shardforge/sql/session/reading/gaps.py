@@ -36,6 +36,10 @@ class GapNotices:
         self._notice = notice
         self._has_warned_of_losses = False
 
+    def forget(self) -> None:
+        """Warn again, because the session has another client."""
+        self._has_warned_of_losses = False
+
     def pass_over(self, transaction: Transaction) -> None:
         """Let a transaction read past damaged files. For the session's first one, also warn of lost commits."""
         transaction.passes_gap = self._warn_of_gap

@@ -45,6 +45,11 @@ class SessionLocks:
         self._delayed: dict[bytes, None] = {}
         """The keys whose release the table has not been told yet, because of `keep` or of an open request."""
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether it holds no lock, and no work in the background delays its releases."""
+        return not self._held and not self._keepers
+
     def _key(self, number: tuple[int, int, int]) -> bytes:
         return Tag(self._session.catalog.database.id, *number).packed()
 

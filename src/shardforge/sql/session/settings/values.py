@@ -111,7 +111,7 @@ class Settings:
         Applications set modes, timeouts and parameters of their own in each transaction. Those leave it as it is, so
         the session keeps its scope of names, its encoders and its bound statements.
         """
-        self._defaults_version = -1
+        self._defaults_version = self._initial_version = -1
         self.postgresql_version: int = DEFAULT_VERSION
         self.revision = 0
         self.ascii_ctype = False
@@ -429,6 +429,21 @@ class Settings:
             if name not in kept and (known is None or not known.read_only):
                 self._put(name, self._reset.get(name, ""), local=False, refreshed=False)
         self._refresh()
+
+    @property
+    def is_initial(self) -> bool:
+        """Whether every parameter has the value that RESET would give it."""
+        if self._initial_version != self.version and self._session == self._current == self._reset:
+            self._initial_version = self.version
+        return self._initial_version == self.version and self.definer is None
+
+    def forget_custom(self) -> None:
+        """Undefine the application's own parameters that the session did not begin with. RESET leaves their names."""
+        if len(self._session) > len(self._reset):
+            for name in self._session.keys() - self._reset.keys():
+                del self._session[name], self._current[name]
+                self.changed.discard(name)
+            self._refresh_after([])
 
     def force(self, name: str, value: str) -> None:
         """Set what only the server may (for instance session_authorization), outside any transaction."""

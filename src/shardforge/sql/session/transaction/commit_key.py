@@ -2,7 +2,8 @@
 
 SET LOCAL claims the key at once, so that an earlier attempt still under way is waited for and its outcome told before
 the transaction's own statements run; COMMIT claims it in any case (`set_config` cannot wait) and decides. A
-transaction that finds its key committed is rolled back and answered COMMIT, with a notice of SQLSTATE 01S00.
+transaction that finds its key committed is rolled back and answered COMMIT, with a notice of SQLSTATE 01S00. If it
+has returned rows since its first write, its COMMIT fails instead.
 
 Another transaction's use of the key is refused: one that writes to a table that the first did not write to. Users and
 databases have keys of their own.
@@ -35,6 +36,7 @@ async def announce(session: SessionState) -> None:
         return
     found = await claim(transaction, _place(session))
     if found is not None:
+        session.has_repeated_key = True
         session.notice(
             "NOTICE",
             COMMITTED_BEFORE,
@@ -65,6 +67,7 @@ async def committed_before(session: SessionState, transaction: Transaction) -> b
     if found is None:
         return False
     _check_same(session, key, found)
+    session.has_repeated_key = True
     session.notice(
         "NOTICE",
         COMMITTED_BEFORE,
@@ -72,6 +75,17 @@ async def committed_before(session: SessionState, transaction: Transaction) -> b
         detail=_when(found.timestamp),
     )
     return True
+
+
+def check_nothing_shown(session: SessionState) -> None:
+    """Raises: 23505 if the client of a repeated transaction has got rows that it would take for stored."""
+    if session.has_shown_writes:
+        raise QueryError(
+            f'a transaction with {COMMIT_KEY} "{session.settings.commit_key}" was committed before',
+            "23505",
+            detail="This one is discarded, so the rows that it returned after its first write were never stored.",
+            hint="Read what the first one has stored.",
+        )
 
 
 def record(session: SessionState, transaction: Transaction) -> None:

@@ -19,12 +19,14 @@ from shardforge.scheduler.yielding import preemptible, run_to_end
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.typenames import has_stored_types, name_types
 from shardforge.sql.session.instance import Instance
+from shardforge.sql.session.plan_cache.prepared import release_all
 from shardforge.sql.session.process import Origin
 from shardforge.sql.session.resources.advisory import SessionLocks
 from shardforge.sql.session.resources.large_objects import LargeObjects
 from shardforge.sql.session.results.cursors import end_cursors
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.results.parked import Parked
+from shardforge.sql.session.settings.roles import SESSION
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction import commit, on_commit, shared_snapshots
@@ -49,6 +51,22 @@ class TransactionControl(SessionState):
         self.large_objects = LargeObjects(self)
         self.savepoints = Savepoints(self, self.advisory, self.large_objects)
         self.timer = TransactionTimer(self)
+
+    def renew(self, process_id: int, origin: Origin) -> None:
+        """Take the identity of another client, under which it holds its locks."""
+        super().renew(process_id, origin)
+        self.advisory = SessionLocks(self)
+        self.savepoints = Savepoints(self, self.advisory, self.large_objects)
+
+    def discard_all(self) -> None:
+        """Carry out DISCARD ALL, apart from closing cursors and dropping temporary objects."""
+        release_all(self.prepared)
+        if not self.settings.is_initial:
+            self.settings.reset(SESSION)
+            self.settings.reset_all()
+        self.channels.unlisten()
+        self.advisory.release_all()
+        self.sequences.forget()
 
     def park_commit(self) -> Parked | None:
         """Return the open transaction's commit as a parked statement, if it only has to hand over writes.
@@ -89,7 +107,7 @@ class TransactionControl(SessionState):
         if transaction is not None:
             self.coordinator.forget(transaction)
             if committed:
-                self.has_lasting_effects = True
+                self.has_lasting_effects = self.has_committed = True
                 self.instance.telemetry.committed(self.counts)
             else:
                 self.instance.telemetry.rolled_back(self.counts)
@@ -105,7 +123,7 @@ class TransactionControl(SessionState):
         if self.advisory.transactional or self.channels.deliveries or self._has_to_give_back():
             return False
         self.advisory.journal.clear()
-        self.has_lasting_effects = True
+        self.has_lasting_effects = self.has_committed = True
         self.instance.telemetry.committed(self.counts)
         return True
 
@@ -114,7 +132,7 @@ class TransactionControl(SessionState):
 
         If a function of the statement has begun a transaction in the session, that one ends in the usual way.
         """
-        self.has_lasting_effects = True
+        self.has_lasting_effects = self.has_committed = True
         if self._transaction is None:
             self._reset(committed=True)
             self.instance.telemetry.committed(self.counts)
@@ -154,7 +172,7 @@ class TransactionControl(SessionState):
             raise failure
         announcement = None
         if transaction is not None:
-            self.has_lasting_effects = True
+            self.has_lasting_effects = self.has_committed = True
             self.instance.telemetry.committed(self.counts)
             if logged is not None and not transaction.undecided:
                 announcement = commit.publish(self, transaction, logged)
@@ -184,7 +202,8 @@ class TransactionControl(SessionState):
         self.status = "I"
         self.overlay = None
         self.routines.bound = None
-        self.keeps_time = False
+        self.keeps_time = self.has_shown_writes = False
+        self._answered_key = ""
         self.savepoints.clear()
         if self.exported:
             shared_snapshots.end_exports(self)

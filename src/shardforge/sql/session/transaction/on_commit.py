@@ -29,6 +29,7 @@ async def before_commit(session: SessionState, transaction: Transaction | None) 
     """
     commit_key.check_used(session, transaction)
     if transaction is not None and await commit_key.committed_before(session, transaction):
+        commit_key.check_nothing_shown(session)
         await transaction.rollback()
         return False
     if transaction is None:

@@ -1,0 +1,65 @@
+"""The sessions of calls that have ended, kept for later calls with the same role, database and settings.
+
+Invariant: an idle session is suspended (`Session.try_suspend`). It holds nothing and its instance does not list it, so
+it counts for no limit, blocks no DROP and no drain, and is closed by being forgotten.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Hashable
+from typing import Final
+
+from shardforge.server.formats import ParameterDecoder
+from shardforge.server.grpc.results import Shapes
+from shardforge.sql.session.session import Session
+
+IDLE_MAX: Final = 64
+IDLE_SECONDS: Final = 60.0
+"""All are forgotten this often, because each keeps a version of the catalog alive."""
+
+
+class CallSession:
+    """A session with the decoders and encoders that calls have made for it."""
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+        self.parameters = ParameterDecoder(session.settings)
+        self.shapes = Shapes(session.settings)
+
+
+class IdleSessions:
+    """The idle sessions of one node. Beyond `IDLE_MAX`, those of the key that was used least recently are evicted."""
+
+    def __init__(self) -> None:
+        self._by_key: dict[Hashable, list[CallSession]] = {}
+        self._count = 0
+        self._expiry: asyncio.TimerHandle | None = None
+
+    def __len__(self) -> int:
+        return self._count
+
+    def take(self, key: Hashable) -> CallSession | None:
+        """Remove and return a session that was kept under this key."""
+        alike = self._by_key.get(key)
+        if alike is None:
+            return None
+        if len(alike) == 1:
+            del self._by_key[key]
+        self._count -= 1
+        return alike.pop()
+
+    def keep(self, key: Hashable, suspended: CallSession) -> None:
+        """Keep a suspended session."""
+        self._by_key[key] = [*self._by_key.pop(key, ()), suspended]
+        self._count += 1
+        if self._count > IDLE_MAX:
+            self.take(next(iter(self._by_key)))
+        if self._expiry is None:
+            self._expiry = asyncio.get_running_loop().call_later(IDLE_SECONDS, self.clear)
+
+    def clear(self) -> None:
+        """Forget all of them."""
+        if self._expiry is not None:
+            self._expiry.cancel()
+        self._by_key, self._count, self._expiry = {}, 0, None
