@@ -10,10 +10,13 @@ from random import choices
 from string import ascii_lowercase
 from typing import Any
 
+import grpc
 import psycopg
 
 from bench.pauses_statements import Long, Run, sql
-from shardforge.client import connect
+from shardforge.client.calls import OPTIONS
+from shardforge.v1 import database_pb2 as pb
+from shardforge.v1.database_pb2_grpc import DatabaseServiceStub
 
 PROMISED = 1_000_000
 """Bytes of the largest value beside which others wait 50 ms at most."""
@@ -103,8 +106,10 @@ def _called(statement: str) -> Run:
     """The same by gRPC, with the value that was prepared, if any."""
 
     def run(connection: psycopg.Connection[Any], value: Any) -> None:
-        with connect(f"{connection.info.host}:{connection.info.port}", user=connection.info.user) as client:
-            client.execute(statement, () if value is None else (value,))
+        given = [] if value is None else [pb.Value(string_value=value)]
+        request = pb.ExecuteQueryRequest(sql=statement, parameters=given, max_result_bytes=64 << 20)
+        with grpc.insecure_channel(f"{connection.info.host}:{connection.info.port}", OPTIONS) as channel:
+            DatabaseServiceStub(channel).ExecuteQuery(request)
 
     return run
 

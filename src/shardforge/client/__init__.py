@@ -1,4 +1,4 @@
-"""This package is the client of the gRPC API. Plain code uses `connect`, and asyncio code uses `connect_async`.
+"""This package is the Python API. Plain code uses `connect`, and asyncio code uses `connect_async`.
 
     with shardforge.client.connect("127.0.0.1:5432") as database:
         database.execute("INSERT INTO note VALUES ($1, $2)", [1, "hello"])
@@ -6,26 +6,33 @@
         database.transaction(["UPDATE ...", ("DELETE ... WHERE id = $1", [7])], commit_key="order 7")
 
 Each `execute` is a transaction; `transaction` takes its statements at once. Errors are `shardforge.errors`.
+SQL runs on kept PostgreSQL connections (`pool`), and the cluster's operations use gRPC (`calls`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import os
+import threading
+import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
+from functools import partial
 from pathlib import Path
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import grpc
 
-from shardforge.client import calls
 from shardforge.client.addresses import target_of
-from shardforge.client.calls import Column, Result, Statement, Target, TransactionResult
+from shardforge.client.calls import Target, not_connected
+from shardforge.client.flows import Flow, run, run_async
 from shardforge.client.frames import Query, load
 from shardforge.client.logins import Call, Logins
+from shardforge.client.pool import CALLS_MAX, Link, Pool, seconds_until
+from shardforge.client.statements import Column, Result, Statement, TransactionResult, execute, transaction
+from shardforge.unpatched import perf_counter
 from shardforge.v1 import database_pb2 as pb
 from shardforge.v1 import database_pb2_grpc as pb_grpc
 
@@ -34,6 +41,7 @@ if TYPE_CHECKING:
     from shardforge.backup.recovery import Restored
 
 T = TypeVar("T")
+_BUSY = "all connections of the client were busy until the timeout"
 
 __all__ = [
     "AsyncClient",
@@ -77,20 +85,62 @@ def connect_async(
     return AsyncClient(target_of(address, user, password, database, tls))
 
 
-class Client:
+class _Connections:
+    """What both clients have. `library` is grpc or grpc.aio. Channels are made by the first call that needs one."""
+
+    def __init__(self, target: Target, library: Any) -> None:
+        self._target, self._library = target, library
+        self._pool, self._logins = Pool(target), Logins(target)
+        self._channels: list[Any] = []
+        self._stubs: list[Any] = []
+        _CLIENTS.add(self)
+
+    def _after_fork(self) -> None:
+        self._pool.forget()
+
+    def _begin(self, method: str, request: object, timeout: float | None) -> Call:
+        if not self._stubs:
+            tls = self._target.credentials
+            secure = partial(self._library.secure_channel, credentials=tls)
+            opened = self._library.insecure_channel if tls is None else secure
+            channels = [opened(address, options=options) for address, options in self._target.routes]
+            self._channels += channels
+            self._stubs = [pb_grpc.DatabaseServiceStub(channel) for channel in channels]
+        return Call(self._logins, self._stubs, method, request, timeout)
+
+
+_CLIENTS: weakref.WeakSet[_Connections] = weakref.WeakSet()
+
+
+def _after_fork() -> None:
+    for client in _CLIENTS:
+        client._after_fork()
+
+
+os.register_at_fork(after_in_child=_after_fork)
+
+
+class Client(_Connections):
     """A client; it may be used by several threads. `timeout` is in seconds; None waits as long as the server does."""
 
     def __init__(self, target: Target) -> None:
-        credentials = target.credentials
-        self._channels = [
-            grpc.insecure_channel(address, options)
-            if credentials is None
-            else grpc.secure_channel(address, credentials, options)
-            for address, options in target.routes
-        ]
-        self._stubs = [pb_grpc.DatabaseServiceStub(channel) for channel in self._channels]
-        self._target = target
-        self._logins = Logins(target)
+        super().__init__(target, grpc)
+        self._turns = threading.Semaphore(CALLS_MAX)
+
+    def _after_fork(self) -> None:
+        super()._after_fork()
+        self._turns = threading.Semaphore(CALLS_MAX)
+
+    def _in_turn(self, flow: Flow[T], deadline: float | None) -> T:
+        if not self._turns.acquire(timeout=seconds_until(deadline)):
+            raise not_connected(_BUSY)
+        try:
+            return run(flow)
+        finally:
+            self._turns.release()
+
+    def _call_sql(self, settings: Mapping[str, str] | None, work: Callable[[Link], Flow[T]]) -> T:
+        return self._in_turn(self._pool.call(work, settings or {}, None), None)
 
     def execute(
         self,
@@ -101,19 +151,19 @@ class Client:
         settings: Mapping[str, str] | None = None,
     ) -> Result:
         """Run one statement, with parameters for $1, $2, ..., and commit it. Raises DatabaseError."""
-        request = calls.query(self._target.database, sql, parameters, settings)
-        return calls.result_of(self._call("ExecuteQuery", request, timeout))
+        deadline = _deadline(timeout)
+        return self._in_turn(self._pool.call(partial(execute, sql, parameters), settings or {}, deadline), deadline)
 
     def query(self, sql: str, parameters: Sequence[object] = (), *, settings: Mapping[str, str] | None = None) -> Query:
         """A query whose result comes as columns, of any size: `.arrow()`, `.df()` and `.pl()` run it."""
-        return Query(self._target, sql, parameters, settings or {})
+        return Query(partial(self._call_sql, settings), sql, parameters)
 
     def load(self, table: str, frame: Any, *, settings: Mapping[str, str] | None = None) -> int:
         """Add the rows of a table of pyarrow, or a frame of pandas or polars, to a table; how many there were.
 
         Columns are matched by name. All rows are there afterwards, or none. Raises DatabaseError.
         """
-        return load(self._target, table, frame, settings or {})
+        return load(partial(self._call_sql, settings), table, frame)
 
     def transaction(
         self,
@@ -127,10 +177,9 @@ class Client:
         settings: Mapping[str, str] | None = None,
     ) -> TransactionResult:
         """Run statements in one transaction; `retries`: how often again after a conflict. Raises DatabaseError."""
-        request = calls.transaction(
-            self._target.database, statements, isolation, read_only, commit_key, retries, settings
-        )
-        return calls.transaction_result_of(self._call("ExecuteTransaction", request, timeout))
+        deadline = _deadline(timeout)
+        flow = transaction(self._pool, statements, isolation, read_only, commit_key, retries, settings or {}, deadline)
+        return self._in_turn(flow, deadline)
 
     def status(self, *, timeout: float | None = None) -> dict[str, Any]:
         """The status document of the cluster. Raises DatabaseError."""
@@ -196,15 +245,15 @@ class Client:
     def _awaited(self, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
         """Run an operation of many calls with the asyncio client, on its own thread: the caller's may have a loop."""
 
-        async def run() -> T:
+        async def whole() -> T:
             async with AsyncClient(self._target) as client:
                 return await work(client)
 
         with ThreadPoolExecutor(1, "shardforge-client") as thread:
-            return thread.submit(asyncio.run, run()).result()
+            return thread.submit(asyncio.run, whole()).result()
 
     def _call(self, method: str, request: object, timeout: float | None) -> Any:
-        call = Call(self._logins, self._stubs, method, request, timeout)
+        call = self._begin(method, request, timeout)
         while True:
             login = call.begin()
             try:
@@ -218,33 +267,35 @@ class Client:
                 call.failed(error)
 
     def close(self) -> None:
-        """End the connection."""
+        """End the connections."""
+        self._pool.close()
         for channel in self._channels:
             channel.close()
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
 
-class AsyncClient:
+class AsyncClient(_Connections):
     """A client for one event loop. Cancelling a call cancels its statement."""
 
     def __init__(self, target: Target) -> None:
-        credentials = target.credentials
-        self._channels = [
-            grpc.aio.insecure_channel(address, options)
-            if credentials is None
-            else grpc.aio.secure_channel(address, credentials, options)
-            for address, options in target.routes
-        ]
-        self._stubs = [pb_grpc.DatabaseServiceStub(channel) for channel in self._channels]
-        self._target = target
-        self._logins = Logins(target)
+        super().__init__(target, grpc.aio)
+        self._turns = asyncio.Semaphore(CALLS_MAX)
+
+    async def _in_turn(self, flow: Flow[T], deadline: float | None) -> T:
+        try:
+            async with asyncio.timeout(seconds_until(deadline)):
+                await self._turns.acquire()
+        except TimeoutError:
+            raise not_connected(_BUSY) from None
+        try:
+            return await run_async(flow)
+        finally:
+            self._turns.release()
 
     async def execute(
         self,
@@ -255,8 +306,10 @@ class AsyncClient:
         settings: Mapping[str, str] | None = None,
     ) -> Result:
         """Run one statement, with parameters for $1, $2, ..., and commit it. Raises DatabaseError."""
-        request = calls.query(self._target.database, sql, parameters, settings)
-        return calls.result_of(await self.call("ExecuteQuery", request, timeout))
+        deadline = _deadline(timeout)
+        return await self._in_turn(
+            self._pool.call(partial(execute, sql, parameters), settings or {}, deadline), deadline
+        )
 
     async def transaction(
         self,
@@ -270,10 +323,9 @@ class AsyncClient:
         settings: Mapping[str, str] | None = None,
     ) -> TransactionResult:
         """Run statements in one transaction; `retries`: how often again after a conflict. Raises DatabaseError."""
-        request = calls.transaction(
-            self._target.database, statements, isolation, read_only, commit_key, retries, settings
-        )
-        return calls.transaction_result_of(await self.call("ExecuteTransaction", request, timeout))
+        deadline = _deadline(timeout)
+        flow = transaction(self._pool, statements, isolation, read_only, commit_key, retries, settings or {}, deadline)
+        return await self._in_turn(flow, deadline)
 
     async def status(self, *, timeout: float | None = None) -> dict[str, Any]:
         """The status document of the cluster. Raises DatabaseError."""
@@ -327,7 +379,7 @@ class AsyncClient:
 
     async def call(self, method: str, request: object, timeout: float | None) -> Any:
         """Make a call of the API, as proto/database.proto has it, and return its answer. Raises DatabaseError."""
-        call = Call(self._logins, self._stubs, method, request, timeout)
+        call = self._begin(method, request, timeout)
         while True:
             login = call.begin()
             try:
@@ -342,17 +394,20 @@ class AsyncClient:
                 call.failed(error)
 
     async def close(self) -> None:
-        """End the connection."""
+        """End the connections."""
+        self._pool.close()
         for channel in self._channels:
             await channel.close()
 
     async def __aenter__(self) -> AsyncClient:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+
+def _deadline(timeout: float | None) -> float | None:
+    return None if timeout is None else perf_counter() + timeout
 
 
 def _leave_request(node: int | str) -> pb.LeaveClusterRequest:

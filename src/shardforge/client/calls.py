@@ -1,11 +1,11 @@
-"""The code that both clients share: requests, results, and errors as exceptions of `shardforge.errors`.
+"""Calls over gRPC: their channels, failover among these, and errors as exceptions of `shardforge.errors`.
 
 Invariant: an error says that nothing was done (08001, or what the server says), or that nobody knows (08007, 40003).
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import Path
@@ -13,20 +13,14 @@ from typing import Any, TypeAlias
 
 import grpc
 
-from shardforge.client.values import rows_of, value_of
 from shardforge.config import split_address
 from shardforge.config.values import is_loopback
 from shardforge.errors import DatabaseError, NetworkError, QueryError
-from shardforge.v1 import database_pb2 as pb
 from shardforge.v1.details import DETAILS, error_of
-
-Statement = str | tuple[str, Sequence[object]]
-"""The text, or the text and its parameters."""
 
 RpcError: TypeAlias = grpc.RpcError
 
 MESSAGE_BYTES_MAX = 80 * 1024 * 1024
-RESULT_BYTES_MAX = 64 * 1024 * 1024
 OPTIONS: Sequence[tuple[str, Any]] = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
@@ -39,44 +33,6 @@ OPTIONS: Sequence[tuple[str, Any]] = (
 )
 _CONNECT_TIMEOUT = "grpc.min_reconnect_backoff_ms", 2000
 """After so long, a silent machine is passed over for the next one."""
-_ISOLATION = {
-    None: pb.ISOLATION_LEVEL_UNSPECIFIED,
-    "read committed": pb.ISOLATION_LEVEL_READ_COMMITTED,
-    "repeatable read": pb.ISOLATION_LEVEL_REPEATABLE_READ,
-    "serializable": pb.ISOLATION_LEVEL_SERIALIZABLE,
-}
-_DEFAULTS = {"DateStyle": "ISO", "bytea_output": "hex"}
-"""So that text forms are those that are read here, whatever the role's settings."""
-
-
-@dataclass(frozen=True, slots=True)
-class Column:
-    """A column of a result."""
-
-    name: str
-    type: str
-    type_oid: int
-
-
-@dataclass(frozen=True, slots=True)
-class Result:
-    """The result of one statement."""
-
-    columns: tuple[Column, ...]
-    rows: list[tuple[Any, ...]]
-    tag: str
-    rows_affected: int
-    notices: list[str] = field(default_factory=list)
-
-
-@dataclass(frozen=True, slots=True)
-class TransactionResult:
-    """A transaction's result. `committed_before`: one with its commit key had been committed, and it did nothing."""
-
-    results: list[Result]
-    committed_before: bool
-    retries: int
-    notices: list[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +83,11 @@ class Target:
         """Whether all addresses are on loopback."""
         return all(is_loopback(split_address(one.strip())[0]) for one in self.address.split(","))
 
+    @property
+    def accepts_trust(self) -> bool:
+        """Whether a server need not prove that it knows the password, because it cannot be a false one."""
+        return self.tls is not False or self.is_loopback
+
 
 class Failover:
     """The attempts of one call. It goes to the next node only if it has not left this machine."""
@@ -152,7 +113,7 @@ class Failover:
 
     def pass_over(self, stub: Any, error: grpc.RpcError) -> None:
         """The call has not been sent to this node, so the next one may get it."""
-        self._failures.append(_not_connected(error))
+        self._failures.append(not_connected(error.details() or ""))
         self._stubs[:] = sorted(self._stubs, key=lambda one: one is stub)  # one step for other threads
 
     def give_up(self, failure: DatabaseError) -> None:
@@ -165,78 +126,20 @@ class Failover:
         self._untried.insert(0, stub)
 
 
-# ---- requests ----------------------------------------------------------------------------------------
-
-
-def query(
-    database: str, sql: str, parameters: Sequence[object], settings: Mapping[str, str] | None
-) -> pb.ExecuteQueryRequest:
-    """A request for one statement."""
-    return pb.ExecuteQueryRequest(
-        database=database,
-        sql=sql,
-        parameters=[value_of(p) for p in parameters],
-        settings={**_DEFAULTS, **(settings or {})},
-        max_result_bytes=RESULT_BYTES_MAX,
-    )
-
-
-def transaction(
-    database: str,
-    statements: Sequence[Statement],
-    isolation: str | None,
-    read_only: bool,
-    commit_key: str,
-    retries: int,
-    settings: Mapping[str, str] | None,
-) -> pb.ExecuteTransactionRequest:
-    """A request for a transaction. Raises QueryError 22023."""
-    if isolation not in _ISOLATION:
-        raise QueryError(f'there is no isolation level "{isolation}"', "22023")
-    pairs = [(s, ()) if isinstance(s, str) else s for s in statements]
-    return pb.ExecuteTransactionRequest(
-        database=database,
-        isolation_level=_ISOLATION[isolation],
-        read_only=read_only,
-        commit_key=commit_key,
-        statements=[pb.Statement(sql=sql, parameters=[value_of(p) for p in parameters]) for sql, parameters in pairs],
-        settings={**_DEFAULTS, **(settings or {})},
-        max_result_bytes=RESULT_BYTES_MAX,
-        max_retries=retries,
-    )
-
-
-# ---- answers -----------------------------------------------------------------------------------------
-
-
-def _result(result: pb.QueryResult, notices: list[str]) -> Result:
-    columns = tuple(Column(c.name, c.type, c.type_oid) for c in result.columns)
-    return Result(columns, rows_of(result), result.command_tag, result.rows_affected, notices)
-
-
-def _notices(response: pb.ExecuteQueryResponse | pb.ExecuteTransactionResponse) -> list[str]:
-    return [f"{notice.severity}: {notice.message}" for notice in response.notices]
-
-
-def result_of(response: pb.ExecuteQueryResponse) -> Result:
-    """The answer to `query`."""
-    return _result(response.result, _notices(response))
-
-
-def transaction_result_of(response: pb.ExecuteTransactionResponse) -> TransactionResult:
-    """The answer to `transaction`."""
-    results = [_result(result, []) for result in response.results]
-    return TransactionResult(results, response.committed_before, response.retries, _notices(response))
-
-
 def server_error_of(error: grpc.RpcError) -> DatabaseError | None:
     """The error that a node has answered with; None if the call has failed in another way."""
     return next((error_of(value) for name, value in error.trailing_metadata() or () if name == DETAILS), None)
 
 
-def _not_connected(error: grpc.RpcError) -> NetworkError:
-    hint = "Check the address, and that the node runs."
-    return NetworkError(f"could not connect: {error.details() or ''}", "08001", hint=hint)
+def not_connected(reason: str) -> NetworkError:
+    """The error of a call that has not reached a node."""
+    return NetworkError(f"could not connect: {reason}", "08001", hint="Check the address, and that the node runs.")
+
+
+def unanswered(reason: str) -> NetworkError:
+    """The error of a call that was sent, and may have been carried out."""
+    hint = "Check whether the statement's effects are there before repeating it, or use a commit key."
+    return NetworkError(f"no answer came: {reason}", "08007", hint=hint)
 
 
 def failure_of(error: grpc.RpcError) -> DatabaseError:
@@ -245,13 +148,9 @@ def failure_of(error: grpc.RpcError) -> DatabaseError:
     if (ours := server_error_of(error)) is not None:
         return ours
     if is_unreachable(error):
-        return _not_connected(error)
+        return not_connected(details)
     if is_unanswered(error):
-        return NetworkError(
-            f"no answer came: {details}",
-            "08007",
-            hint="Check whether the statement's effects are there before repeating it, or use a commit key.",
-        )
+        return unanswered(details)
     if code is grpc.StatusCode.CANCELLED:
         return QueryError("the call was cancelled", "57014")
     if code is grpc.StatusCode.RESOURCE_EXHAUSTED:
@@ -276,4 +175,4 @@ def is_unreachable(error: grpc.RpcError) -> bool:
 
 
 def _never_sent(details: str) -> bool:
-    return details.startswith(("failed to connect", "DNS resolution failed", "no children"))
+    return details.startswith(("failed to connect", "DNS resolution failed", "errors resolving", "no children"))

@@ -124,7 +124,7 @@ class Call:
 
 def _login_for(target: Target, request: Any) -> pb.LogInRequest:
     """The login's database selects the rule, and its settings let a node without a majority answer follower reads."""
-    login = pb.LogInRequest(user=target.user, accepts_trust=target.tls is not False or target.is_loopback)
+    login = pb.LogInRequest(user=target.user, accepts_trust=target.accepts_trust)
     if isinstance(request, pb.ExecuteQueryRequest | pb.ExecuteTransactionRequest):
         login.database = request.database or target.user
         if isinstance(request, pb.ExecuteTransactionRequest) and request.read_only:

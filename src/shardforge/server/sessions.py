@@ -264,7 +264,30 @@ class Sessions:
         secret: bytes = b"",
         idle: Session | None = None,
     ) -> Session:
-        """As `begin`, once no DROP or RENAME of the database is under way, and with the limits of the whole cluster."""
+        """As `begin`, once no DROP or RENAME of the database is under way, and with the limits of the whole cluster.
+
+        At a limit, the idle connections of Python clients make room.
+        """
+        try:
+            return await self._log_in(instance, role, attempt, given, secret, idle)
+        except NetworkError as error:
+            spare = [client for session, client in self.clients.items() if session.is_spare]
+            if error.sqlstate != "53300" or not spare:
+                raise
+        for client in spare:
+            client.terminate(shutdown_error())
+        await asyncio.wait([client.closed for client in spare])
+        return await self._log_in(instance, role, attempt, given, secret, idle)
+
+    async def _log_in(
+        self,
+        instance: Instance,
+        role: Role | None,
+        attempt: Attempt,
+        given: Mapping[str, str],
+        secret: bytes,
+        idle: Session | None,
+    ) -> Session:
         await _until_open(instance.catalog, attempt.database)
         session = self.begin(instance, role, attempt, given, secret, idle)
         await self._admit(session, role)

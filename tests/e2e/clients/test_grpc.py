@@ -85,7 +85,7 @@ def test_idle_memory_is_not_spent_on_grpc(fresh: ServerProcess) -> None:
     maps = Path(f"/proc/{fresh.process.pid}/maps")
     assert "cygrpc" not in maps.read_text()
     with connect(address(fresh)) as client:
-        client.execute("SELECT 1")
+        client.status()
     assert "cygrpc" in maps.read_text()
 
 

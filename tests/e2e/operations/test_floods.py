@@ -119,7 +119,7 @@ def test_all_floods_at_once(tmp_path: Path) -> None:
 
 def _answers(client) -> bool:
     try:
-        return client.execute("SELECT 1").rows == [(1,)]
+        return bool(client.status()["nodes"])
     except NetworkError as error:
         if error.sqlstate != "08001":
             raise

@@ -111,7 +111,7 @@ def test_the_event_loop_touches_no_side_file(fresh: ServerProcess) -> None:
             with pytest.raises(psycopg.errors.RaiseException):
                 client.execute("DO $$ BEGIN RAISE 'x' USING DETAIL = repeat('x', 400000); END $$")
     with connect(fresh.address, password="secret") as client:
-        client.execute("SELECT 1")
+        client.status()
         until(lambda: (folder / "backups").exists() and any((folder / "backups").iterdir()))
     assert [fetch(port, path)[0] for path in ("/", "/metrics")] == [200, 200]
     until(lambda: has_logged(fresh, "the certificates have changed"))

@@ -153,10 +153,10 @@ def web(monkeypatch):
 async def test_grpc_ignores_the_environments_proxy(web):
     def plain():
         with shardforge.connect(node.advertised) as client:
-            client.execute("SELECT 1")
+            client.status()
 
     async with running_node() as node, connect_async(node.advertised) as client:
-        await client.execute("SELECT 1")
+        await client.status()
         await asyncio.to_thread(plain)
     assert web[1] == []
 

@@ -158,9 +158,9 @@ def copy_data(data: bytes) -> bytes:
     return message(b"d", data)
 
 
-def error_response(error: DatabaseError, *, severity: str = "ERROR") -> bytes:
-    """ErrorResponse with all the fields that the error has."""
-    return message(b"E", _fields(error, severity))
+def error_response(error: DatabaseError, *, severity: str = "ERROR", more: Sequence[tuple[str, str]] = ()) -> bytes:
+    """ErrorResponse with all the fields that the error has, and `more` by their letters."""
+    return message(b"E", _fields(error, severity, more))
 
 
 def notice_response(notice: DatabaseError, *, severity: str) -> bytes:
@@ -173,7 +173,7 @@ def notification_response(process_id: int, channel: str, payload: str) -> bytes:
     return message(b"A", _UINT32(process_id) + channel.encode() + b"\0" + payload.encode() + b"\0")
 
 
-def _fields(error: DatabaseError, severity: str) -> bytes:
+def _fields(error: DatabaseError, severity: str, more: Sequence[tuple[str, str]] = ()) -> bytes:
     file, line, routine = source_of(error)
     fields = [
         ("S", severity),
@@ -192,6 +192,7 @@ def _fields(error: DatabaseError, severity: str) -> bytes:
         ("F", file),
         ("L", line),
         ("R", routine),
+        *more,
     ]
     present = (code.encode() + text.replace("\0", "").encode(errors="replace") + b"\0" for code, text in fields if text)
     return b"".join(present) + b"\0"

@@ -33,6 +33,7 @@ from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.conversation import SLICE_MESSAGES, Conversation
 from shardforge.server.pgwire.flow import Flow
 from shardforge.server.pgwire.greeting import Closed, Greeting
+from shardforge.server.pgwire.kept import refused_login
 from shardforge.server.pgwire.startup import greet
 from shardforge.server.reservation import COPIES, SHORT_BYTES, TEXT_COPIES, Reservation, too_long
 from shardforge.server.sessions import Sessions, shutdown_error
@@ -82,6 +83,7 @@ class Connection(asyncio.Protocol):
         self.tls = tls
         self.attempt: Attempt | None = None
         """Who the client says that it is."""
+        self.is_kept = False
         self._messages: deque[frontend.Message] = deque()
         self._queued_bytes = 0
         self._reservation = Reservation(sessions.budget)
@@ -461,7 +463,7 @@ class Connection(asyncio.Protocol):
                 counts.sessions_fatal += 1
             self.conversation.output.end(error)
         else:
-            self.write(backend.error_response(error, severity="FATAL"))
+            self.write(backend.error_response(refused_login(error) if self.is_kept else error, severity="FATAL"))
 
     def _flow_waits(self) -> None:
         if self.conversation is not None:

@@ -41,7 +41,6 @@ from shardforge.server.pgwire.function_call import answer_call
 from shardforge.server.pgwire.greeting import Closed
 from shardforge.server.pgwire.output import Output
 from shardforge.server.pgwire.reported import report_all, report_changes
-from shardforge.server.pgwire.rows import Shapes
 from shardforge.server.pgwire.series import Series
 from shardforge.server.pgwire.simple import Simple
 from shardforge.server.pgwire.statement_timer import StatementTimer
@@ -81,7 +80,7 @@ class Conversation:
         self._connection = connection
         self._log = connection.sessions.log
         self.session = greeting.session
-        self.output = Output(Shapes(self.session.settings), connection.sessions.telemetry, self.session.notices)
+        self.output = Output(self.session, connection.sessions.telemetry, greeting.kept)
         assert connection.transport is not None, "connected"
         self.output.attach(connection.transport)
         self._parameters = ParameterDecoder(self.session.settings)
@@ -471,7 +470,7 @@ class Conversation:
         await self._extended.end_transaction()
         self._log.failed(session, self.kind, error)
         self.output.send_notices()
-        self.output.add_text(backend.error_response(error))
+        self.output.add_error(error)
         self.output.mark_due()
 
     def ready(self) -> None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
-from shardforge.errors import QueryError
+from shardforge.errors import DatabaseError, QueryError
 from shardforge.rpc.refusals import decode_error
 from shardforge.scheduler.yielding import run_to_end
 from shardforge.server.formats import REMEMBERED_MAX, Decoder, ParameterDecoder, decoded
@@ -143,7 +143,9 @@ class Extended:
 
     def parse(self, message: frontend.Parse) -> None:
         """Prepare a statement."""
-        session, name = self.session, message.name
+        session, name, kept = self.session, message.name, self.output.kept
+        if kept is not None:
+            kept.begin()
         if session.settings.backslashes_escape:
             message = message._replace(query=with_escapes(message.query))
         if name and (name in session.prepared or name in self.empty):
@@ -162,6 +164,8 @@ class Extended:
         if prepared is None:
             self.empty.add(name)
         else:
+            if kept is not None:
+                kept.check(message.query, prepared)
             session.prepared[name] = prepared
         self.output.add(backend.PARSE_COMPLETE)
 
@@ -414,6 +418,10 @@ class Extended:
                         raise
                     prepared = portal.prepared = error.now
                     self.describe_portal(name)
+                except DatabaseError as failed:
+                    if output.kept is not None:
+                        await output.kept.check_repetition(failed)
+                    raise
             if outcome.copy_in is not None or outcome.copy_out is not None:
                 return outcome
             portal.tag = await output.send_outcome(outcome, prepared.columns, portal.formats)

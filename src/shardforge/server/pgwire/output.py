@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from shardforge.encoding.kept import COMMITTED_BEFORE
 from shardforge.errors import DatabaseError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_now, yield_point
@@ -19,9 +20,11 @@ from shardforge.server.pgwire.charsets import to_client
 from shardforge.server.pgwire.rows import Shape, Shapes
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.session.results.outcome import Outcome, Row
+from shardforge.sql.session.session import Session
 from shardforge.sql.types.encodings import UTF8
 
 if TYPE_CHECKING:
+    from shardforge.server.pgwire.kept import Kept
     from shardforge.telemetry.counters import Telemetry
 
 _SEVERITIES = {
@@ -39,10 +42,12 @@ READY_BYTES: Final = 6
 class Output:
     """Collects messages. `drained` holds a result back while the client does not read."""
 
-    def __init__(self, shapes: Shapes, telemetry: Telemetry, notices: list[tuple[str, DatabaseError]]) -> None:
-        """`notices` is where the session puts what it has to say beside its results."""
-        self._shapes = shapes
-        self.notices = notices
+    def __init__(self, session: Session, telemetry: Telemetry, kept: Kept | None) -> None:
+        """`kept` is given for a connection of the Python client."""
+        self._shapes = Shapes(session.settings, is_kept=kept is not None)
+        self.kept = kept
+        self.notices = session.notices
+        """Where the session puts what it has to say beside its results."""
         self.tag = ""
         """The command tag of the last statement, which tells how many rows it had."""
         self._telemetry = telemetry
@@ -81,6 +86,13 @@ class Output:
         encoding = self._shapes.settings.client_encoding
         self.add(message if encoding == UTF8 else to_client(message, encoding))
 
+    def add_error(self, error: DatabaseError, severity: str = "ERROR") -> None:
+        """Queue an ErrorResponse."""
+        if self.kept is None:
+            self.add_text(backend.error_response(error, severity=severity))
+        else:
+            self.add_text(self.kept.error_response(error, severity))
+
     def take_back(self, message: bytes) -> bool:
         """Whether this was the last message, and not due: then it is never written."""
         pieces = self._pieces
@@ -108,6 +120,8 @@ class Output:
 
     def ready(self, status: str) -> None:
         """ReadyForQuery, which makes all before it due."""
+        if self.kept is not None and status == "I":
+            self.add(self.kept.end())
         pieces = self._pieces
         pieces.append(backend.READY[status])
         self._size += READY_BYTES
@@ -146,7 +160,7 @@ class Output:
     def end(self, error: DatabaseError) -> None:
         """Write what is queued, and `error` as the last message of the connection."""
         self.flush()
-        self.add_text(backend.error_response(error, severity="FATAL"))
+        self.add_error(error, "FATAL")
         self.flush()
         self._ended = True
 
@@ -202,7 +216,8 @@ class Output:
         if self.notices:
             least = _SEVERITIES.get(self._shapes.settings.show("client_min_messages").upper(), 0)
             for severity, notice in self.notices:
-                if _SEVERITIES.get(severity, least) >= least:
+                is_needed = self.kept is not None and notice.sqlstate == COMMITTED_BEFORE
+                if is_needed or _SEVERITIES.get(severity, least) >= least:
                     self.add_text(backend.notice_response(notice, severity=severity))
             self.notices.clear()
             self.mark_due()
@@ -252,7 +267,10 @@ class Output:
         for start in range(0, len(rows), at_once):
             if start:
                 yield_point()  # a client that reads fast never makes this wait
+            before = self._size
             self.add_rows(rows[start : start + at_once], shape, kind=kind)
+            if self.kept is not None and kind == b"D":
+                self.kept.count(self._size - before)
             if self._size > WRITE_BYTES:
                 await self.drained()
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
+from shardforge.encoding.kept import TYPE_MARK
 from shardforge.server.formats import REMEMBERED_MAX, Encoder, encoder, expand
 from shardforge.server.pgwire import backend
 from shardforge.server.pgwire.row_writer import RowWriter
@@ -15,6 +17,9 @@ from shardforge.sql.types.encodings import text_sender
 from shardforge.sql.types.registry import type_by_oid
 from shardforge.storage.rows.packing import packing_of
 from shardforge.telemetry.counters import COMPILED
+
+_STYLED: Final = frozenset({17, 1001, 700, 701, 1021, 1022, 1082, 1114, 1184, 1115, 1182, 1185, *range(3908, 3914)})
+"""bytea, floats, dates and timestamps, with their arrays and ranges. Only their default texts are read exactly."""
 
 
 class Shape:
@@ -50,8 +55,10 @@ class Shape:
 class Shapes:
     """The row shapes of one session, remembered until a setting that they depend on changes."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, *, is_kept: bool) -> None:
+        """`is_kept`: for the Python client, which gets the names of types, and texts that it can read exactly."""
         self.settings = settings
+        self._is_kept = is_kept
         self._version = -1
         self._encoders: dict[tuple[int, int], Encoder] = {}
         self._shapes: dict[tuple[int, Sequence[int]], Shape] = {}
@@ -71,23 +78,38 @@ class Shapes:
             forms = expand(formats, len(columns), "result")
             encoders = [self._encoder(column.type, form) for column, form in zip(columns, forms, strict=True)]
             writer = RowWriter(self._cells(columns, forms), encoders) if COMPILED else None
-            found = Shape(columns, encoders, writer, _description(columns, forms, self.settings), self._version)
+            found = Shape(columns, encoders, writer, self._description(columns, forms), self._version)
             self._shapes[key] = found
         return found
 
     def _cells(self, columns: Sequence[OutputColumn], forms: Sequence[int]) -> list[CellWriter]:
-        return [CellWriter(column.type, form == 1, self.settings) for column, form in zip(columns, forms, strict=True)]
+        return [
+            CellWriter(one.type, form == 1, self._settings_for(one.type))
+            for one, form in zip(columns, forms, strict=True)
+        ]
 
     def _encoder(self, type_oid: int, form: int) -> Encoder:
         found = self._encoders.get((type_oid, form))
         if found is None:
-            found = self._encoders[type_oid, form] = encoder(type_oid, form, self.settings)
+            found = self._encoders[type_oid, form] = encoder(type_oid, form, self._settings_for(type_oid))
         return found
 
+    def _settings_for(self, type_oid: int) -> Settings:
+        settings = self.settings
+        if not self._is_kept or type_oid not in _STYLED:
+            return settings
+        if settings.datestyle.startswith("ISO") and settings.extra_float_digits > 0 and settings.bytea_output == "hex":
+            return settings
+        return Settings({"timezone": settings.timezone})
 
-def _description(columns: Sequence[OutputColumn], formats: Sequence[int], settings: Settings) -> bytes:
-    to_bytes = text_sender(settings)
-    return backend.row_description(
-        (to_bytes(c.name), c.table, max(c.attnum, 0), c.type, type_by_oid(c.type).length, c.typmod, form)
-        for c, form in zip(columns, formats, strict=True)
-    )
+    def _description(self, columns: Sequence[OutputColumn], formats: Sequence[int]) -> bytes:
+        to_bytes = text_sender(self.settings)
+        return backend.row_description(
+            (to_bytes(self._name(c)), c.table, max(c.attnum, 0), c.type, type_by_oid(c.type).length, c.typmod, form)
+            for c, form in zip(columns, formats, strict=True)
+        )
+
+    def _name(self, column: OutputColumn) -> str:
+        if not self._is_kept:
+            return column.name
+        return f"{column.name}{TYPE_MARK}{self.settings.catalog.format_type(column.type, column.typmod)}"

@@ -5,15 +5,18 @@ Source: PostgreSQL 15, chapters 55.2.1, 55.2.7 (cancel) and 55.2.10 (SSL).
 
 from __future__ import annotations
 
+import re
 import secrets
 from typing import TYPE_CHECKING
 
 from shardforge.config.private_secrets import split_user
+from shardforge.encoding import kept
 from shardforge.errors import NetworkError
 from shardforge.server.authentication import Attempt, check_tls, log_login
 from shardforge.server.follower import follower_of
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.greeting import Greeting
+from shardforge.server.pgwire.kept import Kept
 from shardforge.server.scram import ScramExchange
 from shardforge.sql.catalog.descriptors import Role
 from shardforge.sql.catalog.passwords import unknown_verifier
@@ -57,6 +60,9 @@ async def greet(connection: Connection) -> Greeting | None:
 
 async def _log_in(connection: Connection, code: int, parameters: dict[str, str]) -> Greeting:
     sessions = connection.sessions
+    options = dict(_command_line(parameters.get("options", "")))
+    keep = options.pop(kept.OPTION, None)
+    connection.is_kept = keep is not None
     user, in_name = split_user(parameters.get("user", ""))
     database, _ = split_user(parameters.get("database") or user)  # libpq's default is the whole user name
     attempt = connection.attempt = Attempt(connection.origin, user, database)
@@ -64,11 +70,13 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str])
     _negotiate(connection, code, parameters)
     if not user:
         raise NetworkError("no PostgreSQL user name specified in startup packet", "28000")
-    given = dict(given_settings(parameters))
+    # libpq adds parameters from PGTZ and PGDATESTYLE, which the Python client must not follow.
+    given = options if connection.is_kept else options | _settings_in(parameters)
     with connection.ticket.delayed():
         instance = await follower_of(sessions, user, attempt.database, given) or await sessions.serving()
     role = instance.catalog.role_named(user)
-    if await sessions.logins.needs_password(instance, attempt) and not sessions.logins.is_secret(in_name):
+    needs_password = await sessions.logins.needs_password(instance, attempt) or keep == kept.PROVE
+    if needs_password and not sessions.logins.is_secret(in_name):
         if sessions.logins.is_private and (role is None or role.verifier is None):
             await _ask_for_secret(connection, attempt)
         else:
@@ -85,7 +93,7 @@ async def _log_in(connection: Connection, code: int, parameters: dict[str, str])
     sessions.telemetry.connections_total += 1
     if sessions.config.monitoring.log_connections:
         log_login(attempt)
-    return Greeting(attempt, session, replication)
+    return Greeting(attempt, session, replication, Kept(sessions, session) if connection.is_kept else None)
 
 
 def _replicates(wanted: str, role: Role | None) -> bool:
@@ -134,17 +142,13 @@ async def _password_message(connection: Connection) -> bytes:
     return body
 
 
-def given_settings(parameters: dict[str, str]) -> list[tuple[str, str]]:
-    """The settings of a start-up packet: those in `options`, then the others. Raises NetworkError."""
-    given = list(_command_line(parameters.get("options", "")))
-    given += [(n, v) for n, v in parameters.items() if n not in _CONNECTION_OPTIONS and not n.startswith("_pq_.")]
-    return given
+def _settings_in(parameters: dict[str, str]) -> dict[str, str]:
+    return {n: v for n, v in parameters.items() if n not in _CONNECTION_OPTIONS and not n.startswith("_pq_.")}
 
 
 def _command_line(options: str) -> list[tuple[str, str]]:
-    """The `-c name=value` and `--name=value` of the `options` parameter."""
-    words = options.replace("\\ ", "\0").split()
-    words = [word.replace("\0", " ") for word in words]
+    """The `-c name=value` and `--name=value` of the `options` parameter. A backslash escapes any character."""
+    words = [re.sub(r"(?s)\\(.)", r"\1", word) for word in re.findall(r"(?sa)(?:\\.|[^\s\\])+", options)]
     found: list[tuple[str, str]] = []
     position = 0
     while position < len(words):

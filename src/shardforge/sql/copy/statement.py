@@ -86,7 +86,8 @@ async def _copy_to(session: SessionState, node: Node, prepared: Prepared, params
     form, query, relation, known = await _what_to_copy(session, node)
     part = str(query) if relation else "query"  # the query of a table follows from the catalog, not from the text
     lifts = not form.columns  # the digits of a literal decide the type of a column of Arrow
-    inner = await prepare_locked(session, replace(prepared.statement, node=query), part=part, lifts=lifts)
+    statement = replace(prepared.statement, node=query)
+    inner = await prepare_locked(session, statement, prepared.parameter_types, part=part, lifts=lifts)
     prepared.take_miss(inner)
     if len(inner.parameter_types) > len(params):
         raise QueryError(f"there is no parameter ${len(params) + 1}", "42P02")

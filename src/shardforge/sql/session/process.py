@@ -74,6 +74,8 @@ class Process:
         self.counts = counts
         """The counters of its database in this process."""
         self.status, self.state, self.query = "I", "idle", ""
+        self.is_spare = False
+        """Whether it waits for the next call of the Python client, which logs in again unnoticed if it is ended."""
         self.in_script = False
         """Whether the statement is one of several in a text, which share a transaction."""
         self.started_us = self.state_us = now_us

@@ -131,11 +131,16 @@ class SessionState(Process):
         self.has_committed = self.has_repeated_key = False
         self.auditor = Auditor(self)
         self.channels = SessionChannels(instance.channels, self.database, process_id, self._begin_for_channels)
+        self.forget_reads()
+        self.adopt_transaction_defaults()
+
+    def forget_reads(self) -> None:
+        """Forget currval and lastval, the seed of `random`, the snapshot of statistics, and the gaps reported."""
+        self.sequences.forget()
         self.statistics.forget()
         self._gaps.forget()
         if self._context is not None:
-            self._context.eval.random = instance.random
-        self.adopt_transaction_defaults()
+            self._context.eval.random = self.instance.random
 
     def forget_statement(self) -> None:
         """Drop the text, the values and the notices of the last statement, which may be large."""

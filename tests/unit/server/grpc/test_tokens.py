@@ -22,6 +22,7 @@ from shardforge.v1 import database_pb2 as pb
 from shardforge.v1 import database_pb2_grpc as pb_grpc
 from shardforge.versions import ClusterVersion
 from tests.grpc_node import failure, gateway_of
+from tests.grpc_sql import result_of
 from tests.inprocess import MEMORY, run_each, running_node, session_of
 from tests.peers import Authority, until
 from tests.unit.server.test_web import WATCHED, Tab
@@ -44,6 +45,12 @@ async def guarded(config=MEMORY, **security):
 
 def ann_at(address, password=PASSWORD, **options):
     return connect_async(address, user="ann", password=password, database="shardforge", **options)
+
+
+async def ask(client, sql="SELECT 1"):
+    """The rows of a statement that the client sends over gRPC, with its token."""
+    request = pb.ExecuteQueryRequest(sql=sql, database="shardforge")
+    return result_of((await client.call("ExecuteQuery", request, None)).result).rows
 
 
 def channel_to(node):
@@ -78,7 +85,7 @@ async def test_neither_client_sends_the_password(monkeypatch):
             return client.status()["nodes"], client.execute("SELECT 1").rows
 
     async with guarded() as (node, _), ann_at(node.advertised) as client:
-        assert (await client.execute("SELECT system_user")).rows == [("scram-sha-256:ann",)]
+        assert (await ask(client, "SELECT system_user")) == [("scram-sha-256:ann",)]
         assert all(await asyncio.to_thread(plain))
     traffic = b"".join(data for _, data in received)
     assert b"SELECT system_user" in traffic
@@ -94,7 +101,7 @@ async def test_names_and_passwords_may_have_any_character(user, password):
     async with guarded() as (node, session):
         await run_each(session, f"""CREATE USER "{user}" PASSWORD '{password}'""")
         async with connect_async(node.advertised, user=user, password=password, database="shardforge") as client:
-            assert (await client.execute("SELECT current_user")).rows == [(user,)]
+            assert (await ask(client, "SELECT current_user")) == [(user,)]
 
 
 async def test_a_token_is_renewed_unnoticed_after_its_time_and_on_a_new_connection(monkeypatch):
@@ -103,7 +110,7 @@ async def test_a_token_is_renewed_unnoticed_after_its_time_and_on_a_new_connecti
         proofs, throttled = counted(monkeypatch, Authenticator, "_judge"), counted(monkeypatch, FailedLogins, "pause")
 
         async def draw(padding=0):
-            return (await client.execute("SELECT nextval('s')" + " " * padding)).rows[0][0]
+            return (await ask(client, "SELECT nextval('s')" + " " * padding))[0][0]
 
         assert (await draw(), await draw(), len(proofs)) == (1, 2, 1)
         (connection,) = gateway_of(node)._logged_in
@@ -143,12 +150,14 @@ async def test_a_superuser_whose_token_has_ended_still_gets_the_whole_status(mon
         (["ALTER SYSTEM SET security.rules = 'host all ann all reject; host all all all trust'"], "28000"),
     ],
 )
-async def test_a_token_ends_with_the_right_to_log_in(statements, sqlstate):
+async def test_a_token_and_a_kept_connection_end_with_the_right_to_log_in(statements, sqlstate):
     async with guarded() as (node, session), ann_at(node.advertised) as client:
+        await ask(client)
         await client.execute("SELECT 1")
         await run_each(session, *statements)
-        assert (await failure(client.execute("SELECT 1"))).sqlstate == sqlstate
+        assert (await failure(ask(client))).sqlstate == sqlstate
         assert node.telemetry.logins_failed_total == 1
+        assert (await failure(client.execute("SELECT 1"))).sqlstate == sqlstate
 
 
 async def test_a_token_or_proof_is_useless_on_another_connection_or_for_another_role():
@@ -193,16 +202,16 @@ async def test_a_trusted_client_logs_in_once_the_rules_ask_for_its_password():
         ann_at(node.advertised, "wrong") as wrong,
     ):
         for one in (client, wrong):
-            await one.execute("SELECT 1")
+            await ask(one)
         await run_each(session, "ALTER SYSTEM SET security.rules = 'host all ann all md5; host all all all trust'")
-        await client.execute("SELECT 1")
-        assert (await failure(wrong.execute("SELECT 1"))).sqlstate == "28P01"
+        await ask(client)
+        assert (await failure(ask(wrong))).sqlstate == "28P01"
 
 
 async def test_an_empty_password_is_none_as_for_libpq(monkeypatch):
     monkeypatch.setattr(Target, "is_loopback", False)
     async with guarded(rules="host all all all trust") as (node, _), ann_at(node.advertised, "") as client:
-        assert (await client.execute("SELECT user")).rows == [("ann",)]
+        assert (await ask(client, "SELECT user")) == [("ann",)]
 
 
 async def test_beyond_loopback_basic_and_the_console_need_tls_once_the_upgrade_is_over(monkeypatch, tmp_path):
@@ -226,7 +235,7 @@ async def test_beyond_loopback_basic_and_the_console_need_tls_once_the_upgrade_i
         assert [await Tab(one).log_in("ann", PASSWORD) for one in (http, https)] == [401, 200]
         assert node.telemetry.logins_failed_total == 2
         await pb_grpc.DatabaseServiceStub(secure).ExecuteQuery(QUERY, metadata=BASIC)
-        await client.execute("SELECT 1")
+        await ask(client)
         gate = node.instance.store.coordinator.client.host.gate
         newest, gate.version = gate.version, ClusterVersion.V0_6
         await stub.ExecuteQuery(QUERY, metadata=BASIC)
@@ -290,7 +299,7 @@ def challenging(template, server_final=b""):
 async def test_a_false_server_gets_neither_the_password_nor_the_statement(monkeypatch, log_in, sqlstate, words):
     monkeypatch.setattr(Target, "is_loopback", log_in is grpc.StatusCode.UNIMPLEMENTED)
     async with impostor(log_in) as (address, seen), ann_at(address) as client:
-        error = await failure(client.execute("SELECT 1"))
+        error = await failure(ask(client))
     assert (error.sqlstate, words in error.message, seen) == (sqlstate, True, [])
 
 
@@ -302,7 +311,7 @@ async def test_a_verified_node_without_scram_gets_the_password_over_tls(tmp_path
         impostor(grpc.StatusCode.UNIMPLEMENTED, credentials) as (address, seen),
         ann_at(address, tls=authority.path) as client,
     ):
-        await client.execute("SELECT 1")
+        await ask(client)
     assert seen == [BASIC[0][1]]
 
 
@@ -310,5 +319,5 @@ async def test_a_client_gives_up_if_its_tokens_are_never_valid(monkeypatch):
     monkeypatch.setattr(login, "TOKEN_SECONDS", 0)
     proofs = counted(monkeypatch, Authenticator, "_judge")
     async with guarded() as (node, _), ann_at(node.advertised) as client:
-        assert (await failure(client.execute("SELECT 1"))).message == "the login has expired"
+        assert (await failure(ask(client))).message == "the login has expired"
     assert len(proofs) == 1 + logins.RENEWALS_MAX

@@ -164,7 +164,11 @@ async def _of_database(instance: Instance, question: tuple[str, int, float]) -> 
     loop = asyncio.get_running_loop()
     end = loop.time() + seconds
     while True:
-        left = sum(pid != but and session.database == database for pid, session in instance.sessions.items())
+        others = [one for pid, one in instance.sessions.items() if pid != but and one.database == database]
+        for session in others:
+            if but and session.is_spare:  # the asking session needs the database for itself
+                instance.interrupt_session(session, True)
+        left = len(others)
         if not left or loop.time() >= end:
             return left
         await instance.session_ended(end - loop.time())

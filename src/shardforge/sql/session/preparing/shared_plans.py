@@ -75,9 +75,12 @@ def prepare_unshared(
 
     prepared = _counted(session, session.names(), catalog, "unshared" if variables is None else "routine", make)
     query = carried_query(statement.node)
-    if query is not None and "$" in statement.text and "ExecuteStmt" not in query:
-        part = "query" if prepared.kind == "declarecursorstmt" else None
+    is_copy = prepared.kind == "copystmt"  # it has only the parameters that its client has declared
+    if query is not None and "$" in statement.text and "ExecuteStmt" not in query and (types or not is_copy):
+        part = "query" if is_copy or prepared.kind == "declarecursorstmt" else None
         carried = session.runner.prepare_part(replace(statement, node=query), types, variables, part=part)
+        if is_copy and len(carried.parameter_types) > len(types):
+            raise QueryError(f"there is no parameter ${len(types) + 1}", "42P02")
         prepared.parameter_types, prepared.parameter_domains = carried.parameter_types, carried.parameter_domains
         prepared.take_miss(carried)
     return prepared

@@ -40,7 +40,7 @@ PLANNABLE = {
     "DeleteStmt": "delete",
     "MergeStmt": "merge",
 }
-_CARRIERS = {"DeclareCursorStmt", "ExplainStmt", "CreateTableAsStmt"}
+_CARRIERS = {"CopyStmt", "DeclareCursorStmt", "ExplainStmt", "CreateTableAsStmt"}
 UNKNOWN_TYPES = (0, 705)
 TEXT = 25
 
@@ -239,7 +239,7 @@ def constraints_to_revalidate(node: dict[str, Any]) -> dict[str, Any] | None:
 
 
 def carried_query(node: dict[str, Any]) -> dict[str, Any] | None:
-    """Return the query inside DECLARE, EXPLAIN, CREATE TABLE AS or SELECT INTO. Its parameters are theirs."""
+    """Return the query inside COPY, DECLARE, EXPLAIN, CREATE TABLE AS or SELECT INTO. Its parameters are theirs."""
     name, inner = next(iter(node.items()))
     if name == "SelectStmt" and "intoClause" in inner:
         return {name: {key: value for key, value in inner.items() if key != "intoClause"}}

@@ -445,6 +445,10 @@ class Settings:
                 self.changed.discard(name)
             self._refresh_after([])
 
+    def overrides(self) -> frozenset[tuple[str, str]]:
+        """The names and values that RESET would change."""
+        return frozenset(self._session.items() - self._reset.items())
+
     def force(self, name: str, value: str) -> None:
         """Set what only the server may (for instance session_authorization), outside any transaction."""
         name = _lowered(name)

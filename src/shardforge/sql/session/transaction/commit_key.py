@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
+from shardforge.encoding.kept import COMMITTED_BEFORE
 from shardforge.encoding.keys import commit_key_record
 from shardforge.errors import QueryError, TransactionError
 from shardforge.ids import Timestamp
@@ -21,9 +22,6 @@ from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.session.state import SessionState
 from shardforge.txn.commit_keys import Committed, KeyRecord, claim, remember
 from shardforge.txn.transaction import Transaction
-
-COMMITTED_BEFORE = "01S00"
-"""The SQLSTATE, of class "warning", of the notices; the subclass is ours."""
 
 
 async def announce(session: SessionState) -> None:

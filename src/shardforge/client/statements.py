@@ -1,0 +1,132 @@
+"""The flows of `execute` and `transaction` on one connection, and their results."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import lru_cache, partial
+from typing import Any, Final
+
+from psycopg.pq.abc import PGresult
+
+from shardforge.client.flows import Flow
+from shardforge.client.pool import Link, Pool, encoded
+from shardforge.encoding.kept import COMMITTED_BEFORE, OWN, TYPE_MARK
+from shardforge.errors import DatabaseError, QueryError, Reaction
+
+Statement = str | tuple[str, Sequence[object]]
+"""The text, or the text and its parameters."""
+
+RETRIES_MAX: Final = 100
+PARAMETERS_MAX: Final = 65535
+_LEVEL: Final = "shardforge.consistency_level"
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    """A column of a result."""
+
+    name: str
+    type: str
+    type_oid: int
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """The result of one statement."""
+
+    columns: tuple[Column, ...]
+    rows: list[tuple[Any, ...]]
+    tag: str
+    rows_affected: int
+    notices: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionResult:
+    """A transaction's result. `committed_before`: one with its commit key had been committed, and it did nothing."""
+
+    results: list[Result]
+    committed_before: bool
+    retries: int
+    notices: list[str]
+
+
+def send(link: Link, sql: str, parameters: Sequence[object] = ()) -> None:
+    """Queue a statement. It is not prepared by name: the node finds its plan by its text. Raises QueryError."""
+    if len(parameters) > PARAMETERS_MAX:
+        raise QueryError(f"a statement can have at most {PARAMETERS_MAX} parameters", "54000")
+    values, types, formats = zip(*map(link.values.parameter, parameters), strict=True) if parameters else ((), (), ())
+    link.connection.send_query_params(encoded(sql), values, types, formats)
+
+
+def execute(sql: str, parameters: Sequence[object], link: Link) -> Flow[Result]:
+    """Run a statement in a transaction of its own."""
+    send(link, sql, parameters)
+    (answer,) = yield from link.answers()
+    return _result(link, answer, [text for _, text in link.notices])
+
+
+def transaction(
+    pool: Pool,
+    statements: Sequence[Statement],
+    isolation: str | None,
+    read_only: bool,
+    key: str,
+    retries: int,
+    settings: Mapping[str, str],
+    deadline: float | None,
+) -> Flow[TransactionResult]:
+    """Run statements in one transaction, and again after a conflict."""
+    if isolation not in (None, "read committed", "repeatable read", "serializable"):
+        raise QueryError(f'there is no isolation level "{isolation}"', "22023")
+    if not 0 <= retries <= RETRIES_MAX:
+        raise QueryError(f"retries must be between 0 and {RETRIES_MAX}", "22023")
+    opening = [f"{OWN}BEGIN{f' ISOLATION LEVEL {isolation}' if isolation else ''}{' READ ONLY' * read_only}"]
+    if key:
+        quoted = key.replace("\\", "\\\\").replace("'", "''")
+        opening.append(f"SET LOCAL shardforge.commit_key = E'{quoted}'")
+    # The settings of the login decide whether a follower may answer.
+    if read_only:
+        settings = {**settings, "default_transaction_read_only": "on"}
+    elif key and _LEVEL in map(str.lower, settings):
+        settings = {**settings, _LEVEL: "strong"}
+    attempt = 0
+    while True:
+        try:
+            return (yield from pool.call(partial(_attempt, opening, statements, attempt), settings, deadline))
+        except DatabaseError as error:
+            if attempt == retries or error.reaction is not Reaction.RETRY_TRANSACTION:
+                raise
+            attempt += 1
+
+
+def _attempt(opening: list[str], statements: Sequence[Statement], retries: int, link: Link) -> Flow[TransactionResult]:
+    """COMMIT has a round trip of its own, so that a call which is given up before then commits nothing."""
+    link.connection.enter_pipeline_mode()
+    for statement in (*opening, *statements):
+        send(link, *((statement, ()) if isinstance(statement, str) else statement))
+    link.connection.pipeline_sync()
+    results = []
+    try:
+        results = [_result(link, answer, []) for answer in (yield from link.answers())[len(opening) :]]
+        send(link, f"{OWN}COMMIT")
+        yield from link.answers()
+    except QueryError as error:
+        # The node fails a repetition that it cannot run again, or whose rows would be taken for stored.
+        if error.sqlstate not in (COMMITTED_BEFORE, "23505") or COMMITTED_BEFORE not in dict(link.notices):
+            raise
+    repeats = COMMITTED_BEFORE in dict(link.notices)
+    return TransactionResult([] if repeats else results, repeats, retries, [text for _, text in link.notices])
+
+
+def _result(link: Link, answer: PGresult, notices: list[str]) -> Result:
+    columns = tuple([_column(answer.fname(place), answer.ftype(place)) for place in range(answer.nfields)])
+    tag = (answer.command_status or b"").decode()
+    return Result(columns, link.values.rows(answer), tag, answer.command_tuples or 0, notices)
+
+
+@lru_cache(maxsize=1024)
+def _column(label: bytes, type_oid: int) -> Column:
+    name, _, type_name = label.decode().partition(TYPE_MARK)
+    return Column(name, type_name, type_oid)

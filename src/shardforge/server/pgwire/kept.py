@@ -1,0 +1,163 @@
+"""A connection that the Python client keeps between its calls, each of which must seem to have a session of its own.
+
+A call lasts from a Parse to the next ReadyForQuery outside a block. Only the node knows what a statement has left in
+the session, so it reports that in the call's last answer, and the client needs no round trip to clean up.
+`encoding/kept.py` has the additions to the protocol.
+
+Invariants: a call runs only if a new login would give it the same session. No error invites a retry once the call may
+have committed something.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from shardforge.encoding.kept import COMMITTED_BEFORE, FAMILY_FIELD, LOGIN_MARK, OWN, REUSABLE, UNSENT_FIELD
+from shardforge.errors import DatabaseError, QueryError, Reaction, TransactionError, unsupported
+from shardforge.rpc.refusals import encode_error
+from shardforge.scheduler.yielding import takes_long, wait_here
+from shardforge.server.pgwire import backend
+from shardforge.sql.catalog.passwords import usable_verifier
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.resources import temporary
+from shardforge.sql.session.session import Session
+from shardforge.sql.session.transaction.commit_key import committed_before
+
+if TYPE_CHECKING:
+    from shardforge.server.sessions import Sessions
+
+RESULT_BYTES_MAX: Final = 64 * 1024 * 1024
+_RETRYABLE: Final = (Reaction.RETRY_TRANSACTION, Reaction.TRY_AGAIN)
+
+
+class Kept:
+    """The calls of one kept connection."""
+
+    def __init__(self, sessions: Sessions, session: Session) -> None:
+        self._sessions = sessions
+        self._session = session
+        self._login = self._basis_of_login()
+        self._basis_version = self._version()
+        self._overrides = session.settings.overrides()
+        self._settings_version = -1
+        self._catalog: object = None
+        self._has_own_settings = self._has_temporary = self._is_retired = self._is_reported_reusable = False
+        """What the session has. It is looked at again only after a change of its settings or of the catalog."""
+        self._result_bytes = 0
+
+    def _version(self) -> tuple[object, ...]:
+        """Changes whenever `_basis_of_login` may, but for the passing of time."""
+        sessions, own = self._sessions, self._session.instance
+        return own.catalog.changed, (sessions.instance or own).catalog.changed, sessions.live.changes
+
+    def _basis_of_login(self) -> tuple[object, ...]:
+        """All that decides whether the client may log in, and with which settings."""
+        session, live = self._session, self._sessions.live
+        catalog = (self._sessions.instance or session.instance).catalog
+        role = catalog.role_named(session.user)
+        verifier = usable_verifier(role, session.statement_us)
+        self._expires = role is not None and role.valid_until is not None
+        return role, verifier, catalog.groups_of(session.user), catalog.database_named(session.database), live.changes
+
+    def begin(self) -> None:
+        """A Parse has come. Raises 57P01 if it begins a call that needs a new login."""
+        session, sessions = self._session, self._sessions
+        if not session.is_spare:
+            return
+        instance = session.instance
+        if not instance.is_stale and instance.catalog.has_pending_ddl():
+            takes_long()
+            wait_here(instance.catalog.catch_up())
+        if self._expires or self._basis_version != self._version():
+            self._is_retired |= self._basis_of_login() != self._login
+            self._basis_version = self._version()
+        if self._is_retired or not (instance.is_stale or sessions.serves):
+            self._is_retired = True
+            raise TransactionError("the kept connection needs a new login", "57P01")
+        session.is_spare = session.has_committed = session.has_repeated_key = False
+        self._result_bytes = 0
+
+    def check(self, text: str, prepared: Prepared) -> None:
+        """Raises 0A000 for a statement that would outlast its call, or that needs more than one answer."""
+        if text.startswith(OWN):
+            return
+        if prepared.kind == "transactionstmt":
+            hint = "`execute` and `transaction` begin and commit by themselves."
+            raise unsupported("transaction control in a call", hint=hint)
+        if prepared.kind == "copystmt" and "filename" not in prepared.node["CopyStmt"]:
+            raise unsupported("COPY through the client in a call", hint="Use `query`, `load`, or a PostgreSQL driver.")
+
+    def count(self, size: int) -> None:
+        """Rows of this size are about to be sent. Raises 54000 if the call's results are too large."""
+        self._result_bytes += size
+        if self._result_bytes > RESULT_BYTES_MAX:
+            raise QueryError(
+                f"the result is larger than {RESULT_BYTES_MAX} bytes",
+                "54000",
+                detail="The statement was not carried out.",
+                hint="Ask for fewer rows, or use `query` or a PostgreSQL driver, which have no limit.",
+            )
+
+    async def check_repetition(self, error: DatabaseError) -> None:
+        """Raises 01S00 if a failed statement was carried out before, and 22023 if its key is another transaction's."""
+        transaction = self._session.open_transaction
+        if self._session.has_repeated_key and error.reaction is Reaction.FIX_STATEMENT and transaction is not None:
+            await committed_before(self._session, transaction)
+            raise QueryError("the transaction was committed before", COMMITTED_BEFORE) from error
+
+    def error_response(self, error: DatabaseError, severity: str) -> bytes:
+        """The ErrorResponse, with what the client has to know about a retry."""
+        session = self._session
+        # A new session may get newer data, or a node that serves.
+        self._is_retired |= session.instance.is_stale and error.reaction in _RETRYABLE
+        if error.reaction in _RETRYABLE and session.has_committed and not session.is_spare:
+            detail = f"It has failed with {error.sqlstate}: {error.message}"
+            error = TransactionError("the call has failed after it may have committed", "40003", detail=detail)
+        family = next(one for one in type(error).__mro__ if DatabaseError in (one, one.__base__))
+        fields = [
+            (FAMILY_FIELD, family.__name__),
+            (UNSENT_FIELD, "on" if session.is_spare and error.sqlstate[:2] == "57" else ""),
+        ]
+        return backend.error_response(error, severity=severity, more=fields)
+
+    def end(self) -> bytes:
+        """End the call. Returns the ParameterStatus for the client, if it needs one."""
+        session = self._session
+        session.is_spare = True
+        is_reusable = not (self._has_leftovers() or self._is_retired or self._is_cut_off())
+        if is_reusable == self._is_reported_reusable:
+            return b""
+        self._is_reported_reusable = is_reusable
+        return backend.parameter_status(REUSABLE, "on" if is_reusable else "off")
+
+    def _is_cut_off(self) -> bool:
+        """Whether the session only reads because its node had no majority. The next login may find one."""
+        instance, stale_reads = self._session.instance, self._sessions.stale_reads
+        return instance.is_stale and (stale_reads is None or instance is not stale_reads.instance)
+
+    def _has_leftovers(self) -> bool:
+        """Forget what is cheap to forget, and tell whether a later call could notice anything else."""
+        session, settings = self._session, self._session.settings
+        session.forget_reads()
+        session.routines.forget_portals()
+        if settings.version != self._settings_version:
+            settings.forget_custom()
+            self._has_own_settings = settings.overrides() != self._overrides
+            self._settings_version = settings.version
+        if (catalog := session.instance.catalog.snapshot_of(session.database_id)) is not self._catalog:
+            self._catalog, self._has_temporary = catalog, bool(temporary.schema_of(session))
+        return bool(
+            self._has_own_settings
+            or self._has_temporary
+            or len(session.prepared) > ("" in session.prepared)
+            or not session.advisory.is_idle
+            or session.cursors
+            or session.channels.listening
+            or session.sending
+            or session.routines.python.is_running
+        )
+
+
+def refused_login(error: DatabaseError) -> DatabaseError:
+    """The error of a login in the form that gets through libpq."""
+    return DatabaseError(LOGIN_MARK + encode_error(error).hex(), error.sqlstate)
