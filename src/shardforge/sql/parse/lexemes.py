@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from functools import cache
 from typing import Final, NamedTuple
 
 from shardforge.encoding.letters import ascii_lower
@@ -60,9 +61,35 @@ class Lexeme(NamedTuple):
     """False if the text ends inside it."""
 
 
-def lexemes(text: str, *, backslashes_escape: bool = False) -> Iterator[Lexeme]:
+def lexemes(text: str, start: int = 0, *, backslashes_escape: bool = False) -> Iterator[Lexeme]:
     """Yield all of a text but its blanks. A string in several parts is one lexeme."""
-    return _matches(_WITH_BACKSLASHES if backslashes_escape else _STANDARD, text)
+    return _matches(_WITH_BACKSLASHES if backslashes_escape else _STANDARD, text, start)
+
+
+def punctuation(text: str, start: int, *, backslashes_escape: bool) -> Iterator[Lexeme]:
+    """Yield at least the semicolons, backslashes, unclosed lexemes and the parentheses around any of these.
+
+    Most other lexemes are skipped, many times faster than `lexemes` finds them.
+    """
+    return _matches(_beyond_values(_ESCAPED if backslashes_escape else _PLAIN), text, start)
+
+
+@cache
+def _beyond_values(unmarked_string: str) -> re.Pattern[str]:
+    plain = rf"""[^{_LETTER}'"$/;\\()-]++ | -(?!-) | "[^"]*+" | [eE]{_ESCAPED}' | {unmarked_string}'
+        | (?! [eEbBxXnN]' | [uU]&' ) [{_LETTER}][{_LETTER}0-9$]*+"""
+    # The repetitions are bounded, so that the caller yields in a long statement.
+    return _pattern(unmarked_string, rf"(?>(?: {plain} | \( (?>(?:{plain}){{0,200}}) \) ){{0,200}}) {_BLANKS}")
+
+
+def opening_of(text: str, unclosed: Lexeme) -> str:
+    """A text that leaves the scanner in the same state as this lexeme, in which a line has ended."""
+    start = unclosed.start
+    if unclosed.kind == "comment":
+        return "/* " * sum(1 if mark == "/*" else -1 for mark in _COMMENT_MARK.findall(text, start))
+    if unclosed.kind == "dollars":
+        return text[start : text.index("$", start + 1) + 1]
+    return '"' if unclosed.kind == "quoted" else text[start : text.index("'", start) + 1]
 
 
 def constants_and_comments(text: str) -> Iterator[Lexeme]:
@@ -70,8 +97,7 @@ def constants_and_comments(text: str) -> Iterator[Lexeme]:
     return (one for one in _matches(_BEYOND_NAMES, text) if one.kind in ("comment", "string", "dollars", "number"))
 
 
-def _matches(pattern: re.Pattern[str], text: str) -> Iterator[Lexeme]:
-    at = 0
+def _matches(pattern: re.Pattern[str], text: str, at: int = 0) -> Iterator[Lexeme]:
     while (found := pattern.match(text, at)) is not None:
         yield_point()
         kind = found.lastgroup or ""

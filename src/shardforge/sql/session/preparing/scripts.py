@@ -2,49 +2,93 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from typing import Final
 
+from shardforge import limits
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import free_later, yield_point
+from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.parse import Statement, parse
+from shardforge.sql.parse.splitting import split
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.preparing.lookup import Request, find
 from shardforge.sql.session.preparing.shared_plans import prepare_sent
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction.control import check_failed_block
 
-TREE_WEIGHT: Final = 20
-"""Freeing the tree of a short statement takes as long as freeing this number of rows."""
-
-
-class _Script(list[Statement]):
-    """The parsed statements of a text. A long list is freed little by little, whichever way the script ends."""
-
-    __slots__ = ()
-
-    def __del__(self) -> None:
-        free_later(self, TREE_WEIGHT)
+TREES_MAX: Final = limits.declare(__name__, "TREES_MAX", 32, small=2)
+"""A script with more statements is not parsed as a whole: a tree takes a hundred times the memory of its text."""
 
 
 async def statements(session: SessionState, text: str) -> AsyncIterator[Prepared]:
-    """Yield the statements of a script, each prepared just before it runs."""
+    """Yield the statements of a script, each prepared just before it runs. A syntax error anywhere comes first."""
     single = find(session, Request(text, ()))
     if single is not None:
         yield single
         return
-    parsed = _Script(parse(text, with_literal_rows=True))
+    spans = split(text) if _has_many_semicolons(text) else []
+    if len(spans) > TREES_MAX:
+        for prepared in _one_by_one(session, text, spans):
+            session.in_script = True
+            yield prepared
+        return
+    parsed = parse(text, with_literal_rows=True)
     if parsed:
         check_failed_block(session, parsed[0].node)
+    is_script = len(parsed) > 1
     for statement in parsed:
         yield_point()
-        try:
-            known = find(session, Request(statement.text, ())) if len(parsed) > 1 and statement.marked is None else None
-            own = text if len(parsed) == 1 else statement.text
-            prepared = known or prepare_sent(session, Request(own, ()), statement)
-        except QueryError as error:
-            if error.position:
-                error.position += statement.offset  # the client counts from the beginning of the script
-            raise
-        session.in_script = len(parsed) > 1
+        known = _find(session, statement.text, statement.offset) if is_script and statement.marked is None else None
+        prepared = known or _prepare(session, statement.text if is_script else text, statement, statement.offset)
+        session.in_script = is_script
         yield prepared
+
+
+def _has_many_semicolons(text: str) -> bool:
+    at = 0
+    for _ in range(TREES_MAX):
+        at = text.find(";", at) + 1
+        if not at:
+            return False
+    return True
+
+
+def _one_by_one(session: SessionState, text: str, spans: list[tuple[int, int]]) -> Iterator[Prepared]:
+    """Check the syntax of all statements, and keep no tree. Those that the plan cache lacks are parsed again."""
+    checked = []
+    for start, end in spans:
+        statement = _parse_one(text[start:end], start)
+        checked.append((start + statement.offset, start + statement.offset + len(statement.text)))
+    check_failed_block(session, _parse_one(text[spans[0][0] : spans[0][1]], 0).node)
+    for start, end in checked:
+        yield_point()
+        own = text[start:end]
+        yield _find(session, own, start) or _prepare(session, own, _parse_one(own, start), start)
+
+
+def _parse_one(text: str, offset: int) -> Statement:
+    with _positions_from(offset):
+        (statement,) = parse(text, with_literal_rows=True)
+    return statement
+
+
+def _find(session: SessionState, text: str, offset: int) -> Prepared | None:
+    with _positions_from(offset):
+        return find(session, Request(text, ()))
+
+
+def _prepare(session: SessionState, text: str, statement: Statement, offset: int) -> Prepared:
+    with _positions_from(offset):
+        return prepare_sent(session, Request(text, ()), statement)
+
+
+@contextmanager
+def _positions_from(offset: int) -> Iterator[None]:
+    """The client counts the position of an error from the beginning of the script."""
+    try:
+        yield
+    except QueryError as error:
+        if error.position:
+            error.position += offset
+        raise
