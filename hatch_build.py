@@ -42,7 +42,8 @@ COMPILED: Final = {
     "server.grpc": "row_writer",
     "server.peer": "frames incoming outgoing unanswered",
     "server.pgwire": (
-        "backend connection conversation extended flow frontend output reported row_writer rows simple statement_timer"
+        "backend connection conversation extended flow frontend line_writer output reported row_writer rows simple"
+        " statement_timer"
     ),
     "shard.calls": "replies verdicts",
     "shard.client": "client door router",
@@ -110,6 +111,7 @@ BYTE_LOOPS: Final = (
     "server.formats",
     "server.grpc.row_writer",
     "server.pgwire.frontend",
+    "server.pgwire.line_writer",
     "server.pgwire.row_writer",
     "server.row_cells",
     "sql.bulk.framing",

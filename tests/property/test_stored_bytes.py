@@ -14,7 +14,10 @@ from shardforge.errors import StorageError
 from shardforge.server.formats import encoder
 from shardforge.server.grpc import row_writer as grpc_writer
 from shardforge.server.pgwire import backend
+from shardforge.server.pgwire.line_writer import LineWriter
 from shardforge.server.pgwire.row_writer import RowWriter
+from shardforge.server.row_cells import Columns
+from shardforge.sql.copy.format import CopyFormat, line_writer, plain_lines
 from shardforge.sql.functions.json import binary
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
@@ -233,6 +236,41 @@ def test_large_values_of_grpc_stand_among_small_rows() -> None:
     packing = Packing({1: codec}, [(1, 0), (1, 1), (1, 2)])
     for batch in (values, [(packing, codec.encode(row)) for row in values]):
         assert grpc_rows(types, STORED_TEXT, batch, writes_cells=True) == values
+
+
+COPY_FORMATS = (
+    CopyFormat(),
+    CopyFormat(delimiter="-", null=""),
+    CopyFormat(csv=True, delimiter=",", null=""),
+    CopyFormat(csv=True, delimiter=",", null="t", force_quote=frozenset({1})),
+    CopyFormat(csv=True, delimiter=" ", null="0", quote=":", escape="\\"),
+    CopyFormat(csv=True, delimiter=";", null="NULL", force_quote=None),
+)
+
+
+def test_lines_of_copy_are_those_of_the_plain_writer() -> None:
+    for seed in range(90):
+        dice = random.Random(seed)
+        form = COPY_FORMATS[seed % len(COPY_FORMATS)]
+        settings = replace(STORED_TEXT, timezone=dice.choice(ZONES), datestyle=dice.choice(("ISO, MDY", "SQL, DMY")))
+        codec, types, rows = table(dice, 12)
+        if seed < 2 * len(COPY_FORMATS):
+            codec, types = RowCodec([[(0, oids.TEXT)]]), [oids.TEXT]
+            rows = [codec.encode((text,)) for text in ("\\.", "", "t", "\b\f\n\r\t\v\\", 'a",-:', None)]
+        width = len(types)
+        encoders = [encoder(oid, 0, settings) for oid in types]
+        values = list(map(codec.plain_decoder(range(width)), rows))
+        packing = Packing({1: codec}, [(1, position) for position in range(width)])
+        texts = [
+            [None if item is None else encode(item).decode() for item, encode in zip(row, encoders, strict=True)]
+            for row in map(as_trees, values)
+        ]
+        lines = list(map(line_writer(form), texts))
+        wanted = b"".join(backend.copy_data(line.encode()) for line in lines), len(rows)
+        writer = LineWriter(Columns([CellWriter(oid, False, settings) for oid in types], encoders), form, width)
+        assert writer.write([(packing, row) for row in rows], 0) == writer.write(values, 0) == wanted, seed
+        for fields, line in zip(texts, lines, strict=True):
+            assert plain_lines([[field] for field in fields], form) in (line, None), seed
 
 
 def test_large_values_go_out_among_small_rows() -> None:

@@ -140,6 +140,7 @@ def test_a_compiled_module_that_imports_interruptible_code_bears_the_alarm() -> 
 def test_compiled_modules_name_no_attribute_that_is_a_word_of_c() -> None:
     """mypyc puts an underscore before the name, and `__thread` is a keyword."""
     words = "thread asm inline const signed volatile typeof restrict alignof attribute label real imag complex int128"
+    words += " null"
     for place, node in nodes()[ast.Attribute]:
         assert node.attr not in {f"_{word}" for word in words.split()}, place
 

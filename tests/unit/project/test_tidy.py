@@ -40,6 +40,7 @@ DOORS = {
         "server/formats.py",
         "server/grpc/row_writer.py",
         "server/pgwire/frontend.py",
+        "server/pgwire/line_writer.py",
         "server/pgwire/row_writer.py",
         "server/row_cells.py",
         "sql/bulk/framing.py",

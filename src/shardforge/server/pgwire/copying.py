@@ -7,12 +7,17 @@ from typing import Protocol
 
 from shardforge.errors import NetworkError, QueryError
 from shardforge.scheduler.cleanup import followed_by
-from shardforge.scheduler.yielding import parts
+from shardforge.scheduler.yielding import yield_point
 from shardforge.server.pgwire import backend, frontend
-from shardforge.server.pgwire.output import Output
+from shardforge.server.pgwire.line_writer import LineWriter
+from shardforge.server.pgwire.output import WRITE_BYTES, Output
+from shardforge.server.row_cells import Columns
 from shardforge.sql.copy.binary import HEADER, TRAILER
-from shardforge.sql.copy.statement import BinaryOut
-from shardforge.sql.session.results.outcome import CopyIn, CopyOut
+from shardforge.sql.copy.statement import BinaryOut, TextOut
+from shardforge.sql.session.results.outcome import CopyIn, CopyOut, Row
+from shardforge.sql.types.cells import CellWriter
+from shardforge.sql.types.encodings import UTF8
+from shardforge.telemetry.counters import COMPILED
 
 COPY_DATA, COPY_DONE, COPY_FAIL = b"dcf"
 _FLUSH, _SYNC = b"HS"
@@ -59,7 +64,15 @@ async def _take_rows(messages: Messages, output: Output, copy: CopyIn) -> None:
 async def send_copy(output: Output, copy: CopyOut) -> None:
     """COPY TO STDOUT."""
     output.add(backend.copy_response(b"H", copy.columns, binary=copy.binary))
-    await (_send_tuples(output, copy) if isinstance(copy, BinaryOut) else _send_pieces(output, copy))
+    if isinstance(copy, BinaryOut):
+        await _send_tuples(output, copy)
+    elif isinstance(copy, TextOut):
+        await _send_lines(output, copy)
+    else:
+        async with aclosing(copy.pieces()) as pieces:
+            async for piece in pieces:
+                _add_message(output, piece)
+                await output.drained()
     output.add(backend.COPY_DONE)
     output.complete(copy.tag())
 
@@ -83,15 +96,47 @@ async def _send_tuples(output: Output, copy: BinaryOut) -> None:
     await output.drained()
 
 
-async def _send_pieces(output: Output, copy: CopyOut) -> None:
-    async with aclosing(copy.pieces()) as pieces:  # a change feed holds a snapshot
-        async for piece in pieces:
-            if isinstance(piece, list):
-                output.add(backend.header(b"d", sum(map(len, piece))))
-                for part in piece:
-                    output.add(part)
-                await output.drained()
+async def _send_lines(output: Output, copy: TextOut) -> None:
+    """A message for each line."""
+    writer = None
+    if COMPILED and copy.form.encoding == copy.settings.client_encoding == UTF8:
+        cells = [CellWriter(column.type, False, copy.settings) for column in copy.result_columns]
+        writer = LineWriter(Columns(cells, output.shape(copy.result_columns, ()).encoders), copy.form, copy.columns)
+    if copy.header:
+        _add_message(output, copy.header)
+        await output.drained()
+    async with aclosing(copy.batches()) as batches:  # a change feed holds a snapshot
+        async for rows in batches:
+            if writer is None:
+                await _send_general(output, copy, rows)
                 continue
-            for some in parts(piece.splitlines(keepends=True) if not copy.binary else (piece,)):
-                output.add_copy_data(some)
+            start = 0
+            while start < len(rows):
+                messages, start = writer.write(rows, start)
+                if messages:
+                    output.add(messages)
+                    await output.drained()
+                else:
+                    await _send_general(output, copy, rows[start : start + 1])
+                    start += 1
+                yield_point()
+
+
+async def _send_general(output: Output, copy: TextOut, rows: list[Row]) -> None:
+    queued = 0
+    for line in copy.lines(rows):
+        queued += _add_message(output, line)
+        if queued > WRITE_BYTES:
             await output.drained()
+            queued = 0
+    await output.drained()
+
+
+def _add_message(output: Output, body: bytes | list[bytes]) -> int:
+    """Queue a CopyData message without copying its body, and return the size of that."""
+    parts = body if isinstance(body, list) else (body,)
+    size = sum(map(len, parts))
+    output.add(backend.header(b"d", size))
+    for part in parts:
+        output.add(part)
+    return size

@@ -72,7 +72,7 @@ def line_writer(form: CopyFormat) -> LineWriter:
         return lambda fields: (
             form.delimiter.join([_csv_out(f, i, form, alone=len(fields) == 1) for i, f in enumerate(fields)]) + "\n"
         )
-    table, null, delimiter = _escapes(form), form.null, form.delimiter
+    table, null, delimiter = text_escapes(form), form.null, form.delimiter
 
     def escaped(field: str) -> str:
         if len(field) > sliced.PIECE:
@@ -83,19 +83,23 @@ def line_writer(form: CopyFormat) -> LineWriter:
 
 
 def plain_lines(columns: Sequence[Sequence[Field]], form: CopyFormat) -> str | None:
-    """Join the columns of many rows into lines of text, or return None if a field is long or needs escapes."""
-    if form.csv or not columns:
+    """Join the columns of many rows into lines, or return None if a field is long or needs escapes or quotes."""
+    if not columns or form.force_quote != frozenset():
         return None
-    special, written = [chr(code) for code in _escapes(form)], []
+    special = [form.delimiter, form.quote, "\n", "\r"] if form.csv else [chr(code) for code in text_escapes(form)]
+    written = []
     for fields in columns:
         present = [field for field in fields if field is not None] if None in fields else cast("Sequence[str]", fields)
         if sum(map(len, present)) > sliced.PIECE or any(map("".join(present).__contains__, special)):
+            return None
+        if form.csv and (form.null in present or "\\." in present):
             return None
         written.append(present if present is fields else [form.null if field is None else field for field in fields])
     return "\n".join(map(form.delimiter.join, zip(*written, strict=True))) + "\n"
 
 
-def _escapes(form: CopyFormat) -> dict[int, str]:
+def text_escapes(form: CopyFormat) -> dict[int, str]:
+    """Return the escapes of the text format, as a table for `str.translate`."""
     table = dict(_TO_TEXT)
     table[ord(form.delimiter)] = "\\t" if form.delimiter == "\t" else "\\" + form.delimiter
     return table
@@ -111,7 +115,7 @@ def large_line(fields: Sequence[Field], form: CopyFormat) -> list[bytes]:
 
 
 def _large_parts(fields: Sequence[Field], form: CopyFormat) -> Iterator[str]:
-    table = _escapes(form)
+    table = text_escapes(form)
     for number, field in enumerate(fields):
         if number:
             yield form.delimiter

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -24,7 +24,6 @@ from shardforge.sql.copy.format import (
     OF_COLUMNS,
     CopyFormat,
     LargeFieldError,
-    LineWriter,
     header_writer,
     large_line,
     line_writer,
@@ -108,7 +107,7 @@ async def _copy_to(session: SessionState, node: Node, prepared: Prepared, params
 
 
 def _copy_out(settings: Settings, outcome: Outcome, columns: Sequence[OutputColumn], form: CopyFormat) -> Outcome:
-    return Outcome(copy_out=(BinaryOut if form.binary else _TextOut)(settings, outcome, columns, form))
+    return Outcome(copy_out=(BinaryOut if form.binary else TextOut)(settings, outcome, columns, form))
 
 
 async def _what_to_copy(session: SessionState, node: Node) -> tuple[CopyFormat, Node, str, Collection[str]]:
@@ -165,14 +164,14 @@ class _Out:
     def __init__(self, settings: Settings, outcome: Outcome, columns: Sequence[OutputColumn], form: CopyFormat) -> None:
         self.columns = len(columns)
         self.result_columns = columns
-        self._settings = settings
+        self.settings = settings
         self._outcome = outcome
         self._names = [column.name for column in columns]
         self._types = [column.type for column in columns]
-        self._form = form
+        self.form = form
         self._count = 0
 
-    async def batches(self) -> AsyncIterator[list[Row]]:
+    async def batches(self) -> AsyncGenerator[list[Row], None]:
         """Yield the rows in batches. They may be packed."""
         if self._outcome.packed_batches is None:
             rows = self._outcome.packed_rows or []
@@ -188,39 +187,53 @@ class _Out:
         return f"COPY {self._count}"
 
 
-class _TextOut(_Out):
-    """COPY TO STDOUT in text and CSV."""
+class TextOut(_Out):
+    """COPY TO in text and CSV. A server takes `batches` instead of `pieces`, to send a message for each line."""
 
     binary = False
 
+    def __init__(self, settings: Settings, outcome: Outcome, columns: Sequence[OutputColumn], form: CopyFormat) -> None:
+        super().__init__(settings, outcome, columns, form)
+        self.header = encode(header_writer(form)(self._names), form.encoding) if form.header else b""
+        self._write = line_writer(form)
+        self._outputs = [output_function(type_oid, settings) for type_oid in self._types]
+
     async def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
         """Yield the lines, joined into one piece for each batch."""
-        write = line_writer(self._form)
-        outputs = [output_function(type_oid, self._settings) for type_oid in self._types]
-        encoding = self._form.encoding
-        if self._form.header:
-            yield encode(header_writer(self._form)(self._names), encoding)
+        if self.header:
+            yield self.header
         async for rows in self.batches():
-            texts = [(_texts(part, outputs), len(part)) for part in parts(unpacked(rows)) if part]
-            try:
-                lines = sliced.grown(_lines(columns, count, write, self._form) for columns, count in texts)
-            except LargeFieldError:
-                for columns, _ in texts:
-                    for fields in zip(*columns, strict=True):
-                        yield large_line(fields, self._form)
-            else:
-                yield encode(lines, encoding)
+            joined: list[bytes] = []
+            for line in self.lines(rows):
+                if isinstance(line, list):
+                    yield joined + line
+                    joined = []
+                else:
+                    joined.append(line)
+            yield sliced.joined(joined)
+
+    def lines(self, rows: list[Row]) -> Iterator[bytes | list[bytes]]:
+        """Yield the line of each row. That of a large row comes in parts."""
+        form = self.form
+        for part in parts(unpacked(rows)) if rows else ():
+            columns = _texts(part, self._outputs)
+            if (plain := plain_lines(columns, form)) is not None:
+                yield from encode(plain, form.encoding).splitlines(keepends=True)
+                continue
+            for fields in zip(*columns, strict=True) if columns else [()] * len(part):
+                try:
+                    line = self._write(fields)
+                except LargeFieldError:
+                    yield large_line(fields, form)
+                else:
+                    yield encode(line, form.encoding)
+                yield_point()
 
 
 def _texts(rows: Sequence[Row], outputs: Sequence[Callable[[Any], str]]) -> list[list[str | None]]:
     """Return the fields of some rows as texts, column by column."""
     columns = zip(each(outputs), zip(*rows, strict=True), strict=True)
     return [[None if value is None else out(value) for value in values] for out, values in columns]
-
-
-def _lines(columns: list[list[str | None]], count: int, write: LineWriter, form: CopyFormat) -> str:
-    yield_point()
-    return plain_lines(columns, form) or "".join(map(write, zip(*columns, strict=True) if columns else [()] * count))
 
 
 class BinaryOut(_Out):
@@ -230,7 +243,7 @@ class BinaryOut(_Out):
 
     async def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
         """Yield the header, a piece for each tuple, and the trailer."""
-        write = tuple_writer([send_function(type_oid, self._settings) for type_oid in self._types])
+        write = tuple_writer([send_function(type_oid, self.settings) for type_oid in self._types])
         yield HEADER
         async for rows in self.batches():
             for row in unpacked(rows):

@@ -52,7 +52,7 @@ class CopyOut(Protocol):
     binary: bool
 
     def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
-        """Yield one piece for each row or batch. A row of many megabytes comes alone, as a list of parts."""
+        """Yield one piece for each row or batch. A piece with a row of many megabytes is a list of parts."""
         ...
 
     def tag(self) -> str:
