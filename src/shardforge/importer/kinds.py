@@ -44,7 +44,9 @@ _SHORT_DECIMAL: Final = re.compile(r"-?(?=.{3,16}$)(0|[1-9]\d*)\.\d+", re.ASCII)
 """Double precision keeps any 15 digits."""
 _THOUSANDS_OR_DECIMAL: Final = re.compile(r"[^\d.,]*[1-9]\d{0,2}\.\d{3}[^\d.,]*", re.ASCII).fullmatch
 _DAY_AND_MONTH: Final = re.compile(r"\d\d?[-/.]\d\d?[-/.]\d", re.ASCII).match
-_STRINGS: Final = "S"
+_BLANK_CATEGORIES: Final = ("E", "S", "V")
+_BLANK_TYPES: Final = '"char" bytea hstore int2vector ltree oidvector refcursor tsquery tsvector xml'.split()
+"""Enums, strings, bit strings and these types have empty or blank values. For others, such a cell is NULL."""
 _READ_CATEGORIES: Final = ("B", "D", "N", "T")
 """The pg_type categories of booleans, dates, numbers and intervals. Other columns get the cells as they are written."""
 _REMEMBERED_MAX: Final = 1000
@@ -73,7 +75,7 @@ class Kind:
         self._typed = typed
         self._target = target
         self._no_text = target is not None and (target.category in _READ_CATEGORIES or target.type == "uuid")
-        self._keeps_blanks = target is None or target.category == _STRINGS
+        self._keeps_blanks = target is None or target.category in _BLANK_CATEGORIES or target.type in _BLANK_TYPES
         self._as_text = as_text or (target is not None and not self._no_text)
         self._forms = [] if self._as_text else list(forms(choices.years_from or _ANY_CENTURY, typed=typed))
         self._nulls = frozenset(MISSING if choices.nulls is None else choices.nulls)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import Final, NamedTuple
 
 import psycopg
@@ -19,8 +19,9 @@ from shardforge.losses import Loss
 
 _ROWS_A_QUERY: Final = 10_000
 _NANOSECONDS: Final = r":\d\d\.\d{6}0*[1-9]"
-_DATE: Final = r"\d{4}-\d"
+_DATE: Final = r"(?<![\d.])\d{4}-\d"
 _ZONE: Final = r":\d\d(\.\d+)? ?(Z|UTC|[+-]\d)"
+_ONLY_DAYS: Final = r'(\d{4,}-\d\d-\d\d( BC)?|-?infinity|NULL|\[-?\d+:-?\d+\]|[{}",=])*+'
 _FULL_NAMES: Final = {
     "time": "time without time zone",
     "timestamp": "timestamp without time zone",
@@ -37,13 +38,15 @@ class _Check(NamedTuple):
     """A pattern for what the wider type drops too."""
     stored: str = "v::{type}::{wider}"
     """The expressions for the stored value, of which one must equal the written one."""
+    exact: str = "(?!)"
+    """A pattern for whole values that need no check, and that may be beyond the wider type's range."""
 
 
 _CHECKS: Final = {
     r"numeric\(.*|money": _Check("numeric"),
     r"double precision": _Check("numeric", stored="v::{type}::text::{wider}"),
     r"real": _Check("double precision", stored="v::{type}::text::{wider}, v::{type}::{wider}"),
-    r"date": _Check("timestamp"),
+    r"date": _Check("timestamp", exact=_ONLY_DAYS),
     r"timestamp\b.*": _Check("timestamptz", _NANOSECONDS),
     r"time\b.*without time zone|time\(\d\)": _Check("time", f"{_NANOSECONDS}|{_DATE}|{_ZONE}"),
     r"time\b.*with time zone": _Check("timetz", f"{_NANOSECONDS}|{_DATE}"),
@@ -85,6 +88,7 @@ def _check_for(column: Column, type_name: str) -> _Check | None:
 def _first_rounded(connection: Connection, values: list[str], type_name: str, check: _Check) -> str | None:
     if check.ignored and (value := next(filter(re.compile(check.ignored).search, values), None)):
         return value
+    values = list(filterfalse(re.compile(check.exact).fullmatch, values))
     query = sql.SQL(f"SELECT v FROM unnest(%s::text[]) v WHERE v::{{wider}} NOT IN ({check.stored}) LIMIT 1")
     found = connection.execute(query.format(type=sql.SQL(type_name), wider=sql.SQL(check.wider)), (values,)).fetchone()
     return None if found is None else str(found[0])
