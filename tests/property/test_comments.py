@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from shardforge.cli.shell import is_complete
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.server.redaction import redacted
 from shardforge.server.statement_texts import counted_as
@@ -112,11 +111,6 @@ def test_a_script_is_split_outside_of_comments() -> None:
 def test_show_shards_takes_comments() -> None:
     (statement,) = parse("/* a */ SHOW /* b */ SHARDS -- c\n FROM/**/TABLE t; -- d")
     assert statement.node["VariableShowStmt"]["relation"]["relname"] == "t"
-
-
-def test_the_shell_finds_the_end_of_a_statement_among_comments() -> None:
-    assert all(map(is_complete, ["SELECT 1;\n", "SELECT 1; -- done\n", "SELECT '--'; /* a /* b */ c */\n"]))
-    assert not any(map(is_complete, ["SELECT 1 -- more;\n", "SELECT /* a;\n", "SELECT 'a;\n"]))
 
 
 def test_the_search_for_constants_finds_those_that_the_whole_scanner_finds() -> None:

@@ -16,6 +16,7 @@ import typer
 from shardforge import __version__
 from shardforge.cli import backup, certificates, cluster, shard, standby
 from shardforge.cli.demo import demo
+from shardforge.cli.exports import export
 from shardforge.cli.imports import import_files
 from shardforge.cli.migrate import migrate
 from shardforge.cli.output import EXIT_SUPERSEDED, explain, fail
@@ -147,6 +148,7 @@ app.command()(backup.restore)
 app.command()(salvage)
 app.command()(migrate)
 app.command("import")(import_files)
+app.command()(export)
 app.command()(recover)
 app.command("sim")(simulate)
 
@@ -157,11 +159,17 @@ def sql(
     remote: Remote,
     dsn: Annotated[str | None, typer.Argument(help="A PostgreSQL connection string.")] = None,
     command: Annotated[list[str] | None, typer.Option("--command", "-c", help="Run this and exit.")] = None,
+    file: Annotated[list[Path] | None, typer.Option("--file", "-f", help="Run this script and exit.")] = None,
+    single_transaction: Annotated[
+        bool, typer.Option("--single-transaction", "-1", help="Commit all statements or none.")
+    ] = False,
 ) -> None:
-    """Open a SQL shell, or run statements with -c."""
-    from shardforge.cli.shell import run_shell  # loads the driver and the prompt
+    """Open a SQL shell, or run -c, -f or standard input up to the first error."""
+    from shardforge.cli.shell import run_shell  # loads the driver
 
-    raise typer.Exit(run_shell(remote.dsn(dsn), command or []))
+    if command and file:
+        raise ConfigError("give -c or -f, not both")
+    raise typer.Exit(run_shell(remote.dsn(dsn), command or [], file or [], is_atomic=single_transaction))
 
 
 @config_app.command("check")

@@ -1,200 +1,197 @@
-"""`shardforge sql`: a SQL prompt with history, completion and highlighting, and the describe commands of psql.
-
-It speaks to any PostgreSQL server through psycopg; what it shows of the catalog it asks in SQL.
-"""
+"""`shardforge sql`: runs a prompt, scripts or single commands as psql does with ON_ERROR_STOP, on any server."""
 
 from __future__ import annotations
 
+import os
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import closing, nullcontext, suppress
 from getpass import getpass
 from pathlib import Path
+from typing import Any, Final
 
 import psycopg
-from prompt_toolkit import PromptSession
-from prompt_toolkit.completion import WordCompleter
-from prompt_toolkit.history import FileHistory
-from prompt_toolkit.lexers import PygmentsLexer
+from psycopg.pq import TransactionStatus
 from psycopg.sql import SQL, Identifier
-from pygments.lexers.sql import PostgresLexer
-from pygments.token import Comment
-from rich.console import Console
-from rich.table import Table
 
-from shardforge.cli.describe import COMMANDS, describe
+from shardforge.cli.aligned import Column, aligned
+from shardforge.cli.exchange import Exchange
+from shardforge.cli.script import Script
 from shardforge.config import libpq
 
-KEYWORDS = (
+EXIT_FAILED, EXIT_DISCONNECTED, EXIT_SCRIPT_FAILED = 1, 2, 3
+KEYWORDS: Final = (
     "ALTER BEGIN BY COMMIT CREATE DELETE DISTINCT DROP EXPLAIN FROM GROUP HAVING IN INDEX INSERT INTO JOIN LEFT LIMIT "
     "NOT NULL ON OR ORDER PRIMARY REFERENCES RETURNING ROLLBACK SELECT SET SHOW TABLE TRUNCATE UNION UNIQUE UPDATE "
     "VALUES VIEW WHERE WITH"
 )
-HELP = """\\d [name]  describe a relation, or list them      \\dt \\di \\dv \\ds  tables, indexes, views, sequences
-\\l  databases   \\dn  schemas   \\du  roles           \\timing  show how long statements take
-\\x  show each column on a line of its own          \\password [role]  change a password
-\\q  leave       \\?  this help                     statements end with ; and Ctrl-C cancels one"""
-
-Connection = psycopg.Connection[tuple[object, ...]]
+DESCRIBING: Final = r"\d \dt \di \dv \dm \ds \df \dT \dD \dn \du \dp \ddp \dx \l \sf".split()
+HELP: Final = rf"""{" ".join(DESCRIBING)}  describe objects; they take + and a pattern
+\timing [on|off]  show how long statements take     \x [on|off]  show each column on a line of its own
+\password [role]  change a password                 \q  leave; statements end with ; and Ctrl-C cancels one"""
+_NAMES: Final = (
+    "SELECT table_name FROM information_schema.tables WHERE table_schema = 'public' "
+    "UNION SELECT column_name FROM information_schema.columns WHERE table_schema = 'public'"
+)
 
 
 class Shell:
-    """One connection and what it prints to."""
+    """The commands of one session."""
 
-    def __init__(self, connection: Connection, console: Console) -> None:
+    def __init__(self, connection: psycopg.Connection[Any]) -> None:
         self._connection = connection
-        self._console = console
-        self._timing = self._expanded = False
+        self._exchange = Exchange(connection, Script(sys.stdin.buffer))
+        self._is_timing = self._has_quit = False
+        self._restriction = ""
 
-    def run(self, text: str) -> bool:
-        """Run statements or a backslash command and print the outcome; False when it failed."""
-        began = time.perf_counter()
+    def run(self, command: bytes) -> bool:
+        """Run SQL or a backslash command, and return whether it succeeded. Raises psycopg.Error if the session ends."""
+        if not command.startswith(b"\\"):
+            began = time.perf_counter()
+            succeeded = self._exchange.run(command)
+            self._exchange.print([f"Time: {(time.perf_counter() - began) * 1000:.3f} ms"] if self._is_timing else [])
+            return succeeded
+        name, *arguments = self._exchange.decode(command).rstrip().rstrip(";").split(maxsplit=1)
         try:
-            if text.startswith("\\"):
-                return self._command(text)
-            with self._connection.cursor() as cursor:
-                cursor.execute(text.encode())
-                while True:
-                    self._print(cursor)
-                    if not cursor.nextset():
-                        break
+            return self._backslash(name, "".join(arguments))
         except psycopg.Error as error:
-            self._print_error(error)
-            return False
-        except KeyboardInterrupt:  # the driver has cancelled the statement
-            self._console.print("cancelled", style="red")
-            return False
-        if self._timing:
-            self._console.print(f"Time: {(time.perf_counter() - began) * 1000:.3f} ms", highlight=False)
-        return True
+            if self._connection.closed:
+                raise
+            return self._exchange.fail(f"ERROR:  {error}")
 
-    def _command(self, text: str) -> bool:
-        name, _, argument = text.rstrip(";").partition(" ")
-        if name == "\\timing":
-            self._timing = argument.strip() == "on" if argument else not self._timing
-            self._console.print(f"Timing is {'on' if self._timing else 'off'}.")
+    def _backslash(self, name: str, argument: str) -> bool:
+        exchange = self._exchange
+        if self._restriction:  # pg_dump asks for this, in case a name in the dump is read as a command
+            if (name, argument) != ("\\unrestrict", self._restriction):
+                return exchange.fail("backslash commands are restricted; only \\unrestrict with its key is allowed")
+            self._restriction = ""
+        elif name == "\\restrict" and argument:
+            self._restriction = argument
+        elif name in ("\\timing", "\\x") and argument not in ("", "on", "off"):
+            return exchange.fail(f'unrecognized value "{argument}" for "{name}": on or off expected')
+        elif name == "\\timing":
+            self._is_timing = argument == "on" if argument else not self._is_timing
+            exchange.print([f"Timing is {'on' if self._is_timing else 'off'}."])
         elif name == "\\x":
-            self._expanded = argument.strip() == "on" if argument else not self._expanded
-            self._console.print(f"Expanded display is {'on' if self._expanded else 'off'}.")
+            exchange.is_expanded = argument == "on" if argument else not exchange.is_expanded
+            exchange.print([f"Expanded display is {'on' if exchange.is_expanded else 'off'}."])
         elif name == "\\password":
-            return self._change_password(argument.strip() or self._connection.info.user)
+            return self._change_password(argument or self._connection.info.user)
         elif name == "\\?":
-            self._console.print(HELP, highlight=False, markup=False)
-        elif name in COMMANDS:
-            for title, columns, rows in describe(self._connection, name, argument.strip()):
-                self._table(columns, rows, title)
+            exchange.print([HELP])
+        elif name in ("\\q", "\\quit"):
+            self._has_quit = True
+        elif name.removesuffix("+") in DESCRIBING:
+            return self._describe(f"{name} {argument}")
         else:
-            self._console.print(f"unknown command {name}; \\? for help", style="red", markup=False)
-            return False
+            return exchange.fail(f"invalid command {name}; \\? lists the commands")
         return True
 
     def _change_password(self, role: str) -> bool:
         """The server gets only the password's verifier."""
         password = getpass(f'Enter new password for user "{role}": ')
         if password != getpass("Enter it again: "):
-            self._console.print("Passwords didn't match.", style="red")
-            return False
+            return self._exchange.fail("Passwords didn't match.")
         secret = self._connection.pgconn.encrypt_password(password.encode(), role.encode(), b"scram-sha-256")
         self._connection.execute(SQL("ALTER ROLE {} PASSWORD {}").format(Identifier(role), secret.decode()))
         return True
 
-    def _print(self, cursor: psycopg.Cursor[tuple[object, ...]]) -> None:
-        if cursor.description is not None:
-            rows = [["" if v is None else str(v) for v in row] for row in cursor.fetchall()]
-            names = [column.name for column in cursor.description]
-            if self._expanded:
-                for number, row in enumerate(rows, 1):
-                    self._table([f"record {number}", ""], list(zip(names, row, strict=True)), "")
-            else:
-                self._table(names, rows, "")
-            self._console.print(f"({len(rows)} row{'' if len(rows) == 1 else 's'})", highlight=False)
-        elif cursor.statusmessage:
-            self._console.print(cursor.statusmessage, highlight=False, markup=False)
+    def _describe(self, command: str) -> bool:
+        from pgspecial.main import PGSpecial  # slow to load
 
-    def _table(self, columns: Sequence[str], rows: Sequence[Sequence[str]], title: str) -> None:
-        table = Table(*columns, title=title or None, title_justify="left")
-        for row in rows:
-            table.add_row(*row)
-        self._console.print(table, markup=False)
-
-    def _print_error(self, error: psycopg.Error) -> None:
-        diagnostic = error.diag
-        self._console.print(
-            f"{diagnostic.severity or 'ERROR'}:  {diagnostic.message_primary or error}",
-            style="red",
-            markup=False,
-        )
-        for label, note in (
-            ("DETAIL", diagnostic.message_detail),
-            ("HINT", diagnostic.message_hint),
-        ):
-            if note:
-                self._console.print(f"{label}:  {note}", markup=False)
-
-    def names(self) -> list[str]:
-        """Relations and columns, for completion."""
         with self._connection.cursor() as cursor:
-            cursor.execute(
-                "SELECT table_name FROM information_schema.tables WHERE table_schema = 'public' "
-                "UNION SELECT column_name FROM information_schema.columns WHERE table_schema = 'public'"
-            )
-            return [str(row[0]) for row in cursor]
+            for title, rows, names, footer in PGSpecial().execute(cursor, command):
+                if rows is None:
+                    return self._exchange.fail(footer)
+                if rows is cursor and cursor.pgresult is not None:
+                    self._exchange.print_rows(cursor.pgresult, title or "")
+                    continue
+                cells = [["" if value is None else str(value).strip() for value in row] for row in rows]
+                columns = [Column(name, [row[number] for row in cells]) for number, name in enumerate(names)]
+                self._exchange.print_table(title or "", [*aligned(columns), *(footer or "").splitlines()])
+        return True
+
+    def run_all(self, commands: Sequence[str], files: Sequence[Path], *, is_atomic: bool) -> bool:
+        """Run commands and scripts up to the first error, and return whether there was none. Raises OSError."""
+        if is_atomic:
+            self._connection.execute("BEGIN")
+        for command in self._commands(commands, files):
+            if not self.run(command):
+                return False
+            if self._has_quit:
+                break
+        self._exchange.script = Script(())
+        if is_atomic:
+            return self._exchange.run(b"COMMIT", is_quiet=True)
+        is_idle = self._connection.info.transaction_status == TransactionStatus.IDLE
+        return is_idle or self._exchange.fail("shardforge: a transaction has no COMMIT, and is rolled back")
+
+    def _commands(self, commands: Sequence[str], files: Sequence[Path]) -> Iterator[bytes]:
+        yield from map(os.fsencode, commands)
+        for file in files:
+            with nullcontext(sys.stdin.buffer) if file == Path("-") else file.open("rb") as lines:
+                self._exchange.script = Script(lines, "" if file == Path("-") else str(file))
+                yield from self._exchange.script.commands(self._connection.info)
+
+    def interact(self) -> None:
+        """Prompt until the user leaves. Ctrl-C discards what has been typed."""
+        from prompt_toolkit import PromptSession, completion, history, lexers  # slow to load
+        from pygments.lexers.sql import PostgresLexer
+
+        words = [*KEYWORDS.split(), *(name for (name,) in self._connection.execute(_NAMES))]
+        session: PromptSession[str] = PromptSession(
+            history=history.FileHistory(Path.home() / ".shardforge_history"),
+            completer=completion.WordCompleter(words, ignore_case=True),
+            lexer=lexers.PygmentsLexer(PostgresLexer),
+            complete_while_typing=False,
+        )
+        info = self._connection.info
+
+        def lines() -> Iterator[bytes]:
+            while True:
+                sys.stdout.buffer.flush()
+                pending, status = self._exchange.script.pending, info.transaction_status.name
+                mark = ("-" if pending else "=") + {"INTRANS": "*", "INERROR": "!"}.get(status, "")
+                try:
+                    text = session.prompt(">> " if status == "ACTIVE" else f"{info.dbname}{mark}> ")
+                except EOFError:  # Ctrl-D ends the data of a COPY, or else the session
+                    text = "\\." if status == "ACTIVE" else "\\q"
+                    pending.clear()
+                text = "\\q" if text.strip() in ("quit", "exit") and not pending and status != "ACTIVE" else text
+                yield from f"{text}\n".encode(info.encoding, "replace").splitlines(keepends=True)
+
+        while not self._has_quit:
+            self._exchange.script = Script(lines())
+            with suppress(KeyboardInterrupt):
+                for command in self._exchange.script.commands(info):
+                    self.run(command)
+                    if self._has_quit:
+                        break
 
 
-def run_shell(dsn: str, commands: Sequence[str]) -> int:
-    """Run `commands`, or prompt (or read standard input) until its end. Returns the exit code."""
-    console = Console(soft_wrap=True, markup=False)
+def run_shell(dsn: str, commands: Sequence[str], files: Sequence[Path], *, is_atomic: bool) -> int:
+    """Run `commands` or `files`, or else a prompt or standard input. Return psql's exit code."""
     try:
-        connection = _connect(dsn)
-    except psycopg.Error as error:
-        print(f"shardforge: cannot connect: {error}", file=sys.stderr)
-        return 2
-    with connection:
-        shell = Shell(connection, console)
-        if commands:
-            return 0 if all(shell.run(command) for command in commands) else 1
-        if not sys.stdin.isatty():
-            return 0 if shell.run(sys.stdin.read()) else 1
-        return _prompt(shell, connection)
+        with closing(_connect(dsn)) as connection:
+            shell = Shell(connection)
+            if commands:
+                return 0 if shell.run_all(commands, (), is_atomic=is_atomic) else EXIT_FAILED
+            if files or is_atomic or not sys.stdin.isatty():
+                return 0 if shell.run_all((), files or [Path("-")], is_atomic=is_atomic) else EXIT_SCRIPT_FAILED
+            shell.interact()
+            return 0
+    except BrokenPipeError:  # the reader has seen enough, and typer ends quietly
+        raise
+    except (psycopg.Error, OSError) as error:
+        print(f"shardforge: {error}", file=sys.stderr)
+        return EXIT_FAILED if isinstance(error, OSError) else EXIT_DISCONNECTED
 
 
-def _connect(dsn: str) -> Connection:
+def _connect(dsn: str) -> psycopg.Connection[Any]:
     try:
-        return libpq.connect(dsn, autocommit=True)
+        return libpq.connect(dsn, autocommit=True, prepare_threshold=None)
     except psycopg.OperationalError as error:
         if error.pgconn is None or not error.pgconn.needs_password or not sys.stdin.isatty():
             raise
-    return libpq.connect(dsn, autocommit=True, password=getpass())
-
-
-def is_complete(text: str) -> bool:
-    """Whether a text ends with a semicolon. Comments may follow it, and one inside a comment does not count."""
-    tokens = [token for kind, token in PostgresLexer().get_tokens(text) if kind not in Comment and token.strip()]
-    return tokens[-1:] == [";"]
-
-
-def _prompt(shell: Shell, connection: Connection) -> int:
-    history = Path.home() / ".shardforge_history"
-    words = WordCompleter([*KEYWORDS.split(), *shell.names()], ignore_case=True)
-    prompt: PromptSession[str] = PromptSession(
-        history=FileHistory(str(history)),
-        completer=words,
-        lexer=PygmentsLexer(PostgresLexer),
-        complete_while_typing=False,
-    )
-    pending = ""
-    while True:
-        mark = {"INTRANS": "*", "INERROR": "!"}.get(connection.info.transaction_status.name, "")
-        try:
-            line = prompt.prompt(f"{connection.info.dbname}{'-' if pending else '='}{mark}> ")
-        except KeyboardInterrupt:
-            pending = ""
-            continue
-        except EOFError:
-            return 0
-        if not pending and line.strip() in ("\\q", "quit", "exit"):
-            return 0
-        pending += line + "\n"
-        if pending.lstrip().startswith("\\") or is_complete(pending):
-            shell.run(pending.strip())
-            pending = ""
+    return libpq.connect(dsn, autocommit=True, prepare_threshold=None, password=getpass())

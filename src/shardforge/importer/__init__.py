@@ -13,6 +13,7 @@
     sources      any file as columns and rows
     roundings    the values that a table's types would round
     loading      makes the table and fills it, all or nothing
+    exporting    the reverse, for `shardforge export`
 
 Invariants: each column is decided by its own values. What may mean two things is never guessed: the error names the
 line, the value, and the option that decides. A row that may be data is left out, and a value is rounded, only as a loss

@@ -28,11 +28,12 @@ _COLUMNS: Final = """
 
 def targets_of(connection: Connection, table: str) -> dict[str, Target]:
     """The columns of a table that is there, with base types in place of domains. Raises psycopg.Error."""
-    found = connection.execute(_COLUMNS, (_identifier(table).as_string(connection),))
+    found = connection.execute(_COLUMNS, (table_identifier(table).as_string(connection),))
     return {name: Target(oid, type_name, category) for name, oid, type_name, category in found}
 
 
-def _identifier(table: str) -> sql.Identifier:
+def table_identifier(table: str) -> sql.Identifier:
+    """The table of an option, with its schema if it has a dot."""
     return sql.Identifier(*table.split("."))
 
 
@@ -49,7 +50,7 @@ def load(
 
     `append`: into a table that is there. Raises QueryError, psycopg.Error.
     """
-    names, place = [column.name for column in source.columns], _identifier(table)
+    names, place = [column.name for column in source.columns], table_identifier(table)
     if key and key not in names:
         raise QueryError(f'there is no column "{key}"; the file has {", ".join(names)}', "42703")
     columns = sql.SQL(", ").join(map(sql.Identifier, names))

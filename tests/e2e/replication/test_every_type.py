@@ -311,6 +311,28 @@ def test_a_file(origin, empty_twin, file_format):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("suffix", ["csv", "jsonl"])
+def test_export_and_import(origin, empty_twin, tmp_path, suffix):
+    """One table has a column of each type."""
+    columns = ", ".join(
+        f'(SELECT {column} FROM {table_of(name)} WHERE id = n) AS "{name}{mark}"'
+        for name in VALUES
+        for column, mark in (("v", ""), ("a", "[]"))
+    )
+    expected = contents(origin.dsn)
+    query = f"SELECT n AS id, {columns} FROM generate_series(0, {max(map(len, expected.values()))}) n"
+    file = tmp_path / f"wide.{suffix}"
+    accepting({"formulas"} if suffix == "csv" else set(), "export", file, "--query", query, "--from", origin.dsn)
+    with empty_twin.connect() as connection:
+        connection.execute(f"CREATE TABLE wide AS {query} WITH NO DATA")
+        accepting(set(), "import", file, "--append", "--decimal", "point", "--to", empty_twin.dsn)
+        for name in VALUES:
+            rows = f'SELECT id, "{name}", "{name}[]" FROM wide WHERE id < {len(expected[name])}'
+            connection.execute(f"INSERT INTO {table_of(name)} {rows}")
+    assert contents(empty_twin.dsn) == expected
+
+
+@pytest.mark.slow
 def test_a_migration_and_its_rollback(postgres, programs, fresh):
     names = [name for name in VALUES if name not in OF_VECTOR]
     define(postgres.dsn, names)

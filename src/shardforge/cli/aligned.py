@@ -1,0 +1,131 @@
+"""Tables in psql's aligned and expanded layouts. PURE.
+
+Cells are never cut or wrapped. They are handled a column at a time, since a result may have millions.
+"""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Iterator, Sequence
+from itertools import zip_longest
+from typing import Final, NamedTuple
+
+_CONTROL: Final = re.compile(r"[\x01-\x08\x0b-\x1f\x7f-\x9f]")
+"""A terminal would obey these. Tabs and newlines are laid out instead."""
+_SEPARATOR: Final = "\0"
+"""No text of a server has it."""
+
+
+class Column(NamedTuple):
+    """A column of texts. Numbers are aligned to the right."""
+
+    name: str
+    cells: Sequence[str]
+    is_number: bool = False
+
+
+def aligned(columns: Sequence[Column]) -> Iterator[str]:
+    """Yield the lines of a table with a row for each record."""
+    if not columns:
+        yield "--"
+        return
+    names, bodies, rules = [], [], []
+    for number, column in enumerate(columns, 1):
+        cells, widths = _visible(column.cells)
+        (name,), name_widths = _visible([column.name])
+        width = max(name_widths + widths)
+        is_last = number == len(columns)
+        names.append([f"{_pad(line, width, '^')}{mark}" for line, mark in _marked(name)])
+        bodies.append(_padded(cells, widths, width, ">" if column.is_number else "<", is_last=is_last))
+        rules.append("-" * (width + 2))
+    blanks = [" " * (len(rule) - 1) for rule in rules]
+    yield from _side_by_side(names, blanks, " ")
+    yield "+".join(rules)
+    blanks[-1] = ""
+    for row in zip(*bodies, strict=True):
+        line = "| ".join(row)
+        if "\n" in line:
+            yield from _side_by_side([cell.split("\n") for cell in row], blanks, " ")
+        else:
+            yield f" {line}"
+
+
+def expanded(columns: Sequence[Column]) -> Iterator[str]:
+    """Yield the lines of a table with a row for each value. It must have a value."""
+    names, name_widths = _visible([column.name for column in columns])
+    visible = [_visible(column.cells) for column in columns]
+    left, right = max(name_widths), max(max(widths) for _, widths in visible)
+    names = _padded(names, name_widths, left, "<", is_last=False)
+    bodies = [_padded(cells, widths, right, "<", is_last=True) for cells, widths in visible]
+    rule, blanks = f"{'-' * left}-+-{'-' * right}", [" " * (left + 1), ""]
+    for number, row in enumerate(zip(*bodies, strict=True), 1):
+        label = f"-[ RECORD {number} ]"
+        yield label + rule[len(label) :]
+        for name, cell in zip(names, row, strict=True):
+            yield from _side_by_side([name.split("\n"), cell.split("\n")], blanks, "")
+
+
+def _visible(cells: Sequence[str]) -> tuple[list[str], list[int]]:
+    """Return the cells with their control characters spelled out, and the width of each one's longest line."""
+    if not cells:
+        return [], []
+    text = _CONTROL.sub(_spelled, _SEPARATOR.join(cells))
+    shown = text.split(_SEPARATOR)
+    if "\t" in text:
+        shown = ["\n".join(map(_without_tabs, cell.split("\n"))) if "\t" in cell else cell for cell in shown]
+        text = _SEPARATOR.join(shown)
+    spans = shown if text.isascii() else _as_wide(text).split(_SEPARATOR)
+    return shown, [max(map(len, span.split("\n"))) for span in spans] if "\n" in text else list(map(len, spans))
+
+
+def _spelled(found: re.Match[str]) -> str:
+    code = ord(found[0])
+    return "\\r" if found[0] == "\r" else f"\\x{code:02X}" if code < 0x80 else f"\\u{code:04X}"
+
+
+def _without_tabs(line: str) -> str:
+    *before, last = line.split("\t")
+    return "".join(part + " " * (8 - len(_as_wide(part)) % 8) for part in before) + last
+
+
+def _as_wide(text: str) -> str:
+    """Return a text with one character for each position that this one takes on a terminal."""
+    return text.translate({ord(character): character * _width(character) for character in set(text)})
+
+
+def _width(character: str) -> int:
+    if unicodedata.category(character) in ("Mn", "Me", "Cf"):
+        return 0
+    return 2 if unicodedata.east_asian_width(character) in ("W", "F") else 1
+
+
+def _padded(cells: list[str], widths: list[int], width: int, side: str, *, is_last: bool) -> list[str]:
+    """Return the cells with each line filled up to the border. The last column has no trailing blanks."""
+    end = "" if is_last else " "
+    if side == ">":
+        return [" " * (width - own) + cell + end for cell, own in zip(cells, widths, strict=True)]
+    padded = cells if is_last else [cell + " " * (width - own + 1) for cell, own in zip(cells, widths, strict=True)]
+    return [
+        "\n".join(line if is_last and mark == " " else _pad(line, width, "<") + mark for line, mark in _marked(cell))
+        if "\n" in cell
+        else plain
+        for cell, plain in zip(cells, padded, strict=True)
+    ]
+
+
+def _marked(cell: str) -> list[tuple[str, str]]:
+    """Return the lines of a cell, each with the mark that shows whether another follows."""
+    *continued, last = cell.split("\n")
+    return [*((line, "+") for line in continued), (last, " ")]
+
+
+def _pad(line: str, width: int, side: str) -> str:
+    room = width - len(line if line.isascii() else _as_wide(line))
+    before = room // 2 if side == "^" else 0
+    return " " * before + line + " " * (room - before)
+
+
+def _side_by_side(cells: Sequence[Sequence[str]], blanks: Sequence[str], margin: str) -> Iterator[str]:
+    for lines in zip_longest(*cells):
+        yield margin + "| ".join(blank if line is None else line for line, blank in zip(lines, blanks, strict=True))

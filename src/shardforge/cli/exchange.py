@@ -1,0 +1,141 @@
+"""Sends SQL to a server, and prints its answers as psql does: rows to standard output, messages to standard error.
+
+It calls libpq directly, which has the server's text of each value and psql's wording of each error.
+"""
+
+from __future__ import annotations
+
+import select
+import sys
+from collections.abc import Iterable
+from itertools import chain, islice
+from typing import Any, Final
+
+import psycopg
+from psycopg.pq import ExecStatus
+from psycopg.pq.abc import PGresult
+
+from shardforge.cli.aligned import Column, aligned, expanded
+from shardforge.cli.script import Script
+
+_NUMBERS: Final = frozenset(
+    psycopg.postgres.types[name].oid for name in "int2 int4 int8 float4 float8 numeric oid xid xid8 cid money".split()
+)
+_CHANGES: Final = (b"INSERT", b"UPDATE", b"DELETE", b"MERGE")
+_LINES_A_WRITE: Final = 1000
+
+
+class Exchange:
+    """One connection, and how its results are laid out."""
+
+    def __init__(self, connection: psycopg.Connection[Any], script: Script) -> None:
+        self._connection = connection
+        self._pgconn = connection.pgconn
+        self._pgconn.nonblocking = 0
+        self._pgconn.notice_handler = lambda notice: self.warn(notice.error_message)
+        self.script = script
+        """Where the current statement comes from, and the data of its COPY."""
+        self.is_expanded = False
+
+    def run(self, sql: bytes, *, is_quiet: bool = False) -> bool:
+        """Send a text as one message, and return whether all of it succeeded. Ctrl-C cancels it.
+
+        Raises psycopg.OperationalError if the connection is lost.
+        """
+        if b"\0" in sql:  # libpq would send only what comes before it
+            return self.fail("a statement cannot hold the byte 0")
+        self._pgconn.send_query(sql)
+        succeeded, copied_out = True, False
+        while True:
+            try:
+                while self._pgconn.is_busy():
+                    self._receive()
+                if (result := self._pgconn.get_result()) is None:
+                    break
+                if result.status == ExecStatus.COPY_IN:
+                    self._copy_in(is_binary=bool(result.binary_tuples), is_cancelled=not succeeded)
+                elif result.status == ExecStatus.COPY_OUT:
+                    self._copy_out()
+                elif result.status == ExecStatus.COPY_BOTH:
+                    raise psycopg.NotSupportedError("the shell cannot stream replication")
+                elif result.status == ExecStatus.FATAL_ERROR:
+                    succeeded = False
+                    self.warn(result.error_message)
+                elif not copied_out and not is_quiet:  # the tag would become a part of the data
+                    self._print_result(result)
+                copied_out = result.status == ExecStatus.COPY_OUT
+            except KeyboardInterrupt:
+                succeeded = False
+                self._connection.cancel_safe()
+                print("Cancel request sent", file=sys.stderr)
+        self._print_notifications()
+        return succeeded
+
+    def _receive(self) -> None:
+        sys.stdout.buffer.flush()
+        select.select([self._pgconn.socket], [], [])
+        self._pgconn.consume_input()
+
+    def _copy_in(self, *, is_binary: bool, is_cancelled: bool) -> None:
+        for line in () if is_cancelled else self.script.copy_data(is_binary=is_binary):
+            self._pgconn.put_copy_data(line)
+        self._pgconn.put_copy_end(b"canceled by user" if is_cancelled else None)
+
+    def _copy_out(self) -> None:
+        while (data := self._pgconn.get_copy_data(1))[0] >= 0:
+            if data[0]:
+                sys.stdout.buffer.write(data[1])
+            else:
+                self._receive()
+
+    def _print_result(self, result: PGresult) -> None:
+        tag, has_rows = result.command_status or b"", result.status == ExecStatus.TUPLES_OK
+        if has_rows:
+            self.print_rows(result)
+        if tag and (not has_rows or tag.startswith(_CHANGES)):
+            self.print([tag.decode()])
+
+    def print_rows(self, result: PGresult, title: str = "") -> None:
+        """Print a result with the number of its rows."""
+        count, get_value, columns = result.ntuples, result.get_value, []
+        for number in range(result.nfields):
+            values = [result.fname(number) or b"", *[get_value(row, number) or b"" for row in range(count)]]
+            name, *cells = self.decode(b"\0".join(values)).split("\0")
+            columns.append(Column(name, cells, result.ftype(number) in _NUMBERS))
+        footer = [f"({count} row{'' if count == 1 else 's'})"]
+        if self.is_expanded:
+            self.print_table(title, expanded(columns) if count and columns else footer)
+        else:
+            self.print_table(title, chain(aligned(columns), footer))
+
+    def print_table(self, title: str, lines: Iterable[str]) -> None:
+        """Print the lines of a table below its title, if it has one."""
+        self.print(chain([title] if title else [], lines, [""]))
+
+    def _print_notifications(self) -> None:
+        while notification := self._pgconn.notifies():
+            payload = f' with payload "{self.decode(notification.extra)}"' if notification.extra else ""
+            sender = f"received from server process with PID {notification.be_pid}."
+            self.print([f'Asynchronous notification "{self.decode(notification.relname)}"{payload} {sender}'])
+        sys.stdout.buffer.flush()
+
+    def decode(self, data: bytes) -> str:
+        """Return a text that `print` turns into the same bytes."""
+        return data.decode(self._connection.info.encoding, "surrogateescape")
+
+    def print(self, lines: Iterable[str]) -> None:
+        """Write lines to standard output, in the session's encoding."""
+        encoding, left = self._connection.info.encoding, iter(lines)
+        while some := list(islice(left, _LINES_A_WRITE)):
+            sys.stdout.buffer.write("\n".join([*some, ""]).encode(encoding, "surrogateescape"))
+
+    def warn(self, message: bytes) -> None:
+        """Write a message with its newline to standard error, after all output so far."""
+        sys.stdout.buffer.flush()
+        sys.stderr.buffer.write(self.script.location + message)
+        sys.stderr.buffer.flush()
+
+    def fail(self, message: str) -> bool:
+        """Report an error of the shell's own, and return False."""
+        self.warn(f"{message}\n".encode(errors="surrogateescape"))
+        return False

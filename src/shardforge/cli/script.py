@@ -1,0 +1,72 @@
+"""Reads a script as psql does: SQL statements, backslash commands, and the data of COPY FROM STDIN between them."""
+
+from __future__ import annotations
+
+import re
+from codecs import BOM_UTF8
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from psycopg import ConnectionInfo
+
+_NOTHING: Final = re.compile(r"(?:[ \t\n\r\f\v]++|--[^\n\r]*+)*+")
+_END_OF_DATA: Final = (b"\\.\n", b"\\.\r\n", b"\\.")
+
+
+class Script:
+    """A source of lines. None is read before it is needed, since a statement decides how the next ones are read."""
+
+    def __init__(self, lines: Iterable[bytes], name: str = "") -> None:
+        """`name`: of the file, for messages."""
+        self._lines = enumerate(lines, 1)
+        self._name = name
+        self._number = 0
+        self.pending: list[str] = []
+        """The beginning of a statement whose end is still to come."""
+
+    @property
+    def location(self) -> bytes:
+        """The prefix of messages about the current line."""
+        return f"shardforge:{self._name}:{self._number}: ".encode(errors="surrogateescape") if self._name else b""
+
+    def commands(self, session: ConnectionInfo) -> Iterator[bytes]:
+        """Yield each statement and backslash command. The session's settings may change between them."""
+        from shardforge.sql.parse.splitting import Splitter  # loads the parser, which -c does without
+
+        splitter = Splitter()
+        for number, data in self._lines:
+            self._number = number
+            encoding = session.encoding
+            line = (data.removeprefix(BOM_UTF8) if number == 1 else data).decode(encoding, "surrogateescape")
+            start = 0
+            while start < len(line):
+                if not self.pending:
+                    splitter = Splitter(
+                        backslashes_escape=session.parameter_status("standard_conforming_strings") == "off"
+                    )
+                    start = _NOTHING.match(line, start).end()  # type: ignore[union-attr]  # it may be empty
+                stop = splitter.find_stop(line, start)
+                sign = line[stop : stop + 1]
+                self.pending.append(line[start : stop + (sign == ";")])
+                if splitter.is_empty:
+                    self.pending.clear()
+                if sign == "\\":
+                    yield line[stop:].encode(encoding, "surrogateescape")
+                    break
+                if sign == ";" and self.pending:
+                    yield self._take(encoding)
+                start = stop + 1
+        if self.pending:
+            yield self._take(session.encoding).removesuffix(b"\n")
+
+    def _take(self, encoding: str) -> bytes:
+        text, self.pending = "".join(self.pending), []
+        return text.encode(encoding, "surrogateescape")
+
+    def copy_data(self, *, is_binary: bool) -> Iterator[bytes]:
+        r"""Yield the lines before the next `\.`. Binary data goes on to the end."""
+        for number, line in self._lines:
+            self._number = number
+            if line in _END_OF_DATA and not is_binary:
+                return
+            yield line
