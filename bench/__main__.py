@@ -29,7 +29,9 @@ BENCHMARKS = {
     "writes": Benchmark("changes of 1,000 rows, and sysbench's oltp_read_write"),
     "expressions": Benchmark("functions of text search, dates and JSON, for each row"),
     "rows": Benchmark("100,000 rows through ADBC each way, and scans and output of them", "initdb"),
-    "interfaces": Benchmark("the Python API, gRPC and the shell, each beside a baseline", "", "interfaces.main"),
+    "interfaces": Benchmark(
+        "the Python API, gRPC and the shell, each beside a baseline", "initdb psql", "interfaces.main"
+    ),
     "bulk": Benchmark("loads, index builds and a rewrite by ALTER TABLE", "initdb pgbench"),
     "builds": Benchmark("foreign keys, and the indexes of a schema, with the work that follows them", "initdb"),
     "first_report": Benchmark("the first report on a million rows after a load, a restart and a kill", "initdb"),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import statistics
 
-from bench.interfaces import grpc_api, python_api
+from bench.interfaces import grpc_api, python_api, shell
 from bench.interfaces.loads import measured
 from bench.options import parse
 from bench.report import Report
@@ -17,6 +17,7 @@ from bench.servers import at_rest, start_shardforge
 PARTS = {
     "python": python_api.LOADS,
     "grpc": grpc_api.LOADS,
+    "shell": shell.LOADS,
 }
 
 
