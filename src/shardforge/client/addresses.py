@@ -21,6 +21,8 @@ OWN_SECRETS: Final[dict[str, str]] = {}
 _URL: Final = re.compile(r"\s*postgres(?:ql)?(?:\+\w+)?://", re.IGNORECASE)
 """SQLAlchemy's URLs name a driver after the plus sign."""
 _KEYWORD: Final = re.compile(r"\s*\w+\s*=")
+_GRPC_NAME: Final = re.compile(r"dns://[0-9.:]*/[\w.-]+:[0-9]{1,5}")
+"""gRPC's form of a name, perhaps with the DNS server to ask. libpq can only ask the system's."""
 _FORMS: Final = 'Write "host:5432", "postgresql://user@host:5432/database" or "host=... port=... dbname=...".'
 _APPLIED: Final = frozenset("host hostaddr port user password dbname sslmode sslrootcert sslcert sslkey".split())
 _IGNORED: Final = frozenset(
@@ -38,7 +40,7 @@ def is_connection_string(text: str) -> bool:
 def target_of(address: str, user: str, password: str | None, database: str, tls: bool | str | Path) -> Target:
     """The target of `connect`, whose other arguments override a connection string. Raises QueryError 22023, 0A000."""
     if not is_connection_string(address):
-        addresses = _checked(address)
+        addresses = address if _GRPC_NAME.fullmatch(address) else _checked(address)
         return Target(addresses, *_login(user or DEFAULT_USER, password, addresses), database, tls)
     options = _options(address)
     tls, addresses = tls or _tls(options), _checked(_addresses(options))

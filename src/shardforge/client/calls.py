@@ -81,7 +81,7 @@ class Target:
     @property
     def is_loopback(self) -> bool:
         """Whether all addresses are on loopback."""
-        return all(is_loopback(split_address(one.strip())[0]) for one in self.address.split(","))
+        return all("/" not in one and is_loopback(split_address(one.strip())[0]) for one in self.address.split(","))
 
     @property
     def accepts_trust(self) -> bool:

@@ -246,9 +246,10 @@ def _log_in(target: Target, address: str, options: str, deadline: float | None, 
 
 def _conninfo(target: Target, address: str, options: str) -> bytes:
     """A connection string that leaves nothing to the environment, or to files in the home directory."""
+    address = address.removeprefix("dns:///")
+    if "/" in address or address.startswith("@"):  # libpq would take it for a socket's path
+        raise not_connected(f'the resolver of the system cannot look up "{address}"')
     host, port = split_address(address)
-    if "/" in host or host.startswith("@"):  # libpq would take it for a socket's path
-        raise not_connected(f'"{host}" is no host name')
     keep = "on" if target.accepts_trust or not target.password else kept.PROVE
     missing = os.path.join(os.devnull, "none")  # noqa: PTH118
     given = {

@@ -2,7 +2,7 @@
 
 import asyncio
 import socket
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 
 import pytest
 
@@ -114,6 +114,18 @@ async def test_the_first_address_that_answers_is_used():
         for address in (unknown, dead):
             async with connect_async(address) as client:
                 assert (await failure(client.execute("SELECT 1"))).sqlstate == "08001"
+
+
+async def test_an_operation_at_a_name_that_does_not_resolve_was_not_sent():
+    class Resolver(asyncio.DatagramProtocol):
+        def datagram_received(self, query, asker):
+            question = query[12 : query.index(0, 12) + 5]
+            dns.sendto(query[:2] + b"\x81\x83\0\1" + bytes(6) + question, asker)  # NXDOMAIN
+
+    dns, _ = await asyncio.get_running_loop().create_datagram_endpoint(Resolver, ("127.0.0.1", 0))
+    with closing(dns):
+        async with connect_async(f"dns://127.0.0.1:{dns.get_extra_info('sockname')[1]}/gone.invalid:1") as client:
+            assert (await failure(client.status())).sqlstate == "08001"
 
 
 @pytest.mark.parametrize(("request_code", "is_loopback"), [(3, True), (5, True), (0, False)])
