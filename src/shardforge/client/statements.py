@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
+from random import SystemRandom
 from typing import Any, Final
 
 from psycopg.pq.abc import PGresult
@@ -18,6 +20,7 @@ Statement = str | tuple[str, Sequence[object]]
 """The text, or the text and its parameters."""
 
 RETRIES_MAX: Final = 100
+PAUSE_SECONDS_MAX: Final = 0.1
 PARAMETERS_MAX: Final = 65535
 _LEVEL: Final = "shardforge.consistency_level"
 
@@ -98,7 +101,9 @@ def transaction(
         except DatabaseError as error:
             if attempt == retries or error.reaction is not Reaction.RETRY_TRANSACTION:
                 raise
-            attempt += 1
+        attempt += 1
+        # Without a pause, the loser of a conflict starts behind the winner's next transaction each time.
+        yield partial(time.sleep, SystemRandom().uniform(0, min(2**attempt / 1000, PAUSE_SECONDS_MAX)))
 
 
 def _attempt(opening: list[str], statements: Sequence[Statement], retries: int, link: Link) -> Flow[TransactionResult]:

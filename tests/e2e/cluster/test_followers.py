@@ -13,6 +13,7 @@ import asyncpg
 import psycopg
 import pytest
 
+import shardforge
 from tests.e2e.clusters import STEADY, ClusterProcesses
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import SECONDS_MAX, until
@@ -176,6 +177,11 @@ def test_calls_are_answered_by_followers(cluster: ClusterProcesses) -> None:
     execute("INSERT INTO called VALUES (1)")
     until(lambda: execute("SELECT to_regclass('called')::text", settings=bounded).rows == [("called",)])
     until(lambda: execute("SELECT a FROM called", settings=bounded).rows == [(1,)])
+    with shardforge.connect(f"{node.host}:{node.port}") as client:
+        for _ in range(2):
+            assert client.execute("SELECT pg_is_in_recovery()").rows == [(False,)]
+            assert client.execute("SELECT pg_is_in_recovery(), a FROM called", settings=bounded).rows == [(True, 1)]
+        client.transaction(["DELETE FROM called"], commit_key="called", settings=bounded)
 
 
 @pytest.mark.slow
