@@ -22,6 +22,7 @@ from tests.e2e.clients.test_testing import remember
 from tests.e2e.clusters import ClusterProcesses
 from tests.e2e.servers import ServerProcess
 from tests.e2e.waiting import until
+from tests.grpc_sql import execute_at
 
 pytestmark = pytest.mark.e2e
 
@@ -134,6 +135,9 @@ def test_any_node_takes_any_call(three: tuple[Cluster, dict[int, Client]]) -> No
     assert sum(len(row[0]) for row in large.rows) == 20_000_000
     for node, client in clients.items():
         assert client.execute("SELECT * FROM t").rows == [(1, "x")]
+        for value in (f"{node}", "x"):
+            execute_at(running.node_address(node), "UPDATE t SET v = $1 WHERE id = 1", [value])
+            assert execute_at(running.node_address(others[0]), "SELECT * FROM t WHERE id = 1").rows == [(1, value)]
         assert client.status()["serving_node"] == controller
         assert "shardforge_build_info" in client.metrics()
         with pytest.raises(DatabaseError) as caught:
@@ -145,7 +149,8 @@ def test_any_node_takes_any_call(three: tuple[Cluster, dict[int, Client]]) -> No
 def test_a_call_given_up_far_away_is_rolled_back(three: tuple[Cluster, dict[int, Client]]) -> None:
     running, clients = three
     controller = running.serving
-    client = clients[next(n for n in running.nodes if n != controller)]
+    other = next(n for n in running.nodes if n != controller)
+    client = clients[other]
     client.execute("CREATE TABLE t (id int PRIMARY KEY, n int)")
     client.execute("INSERT INTO t VALUES (1, 0)")
     with psycopg.connect(running.node_dsn(controller)) as connection:
@@ -153,6 +158,8 @@ def test_a_call_given_up_far_away_is_rolled_back(three: tuple[Cluster, dict[int,
         with pytest.raises(DatabaseError) as caught:
             client.execute("UPDATE t SET n = 2", timeout=0.3)
         assert caught.value.sqlstate == "08007"
+        with pytest.raises(grpc.RpcError, match="DEADLINE_EXCEEDED"):
+            execute_at(running.node_address(other), "UPDATE t SET n = 2", timeout=0.3)
         sql = "SELECT count(*) FROM pg_stat_activity WHERE query = 'UPDATE t SET n = 2'"
         until(lambda: connection.execute(sql).fetchall() == [(0,)])
     assert client.execute("SELECT n FROM t").rows == [(1,)]
@@ -197,6 +204,8 @@ def test_a_minority_says_so(three: tuple[Cluster, dict[int, Client]]) -> None:
     assert refused("SELECT * FROM t") == "57P03"
     eventual = {"shardforge.consistency_level": "eventual"}
     assert client.execute("SELECT count(*) FROM t", settings=eventual).rows == [(0,)]
+    for _ in range(2):
+        assert execute_at(running.node_address(left), "SELECT count(*) FROM t", settings=eventual).rows == [(0,)]
     assert client.status()["read_only"]
 
 
