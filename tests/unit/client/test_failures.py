@@ -3,14 +3,15 @@
 import asyncio
 import socket
 from contextlib import asynccontextmanager, closing
+from dataclasses import replace
 
 import pytest
 
 from shardforge.client import connect_async, pool
 from shardforge.client.calls import Target
 from tests.grpc_node import failure, row_locked, waiting
-from tests.inprocess import running_node
-from tests.peers import until
+from tests.inprocess import MEMORY, running_node
+from tests.peers import Authority, until
 
 
 @asynccontextmanager
@@ -153,3 +154,23 @@ async def test_beyond_loopback_a_trusting_node_proves_that_it_knows_the_password
         assert (await client.execute("SELECT current_user")).rows == [("ann",)]
     async with connect_async(node.advertised, user="ann", password="wrong", database="shardforge") as client:
         assert (await failure(client.execute("SELECT 1"))).sqlstate == "28P01"
+
+
+async def test_tls_verifies_the_node_and_shows_the_clients_certificate(tmp_path, monkeypatch):
+    authority, stranger = Authority(tmp_path), Authority(tmp_path, "stranger")
+    certificate, key = map(str, authority.certificate("server"))
+    own, own_key = authority.certificate("shardforge")
+    own_key.chmod(0o600)
+    rules = "hostssl all all all cert"
+    security = replace(
+        MEMORY.security, tls_certificate=certificate, tls_key=key, tls_client_ca=str(authority.path), rules=rules
+    )
+    monkeypatch.setenv("SSL_CERT_FILE", str(authority.path))
+    async with running_node(replace(MEMORY, security=security)) as node:
+        url = f"postgresql://{node.advertised}?sslcert={own}&sslkey={own_key}"
+        for tls in (authority.path, True):
+            async with connect_async(url, tls=tls) as client:
+                assert (await client.execute("SELECT current_user")).rows == [("shardforge",)]
+        for address, tls, sqlstate in ((url, stranger.path, "08001"), (node.advertised, True, "28000")):
+            async with connect_async(address, tls=tls) as client:
+                assert (await failure(client.execute("SELECT 1"))).sqlstate == sqlstate
