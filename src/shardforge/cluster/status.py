@@ -122,7 +122,7 @@ def document(
         "under_replicated_shards": sum(not shard["replicated"] for shard in described),
         "unavailable_shards": sum(not shard["available"] for shard in described),
         "cut_links": [{**link._asdict(), "state": "cut" if cut else "probation"} for link, cut in links.items()],
-        "events": [{"at_us": event.at_us, "event": event.text} for event in events],
+        "events": [{"at_us": event.at_us, "node": event.node, "event": event.text} for event in events],
         "backups": backups,
     }
     health, summary = _verdict(found, staying, in_words(links))

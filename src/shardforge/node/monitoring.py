@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from shardforge.server.web.site import Site
 
 _MINUTE_NS: Final = 60 * 10**9
+_COLLECT_AFTER_SECONDS: Final = 0.5
+"""By then the other processes have read their counters too."""
 AUTO_OFFSET: Final = 3000
 PORT_MAX: Final = 65535
 
@@ -46,11 +48,15 @@ class Monitoring:
             return
         from shardforge.adapters.metrics import Exposition  # 40 MB that not all nodes need
         from shardforge.server.web.site import Site
+        from shardforge.server.web.views import Members
+
+        def members() -> Members:
+            return Members(node.id, [other for other, _ in node.peering.book.nodes if other != node.id])
 
         others = siblings.metrics_ports if siblings and not node.machine else None
         metrics = asked_of(asyncio.get_running_loop(), node.metrics)
         exposition = Exposition(node.telemetry, metrics, lambda: node.id, host, others)
-        self.site = site = Site(gateway, exposition.render, self._why_not_caught_up)
+        self.site = site = Site(gateway, exposition.render, self._why_not_caught_up, members)
         site.use_tls(tls)
         try:
             await site.listen(host, min(sql_port + AUTO_OFFSET, PORT_MAX) if port == AUTO_PORT else port)
@@ -85,6 +91,10 @@ class Monitoring:
         await self._node.clock.sleep(moment * SAMPLE_SECONDS - now + 0.01)
         self._node.telemetry.sample(moment)
         await begin_minute(self._node.telemetry.statements, self._node.clock.monotonic_ns() // _MINUTE_NS)
+        if self.site is not None and not self._node.machine:  # a copy in each further process would cost too much
+            await self._node.clock.sleep(_COLLECT_AFTER_SECONDS)
+            if (instance := self._node.instance) is not None:
+                await self.site.views.collect_readings(instance)
 
     async def stop(self) -> None:
         """Close everything."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import struct
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
@@ -87,6 +88,8 @@ class ProcessCalls(Caller):
         self._clock = clock
         self._gate = gate
         self._tasks = tasks
+        self.unanswered: Counter[NodeId] = Counter()
+        """How often `gather` has left each node out. By this a view can tell that it is partial."""
 
     def answer(self, method: Method[A, R], handler: Callable[[int, A], Awaitable[R]]) -> None:
         """Let a handler answer a method. It gets the caller's incarnation, and has to bear late copies."""
@@ -147,10 +150,13 @@ class ProcessCalls(Caller):
     async def gather(self, method: Method[A, R], argument: A) -> dict[int, R]:
         """Call them once, and return the results of those that answer; none while some may not know the method."""
         others = self._others() if self.are_understood(method) else []
+        nodes = {one: self._process.roster[one] for one in others}
         asked = {one: self._tasks.spawn(self.to_process(one, method, argument)) for one in others}
         if asked:
             await asyncio.wait(asked.values())
-        return {one: task.result() for one, task in asked.items() if not task.cancelled() and not task.exception()}
+        found = {one: task.result() for one, task in asked.items() if not task.cancelled() and not task.exception()}
+        self.unanswered.update([node for one, node in nodes.items() if one not in found])
+        return found
 
     async def everywhere(self, method: Method[A, R], argument: A, only: Collection[int] | None = None) -> dict[int, R]:
         """Call them until each has answered or is dead (rule R7). Raises a handler's refusal, and 57P01.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Container, Coroutine
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from shardforge.errors import ConsensusError, NetworkError
-from shardforge.ids import node_of_session
+from shardforge.ids import NodeId, node_of_session
 from shardforge.rpc.calls import A, Method, R
 from shardforge.rpc.processes import Process
 from shardforge.scheduler.yielding import preemptible
@@ -71,6 +71,14 @@ class Question(Generic[S, A, R]):
         if membership is None:
             return []
         return list((await membership.calls.gather(self.method, argument)).values())
+
+    async def ask_nodes(self, instance: S, argument: A) -> dict[NodeId, R]:
+        """As `ask_others`, with the node of each answer."""
+        membership = instance.membership
+        if membership is None:
+            return {}
+        nodes = dict(membership.roster)
+        return {nodes[one]: answer for one, answer in (await membership.calls.gather(self.method, argument)).items()}
 
     async def ask_home(self, instance: S, process_id: int, argument: A) -> R | None:
         """The answer of a session's process; None if there is no such process, or it does not answer."""

@@ -35,6 +35,11 @@ LATENCY_BOUNDS: Final[tuple[float, ...]] = (
     2.5,
     5.0,
     10.0,
+    30.0,
+    100.0,
+    300.0,
+    1000.0,
+    3600.0,
 )
 
 SAMPLE_SECONDS: Final = 5

@@ -14,9 +14,9 @@ import pytest
 
 from shardforge.config.sections import AUTO_PORT
 from shardforge.server.web import site
-from shardforge.server.web.rates import quantile, series
+from shardforge.server.web.rates import Readings, quantile, series
 from shardforge.sql.session.cluster.statements import begin_minute
-from shardforge.telemetry.counters import LATENCY_BOUNDS, Sample
+from shardforge.telemetry.counters import LATENCY_BOUNDS, SAMPLES_MAX, Sample
 from shardforge.telemetry.statement_metrics import Example, Identity
 from shardforge.telemetry.statement_tallies import EXAMPLE_CHARACTERS_MAX, StatementTable
 from tests.inprocess import MEMORY
@@ -231,4 +231,22 @@ def test_rates_are_added_over_processes_also_where_one_has_missed_a_reading():
     found = series([[sample(1, 0), sample(2, 50), sample(3, 50)], [sample(1, 0), sample(3, 200)], []])
     assert (found["time"], found["statements"], found["connections"]) == ([10, 15], [10, 20], [2, 4])
     assert found["p50"] == [0.175, 0.175]
-    assert (quantile([0, 0], 0.5), quantile([0] * len(LATENCY_BOUNDS) + [1], 0.99)) == (None, 10_000)
+    assert (quantile([0, 0], 0.5), quantile([0] * len(LATENCY_BOUNDS) + [1], 0.99)) == (None, 3_600_000)
+
+
+def test_the_readings_of_a_process_outlast_it_for_an_hour_and_its_restart_is_no_negative_rate():
+    def samples(first, *counts):
+        return [Sample(first + at, 0, count, 0, [0] * (len(LATENCY_BOUNDS) + 1)) for at, count in enumerate(counts)]
+
+    def commits(own, answering):
+        return series(readings.with_own(samples(1, *[0] * own), answering))["commits"]
+
+    readings = Readings()
+    readings.add({2: samples(1, 0, 50)}, 2)
+    readings.add({2: samples(2, 50, 150)}, 3)
+    assert (readings.known_until([2]), readings.known_until([2, 3])) == (3, 0)
+    assert (commits(4, [2]), commits(4, [])) == ([10, 20], [10, 20, 0])
+    readings.add({2: samples(5, 10, 20)}, 6)
+    assert commits(6, [2]) == [10, 20, 0, 1, 2]
+    readings.add({}, 6 + SAMPLES_MAX)
+    assert readings.known_until([2]) == 0

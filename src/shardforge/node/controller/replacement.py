@@ -31,7 +31,7 @@ log = logging.getLogger("shardforge.cluster")
 class Supervisor(Protocol):
     """The part of the controller that the replacement of replicas needs."""
 
-    def event(self, text: str) -> None:
+    def event(self, text: str) -> object:
         """Note what happened to the cluster."""
         ...
 

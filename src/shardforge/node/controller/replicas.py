@@ -43,7 +43,7 @@ def described(change: ConfChange) -> str:
 class ReplicaKeeper:
     """Brings the replicas of nodes in line with the plan."""
 
-    def __init__(self, calls: Calls, leaders: ShardLeaders, event: Callable[[str], None]) -> None:
+    def __init__(self, calls: Calls, leaders: ShardLeaders, event: Callable[[str], object]) -> None:
         self._calls = calls
         self._leaders = leaders
         self._event = event

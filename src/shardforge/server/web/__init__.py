@@ -5,4 +5,5 @@ is plain files in `static/`, among them uPlot 1.6.32 as its makers publish it.
 
 Invariant: the console gets only JSON, and puts it into the page only as text. Its token travels in a header and never
 in a cookie, so no other site can make a browser use it.
+Invariant: old data is greyed out, and a view that lacks a node's part names that node.
 """

@@ -2,13 +2,46 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import pairwise
 
+from shardforge.ids import NodeId
 from shardforge.scheduler.yielding import each
-from shardforge.telemetry.counters import LATENCY_BOUNDS, SAMPLE_SECONDS, Sample
+from shardforge.telemetry.counters import LATENCY_BOUNDS, SAMPLE_SECONDS, SAMPLES_MAX, Sample
 
 Series = dict[str, list[float | None]]
+
+
+class Readings:
+    """The last hour's readings of other processes, kept here so that a process's past outlasts it."""
+
+    def __init__(self) -> None:
+        self._by_node: dict[NodeId, list[Sample]] = {}
+
+    def known_until(self, nodes: Iterable[NodeId]) -> int:
+        """The last moment up to which the readings of all these nodes are here."""
+        return min(map(self._last_moment, nodes), default=0)
+
+    def add(self, arrived: Mapping[NodeId, Sequence[Sample]], now: int) -> None:
+        """Keep the new readings, and forget those that are an hour older than the moment `now`."""
+        for node, samples in arrived.items():
+            last = self._last_moment(node)
+            self._by_node[node] = [*self._by_node.get(node, ()), *(one for one in samples if one.moment > last)]
+        recent = {
+            node: [one for one in samples[-SAMPLES_MAX:] if one.moment > now - SAMPLES_MAX]
+            for node, samples in self._by_node.items()
+        }
+        self._by_node = {node: samples for node, samples in recent.items() if samples}
+
+    def with_own(self, own: Sequence[Sample], answering: Collection[NodeId]) -> list[list[Sample]]:
+        """The readings of all processes. The newest moment is left out while one that answers has not been read."""
+        last = own[-1].moment if own else 0
+        if any(self._last_moment(node) == last - 1 for node in answering):
+            last -= 1
+        return [[one for one in samples if one.moment <= last] for samples in (own, *self._by_node.values())]
+
+    def _last_moment(self, node: NodeId) -> int:
+        return self._by_node[node][-1].moment if self._by_node.get(node) else 0
 
 
 def series(processes: Iterable[Sequence[Sample]]) -> Series:
@@ -19,6 +52,8 @@ def series(processes: Iterable[Sequence[Sample]]) -> Series:
             seconds = max(after.moment - before.moment, 1) * SAMPLE_SECONDS
             counters = [(one.commits, one.errors, *one.latencies) for one in (before, after)]
             rates = [(new - old) / seconds for old, new in zip(*counters, strict=True)]
+            if min(rates) < 0:  # the process has restarted
+                rates = [count / seconds for count in counters[1]]
             steps.setdefault(after.moment, []).append([after.connections, *rates])
     found: Series = {name: [] for name in ("time", "connections", "commits", "errors", "statements", "p50", "p99")}
     for moment in each(sorted(steps)):

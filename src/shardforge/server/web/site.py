@@ -21,7 +21,7 @@ from shardforge.server.listener import Choice, Listener
 from shardforge.server.lobby import PLAIN_BYTES, TLS_BYTES, Kind, Ticket
 from shardforge.server.web.connection import Connection, connection_of
 from shardforge.server.web.ranking import Selection
-from shardforge.server.web.views import Signal, Views
+from shardforge.server.web.views import Members, Signal, Views
 from shardforge.server.web.visitors import Credentials, Visitor, Visitors
 from shardforge.sql.session.process import Origin
 from shardforge.telemetry.statement_metrics import Identity
@@ -63,13 +63,14 @@ class Site:
         gateway: Gateway,
         metrics: Callable[[str, Sequence[str]], tuple[bytes, str]],
         why_not_caught_up: Callable[[], str],
+        members: Callable[[], Members],
     ) -> None:
         self._why_not_caught_up = why_not_caught_up
         self.port = 0
         self._sessions = gateway.sessions
         self._metrics = metrics
         self._visitors = Visitors(gateway.sessions, gateway.blocking)
-        self._views = Views(gateway.sessions, gateway.cluster)
+        self.views = Views(gateway.sessions, gateway.cluster, members)
         self._probed_at = -inf
         self._tls: ssl.SSLContext | None = None
         self._listener = Listener(self, gateway.sessions.lobby, SILENCE_SECONDS)
@@ -91,7 +92,9 @@ class Site:
                 web.post("/api/plan", self._plan),
                 web.post("/api/signal", self._signal),
                 web.get("/api/statements", self._statements),
-                web.get("/api/{view:overview|rates|sessions|backups}", self._view),
+                web.get("/api/overview", self._overview),
+                web.get("/api/backups", self._backups),
+                web.get("/api/{view:rates|sessions}", self._view),
             ]
         )
         quiet = logging.getLogger("shardforge.http")
@@ -209,8 +212,21 @@ class Site:
         return await self._visitors.known(_token(request), _origin(request))
 
     async def _view(self, request: web.Request) -> web.Response:
-        view = getattr(self._views, request.match_info["view"])
-        return _json(await view(await self._visitor(request)))
+        visitor = await self._visitor(request)
+        return await self._of_all_nodes(visitor, getattr(self.views, request.match_info["view"])(visitor))
+
+    async def _of_all_nodes(self, visitor: Visitor, view: Awaitable[Any]) -> web.Response:
+        found, missing = await self.views.with_missing(visitor, view)
+        response = _json(found)
+        response.headers["Missing-Nodes"] = ",".join(map(str, missing))
+        return response
+
+    async def _overview(self, request: web.Request) -> web.Response:
+        visitor = await self._visitors.known(_token(request), _origin(request), for_status=True)
+        return _json(await self.views.overview(visitor))
+
+    async def _backups(self, request: web.Request) -> web.Response:
+        return _json(await self.views.backups(await self._visitor(request)))
 
     async def _statements(self, request: web.Request) -> web.Response:
         visitor = await self._visitor(request)
@@ -218,16 +234,16 @@ class Site:
             chosen = msgspec.convert(dict(request.query), Selection, strict=False)
         except msgspec.ValidationError as error:
             raise QueryError(f"the request cannot be read: {error}", "22023") from None
-        return _json(await self._views.statements(visitor, chosen))
+        return await self._of_all_nodes(visitor, self.views.statements(visitor, chosen))
 
     async def _plan(self, request: web.Request) -> web.Response:
         visitor = await self._visitor(request)
         user, database, query_id = await _body(request, tuple[str, str, int])
-        return _json(await self._views.plan(visitor, Identity(user, database, query_id)))
+        return _json(await self.views.plan(visitor, Identity(user, database, query_id)))
 
     async def _signal(self, request: web.Request) -> web.Response:
         visitor = await self._visitor(request)
-        return _json(await self._views.signal(visitor, await _body(request, Signal)))
+        return _json(await self.views.signal(visitor, await _body(request, Signal)))
 
 
 @web.middleware

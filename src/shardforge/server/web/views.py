@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
 from shardforge.backup.cluster import backups_in
 from shardforge.cluster.status import for_anybody, without_row_keys
 from shardforge.errors import DatabaseError, QueryError
+from shardforge.ids import NodeId
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.metering import metered
 from shardforge.scheduler.yielding import preemptible, run_preemptible
@@ -19,16 +20,18 @@ from shardforge.server.calls import Call
 from shardforge.server.grpc.gateway import Cluster
 from shardforge.server.sessions import Sessions
 from shardforge.server.web.ranking import Selection, ranked
-from shardforge.server.web.rates import Series, series
+from shardforge.server.web.rates import Readings, series
 from shardforge.server.web.visitors import Visitor
 from shardforge.sql.plan.explain import HINT, Audience
-from shardforge.sql.session.cluster.activity import SAMPLES
+from shardforge.sql.session.cluster.activity import samples_of_others
 from shardforge.sql.session.cluster.statements import Statements
 from shardforge.sql.session.commands.explain import plan_of_text
+from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.settings.values import Settings
-from shardforge.telemetry.statement_metrics import Example, Identity, StatementMetrics
+from shardforge.telemetry.counters import SAMPLE_SECONDS
+from shardforge.telemetry.statement_metrics import Counted, Example, Identity
 from shardforge.txn.store import Store
 
 T = TypeVar("T")
@@ -42,6 +45,8 @@ _NO_EXAMPLE: Final = (
 )
 _ERRORS_OF_NAMES: Final = ("3F000", "42501", "42703", "42883", "42P01")
 """The messages of other errors may quote a constant."""
+_RESERVED: Final = ("program", "caches")
+"""These users of memory report their allowances, whatever they hold."""
 _SETTINGS: Final = {"application_name": "console", "search_path": "pg_catalog"}
 
 
@@ -53,28 +58,63 @@ class Signal(msgspec.Struct, frozen=True):
     terminate: bool = False
 
 
+class Members(NamedTuple):
+    """The cluster's nodes, as the one that serves the console knows them."""
+
+    own: NodeId
+    others: Collection[NodeId]
+
+
 class Views:
     """The answers to the console's requests."""
 
-    def __init__(self, sessions: Sessions, cluster: Cluster) -> None:
+    def __init__(self, sessions: Sessions, cluster: Cluster, members: Callable[[], Members]) -> None:
         self._sessions = sessions
         self._cluster = cluster
+        self._members = members
+        self._readings = Readings()
+
+    async def with_missing(self, visitor: Visitor, view: Awaitable[T]) -> tuple[T, list[NodeId]]:
+        """A view that asks all processes, and the nodes whose part it may lack."""
+        membership = visitor.instance.membership
+        if membership is None:
+            return await view, sorted(self._members().others)
+        before, asked = membership.calls.unanswered.copy(), set(membership.roster.values())
+        found = await view
+        answered = asked.intersection(membership.roster.values()).difference(membership.calls.unanswered - before)
+        return found, sorted(set(self._members().others) - answered)
 
     async def overview(self, visitor: Visitor) -> Json:
         """The status document, with the events and the memory of the process that answers."""
         status = (without_row_keys if visitor.role.superuser else for_anybody)(await self._cluster.status())
         budget = visitor.instance.budget
-        memory = {"limit": budget.limit, "users": budget.usage()}
-        return status | {"user": visitor.role.name, "now_us": self._sessions.clock.wall_us(), "memory": memory}
+        used = budget.usage()
+        reserved = {name: used.pop(name) for name in _RESERVED if name in used}
+        memory = {"limit": budget.limit, "reserved": reserved, "used": used}
+        here = {"node": self._members().own, "now_us": self._sessions.clock.wall_us(), "memory": memory}
+        return status | here | {"user": visitor.role.name}
 
-    async def rates(self, visitor: Visitor) -> Series:
-        """The last hour."""
-        return await run_preemptible(series, await SAMPLES.ask_all(visitor.instance, None))
+    async def rates(self, visitor: Visitor) -> Json:
+        """The last hour, and the time of this process's first reading."""
+        answering = await self.collect_readings(visitor.instance)
+        own = list(visitor.instance.telemetry.samples)
+        found = await run_preemptible(series, self._readings.with_own(own, answering))
+        return {**found, "own_since": own[0].moment * SAMPLE_SECONDS if own else None}
+
+    async def collect_readings(self, instance: Instance) -> Collection[NodeId]:
+        """Fetch the new readings of the other processes, and return the nodes that have answered."""
+        living = () if instance.membership is None else instance.membership.roster.values()
+        after = self._readings.known_until(set(living).intersection(self._members().others))
+        arrived = await samples_of_others(instance, after)
+        self._readings.add(arrived, instance.clock.wall_us() // (SAMPLE_SECONDS * 10**6))
+        return arrived.keys()
 
     async def statements(self, visitor: Visitor, chosen: Selection) -> list[Json]:
         """The costliest of the chosen statements."""
-        watched, statements = await self._as(visitor, _watched_statements), Statements(visitor.instance)
-        works, misses = await statements.work(chosen.minutes), await statements.misses()
+        statements = Statements(visitor.instance)
+        counted, works, misses = await asyncio.gather(
+            self._as(visitor, _watched_statements), statements.work(chosen.minutes), statements.misses()
+        )
         return [
             {
                 "identity": [*one.identity[:2], str(one.identity.query_id)],
@@ -85,9 +125,10 @@ class Views:
                 "total_ms": 1000 * work.seconds,
                 "mean_ms": 1000 * work.seconds / work.calls,
                 "share": share,
+                "counted_since_us": counted.reset_us,
                 "planned": dict(misses.get(one.identity, {})),
             }
-            for one, work, share in await run_preemptible(ranked, watched, works, chosen)
+            for one, work, share in await run_preemptible(ranked, counted.statements, works, chosen)
         ]
 
     async def plan(self, visitor: Visitor, which: Identity) -> Json:
@@ -95,9 +136,9 @@ class Views:
 
         The plan has no constants. An index on a key of JSON has one, so it is for superusers and the statement's role.
         """
-        found = next((one for one in await self._as(visitor, _watched_statements) if one.identity == which), None)
+        watched = await self._as(visitor, _watched_statements)
         role = visitor.instance.catalog.role_named(which.user)
-        if found is None or role is None:
+        if role is None or all(one.identity != which for one in watched.statements):
             raise QueryError("this statement is not counted any more", "42704")
         example = await Statements(visitor.instance).example(which)
         if example is None:
@@ -175,8 +216,9 @@ async def _awaited(work: Awaitable[T]) -> T:
     return await work
 
 
-async def _watched_statements(session: Session) -> list[StatementMetrics]:
-    return [one for one in (await session.statements.counted(session.may_watch)).statements if one.identity.query_id]
+async def _watched_statements(session: Session) -> Counted:
+    counted = await session.statements.counted(session.may_watch)
+    return counted._replace(statements=[one for one in counted.statements if one.identity.query_id])
 
 
 async def _plan(example: Example, session: Session, *, is_owner: bool) -> list[str]:
@@ -188,12 +230,16 @@ async def _plan(example: Example, session: Session, *, is_owner: bool) -> list[s
         return [f"This statement cannot be planned now, or not outside its session: {reason}"]
 
 
+def _age(timestamp: int, now_us: int) -> float:
+    """The seconds since a timestamp of SQL."""
+    return max(0.0, (now_us - UNIX_EPOCH_TO_2000_US - timestamp) / 1e6)
+
+
 async def _sessions(session: Session) -> list[Json]:
     now_us, found = session.instance.clock.wall_us(), []
     for one in list(session.virtual_context().activity()):
         if one.pid == session.process_id or one.query_start is None:  # the role may not watch it
             continue
-        began = one.query_start + UNIX_EPOCH_TO_2000_US
         found.append(
             {
                 "pid": one.pid,
@@ -203,8 +249,9 @@ async def _sessions(session: Session) -> list[Json]:
                 "client": one.client_addr,
                 "state": one.state,
                 "text": one.query[:TEXT_SHOWN],
-                "began": began,
-                "seconds": max(0.0, (now_us - began) / 1e6),
+                "began": one.query_start + UNIX_EPOCH_TO_2000_US,
+                "seconds": _age(one.query_start, now_us),
+                "transaction_seconds": None if one.xact_start is None else _age(one.xact_start, now_us),
                 "waits_for": await session.backends.blocking(one.pid) if one.awaited_lock else [],
             }
         )

@@ -92,20 +92,29 @@ class Visitors:
         """Forget a token."""
         self._logins.pop(token, None)
 
-    async def known(self, token: str, origin: Origin) -> Visitor:
-        """The owner of a token. Raises 28000, and 57P03 while this node serves nothing."""
+    async def known(self, token: str, origin: Origin, *, for_status: bool = False) -> Visitor:
+        """The owner of a token. Raises 28000, and 57P03 while this node serves nothing.
+
+        `for_status`: the roles that this node last knew will do, as they do for `cluster status`.
+        """
         sessions, login = self._sessions, self._logins.get(token)
         check_tls(sessions.config.security, origin, _TLS_HINT)
-        if login is not None and sessions.clock.monotonic_ns() < login.ends_ns:
-            attempt = login.attempt._replace(origin=origin)
-            instance = await sessions.serving()
-            role = instance.catalog.role_named(attempt.user)
-            if role is not None and role.login and role.id == login.role_id:
-                proved = bool(login.proved) and login.proved == await sessions.logins.verifiers(instance, role)
-                if not await sessions.logins.needs_password(instance, attempt) or proved:
-                    return Visitor(attempt, role, instance)
+        if login is None:
+            raise self._ended(token, "this node does not know it. The node may have restarted")
+        if sessions.clock.monotonic_ns() >= login.ends_ns:
+            raise self._ended(token, f"it lasts {LOGIN_SECONDS // 3600} hours")
+        attempt = login.attempt._replace(origin=origin)
+        instance = await (sessions.for_status() if for_status else sessions.serving())
+        role = instance.catalog.role_named(attempt.user)
+        if role is not None and role.login and role.id == login.role_id:
+            proved = bool(login.proved) and login.proved == await sessions.logins.verifiers(instance, role)
+            if not await sessions.logins.needs_password(instance, attempt) or proved:
+                return Visitor(attempt, role, instance)
+        raise self._ended(token, "the role, its password or the access rules have changed")
+
+    def _ended(self, token: str, reason: str) -> NetworkError:
         self.log_out(token)
-        raise NetworkError("log in again", "28000")
+        return NetworkError(f"the login has ended, because {reason}", "28000", hint="Log in again.")
 
 
 def _is_literal(host: str) -> bool:

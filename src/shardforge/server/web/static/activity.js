@@ -1,17 +1,21 @@
 // The costliest statements with their plans, and the sessions.
 
 import { ask } from "./api.js";
-import { $, counted, duration, element, setText, showRows } from "./page.js";
+import { $, counted, dateAndTime, duration, element, setText, showRows } from "./page.js";
 
 const SESSIONS_SHOWN = 200;
+const QUESTION_CHARACTERS_MAX = 300;
+
+// Plans are asked for one at a time: a browser opens only six connections, and the overview must not wait for one.
+let lastPlan = Promise.resolve();
 
 export const selection = () => new URLSearchParams(new FormData($("#selection")));
 
 export function showStatements(statements) {
   const chosen = selection();
   const isNarrowed = chosen.get("words").trim() || chosen.get("minutes") !== "0";
-  const none = isNarrowed ? "No statement matches." : "No statement has run that this role may see.";
-  setText($("#statements .note"), statements.length ? "" : none);
+  const none = isNarrowed ? "No statement matches." : "No statement is counted that this role may see.";
+  setText($("#statements .note"), statements.length ? countedSince(statements[0]) : none);
   showRows($("#statements .rows"), statements, (one) => JSON.stringify(one.identity), newStatement, (row, one) => {
     const [user, database] = one.identity;
     const mean = `${duration(one.mean_ms / 1000)} each`;
@@ -24,7 +28,29 @@ export function showStatements(statements) {
     setText($(".total", row), duration(one.total_ms / 1000));
     $("meter", row).value = one.share;
     $("meter", row).title = `${Math.round(one.share * 100)} % of the time of all statements`;
+    if (row.classList.contains("open")) showPlan(row, one);
   });
+}
+
+const countedSince = (one) => `A node that restarts loses its counts. They are complete since ${dateAndTime(one.counted_since_us / 1000)}.`;
+
+// An open plan is asked for again with each refresh, because an index or new statistics may have changed it.
+async function showPlan(row, one) {
+  if (row.isPlanning) return;
+  row.isPlanning = true;
+  let parts;
+  try {
+    const asked = lastPlan.then(() => ask("plan", one.identity));
+    lastPlan = asked.catch(() => {});
+    const found = await asked;
+    const advice = (index) => element("p", "advice", "This index would help: ", element("code", "", index));
+    parts = [element("pre", "", found.plan.join("\n")), ...found.indexes.map(advice)];
+  } catch (error) {
+    parts = [element("p", "bad", error.message)];
+  }
+  row.isPlanning = false;
+  // Text that is written again would lose the user's selection.
+  if ($(".plan", row).textContent !== parts.map((part) => part.textContent).join("")) $(".plan", row).replaceChildren(...parts);
 }
 
 function newStatement(one) {
@@ -33,31 +59,45 @@ function newStatement(one) {
   const side = element("div", "side", element("span", "total"), element("meter"), button);
   const row = element("div", "row", element("div", "", element("code", "", one.text), element("div", "quiet")), side, plan);
   plan.hidden = true;
-  button.onclick = async () => {
+  button.onclick = () => {
     plan.hidden = !row.classList.toggle("open");
-    if (plan.hidden) return;
-    try {
-      const found = await ask("plan", one.identity);
-      const advice = (index) => element("p", "advice", "This index would help: ", element("code", "", index));
-      plan.replaceChildren(element("pre", "", found.plan.join("\n")), ...found.indexes.map(advice));
-    } catch (error) {
-      plan.replaceChildren(element("p", "bad", error.message));
-    }
+    plan.replaceChildren();
+    if (!plan.hidden) showPlan(row, one);
   };
   return row;
+}
+
+// Locks last as long as their transaction, so its age counts, and not that of its last statement.
+const ageOf = (session) => session.transaction_seconds ?? session.seconds;
+
+// The order of lock waits: those who block and do not wait come first, and each waiter after all whom it waits for.
+// A session that takes part in no wait comes last.
+function depthsOf(sessions, awaited) {
+  const blockers = new Map(sessions.map((one) => [one.pid, one.waits_for]));
+  const depths = new Map();
+  const depthOf = (pid) => {
+    if (!depths.has(pid)) {
+      depths.set(pid, 0); // the nodes answer at different moments, so there may be a cycle
+      depths.set(pid, Math.max(-1, ...(blockers.get(pid) ?? []).map(depthOf)) + 1);
+    }
+    return depths.get(pid);
+  };
+  return new Map(sessions.map((one) => [one.pid, awaited.has(one.pid) || one.waits_for.length ? depthOf(one.pid) : sessions.length]));
 }
 
 export function showSessions(sessions) {
   const awaited = new Set(sessions.flatMap((one) => one.waits_for));
   const busy = sessions.filter((one) => one.state !== "idle" || awaited.has(one.pid));
-  busy.sort((one, other) => awaited.has(other.pid) - awaited.has(one.pid) || one.began - other.began);
-  setText($("#sessions .note"), `${busy.length} at work, ${sessions.length - busy.length} idle`);
+  const depths = depthsOf(sessions, awaited);
+  busy.sort((one, other) => depths.get(one.pid) - depths.get(other.pid) || ageOf(other) - ageOf(one));
+  setText($("#sessions .note"), `${busy.length} at work, ${sessions.length - busy.length} idle${busy.length > SESSIONS_SHOWN ? `. The first ${SESSIONS_SHOWN} are shown.` : ""}`);
   showRows($("#sessions .rows"), busy.slice(0, SESSIONS_SHOWN), (one) => one.pid, newSession, (row, one) => {
     const waiters = sessions.filter((other) => other.waits_for.includes(one.pid)).map((other) => other.pid);
     const facts = [
       `session ${one.pid}`,
       one.waits_for.length ? `waits for ${one.waits_for.join(", ")}` : one.state,
       waiters.length && `blocks ${waiters.join(", ")}`,
+      ageOf(one) - one.seconds >= 0.1 && `${one.state === "active" ? "statement began" : "last statement"} ${duration(one.seconds)} ago`,
       `${one.user} in ${one.database}`,
       one.client,
       one.application,
@@ -66,7 +106,8 @@ export function showSessions(sessions) {
     row.classList.toggle("waiting", one.waits_for.length > 0);
     setText($("code", row), one.text);
     setText($(".quiet", row), facts.filter(Boolean).join(" · "));
-    setText($(".total", row), duration(one.seconds));
+    setText($(".total", row), duration(ageOf(one)));
+    $(".total", row).title = "The age of its transaction";
     setText($("button", row), one.state === "active" ? "Cancel" : "End session");
   });
 }
@@ -76,9 +117,11 @@ function newSession() {
   const side = element("div", "side", element("span", "total"), button);
   const row = element("div", "row", element("div", "", element("code"), element("div", "quiet")), side);
   button.onclick = async () => {
-    const { pid, began, state } = row.session;
+    const { pid, began, state, user, database, text } = row.session;
     const terminate = state !== "active";
-    if (terminate && !confirm(`End session ${pid}, and roll its transaction back?`)) return;
+    // Rows move under the pointer, so the question names the session that was hit.
+    const question = terminate ? `End session ${pid}, and roll its transaction back?` : `Cancel the statement of session ${pid}?`;
+    if (!confirm(`${question}\n\n${user} in ${database}: ${text.slice(0, QUESTION_CHARACTERS_MAX)}`)) return;
     try {
       await ask("signal", { pid, began, terminate });
       setText($("#sessions .outcome"), "");

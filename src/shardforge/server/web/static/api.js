@@ -6,7 +6,10 @@ export const token = {
   forget: () => sessionStorage.removeItem("token"),
 };
 
-export async function ask(path, body) {
+export const ask = async (path, body) => (await askCluster(path, body)).answer;
+
+// The answer, and the nodes whose part it lacks. An error without a status means that the node did not answer.
+export async function askCluster(path, body) {
   const request = { headers: { Authorization: `Bearer ${token.get()}` }, signal: AbortSignal.timeout(20000) };
   if (body !== undefined) {
     request.method = "POST";
@@ -20,7 +23,7 @@ export async function ask(path, body) {
   } catch {
     throw new Error("The node that serves this page does not answer.");
   }
-  if (response.ok) return answer;
+  if (response.ok) return { answer, missing: response.headers.get("Missing-Nodes")?.match(/\d+/g) ?? [] };
   const sentence = `${answer.error[0].toUpperCase()}${answer.error.slice(1)}. ${answer.hint}`;
   throw Object.assign(new Error(sentence.trim()), { status: response.status });
 }

@@ -1,8 +1,9 @@
 // Rates and latencies over the last hour, drawn by uPlot.
 
-import { $, setText } from "./page.js";
+import { $, duration, setText } from "./page.js";
 
 const HEIGHT = 160;
+const START_SECONDS = 10; // nodes that start together differ by less
 const CHARTS = {
   "#chart-rates": [["statements", "statements", "--blue"], ["commits", "commits", "--good"], ["errors", "errors", "--bad"]],
   "#chart-latency": [["p50", "median", "--blue"], ["p99", "99 %", "--warn"]],
@@ -10,16 +11,25 @@ const CHARTS = {
 };
 const plots = new Map();
 
-const colour = (name) => () => getComputedStyle(document.documentElement).getPropertyValue(name);
+let lastRates = null;
+
+const colour = (name) => getComputedStyle(document.documentElement).getPropertyValue(name);
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const clock = (seconds) => new Date(seconds * 1000).toLocaleTimeString("en-GB");
 
+// A reading without neighbours makes no line, so it gets a dot.
+const isolated = (plot, series) => {
+  const values = plot.data[series];
+  return values.flatMap((value, at) => (value !== null && (values[at - 1] ?? null) === null && (values[at + 1] ?? null) === null ? [at] : []));
+};
+
 function newPlot(place, lines) {
+  const format = place.id === "chart-latency" ? (ms) => duration(ms / 1000) : short.format;
   const axis = { stroke: colour("--quiet"), grid: { stroke: colour("--line"), width: 1 }, ticks: { show: false } };
   // Without the pointer, the legend shows the newest value.
   const value = (plot, pointed, series, index) => {
     const shown = index === null ? plot.data[series].at(-1) : pointed;
-    return shown === null || shown === undefined ? "–" : (series ? short.format : clock)(shown);
+    return shown === null || shown === undefined ? "–" : (series ? format : clock)(shown);
   };
   const options = {
     width: place.clientWidth,
@@ -31,22 +41,34 @@ function newPlot(place, lines) {
     },
     axes: [
       { ...axis, size: 28, space: 80, values: (_, ticks) => ticks.map(clock) },
-      { ...axis, size: 46, values: (_, ticks) => ticks.map(short.format) },
+      { ...axis, size: 56, values: (_, ticks) => ticks.map(format) },
     ],
     series: [
       { label: "at", value },
-      ...lines.map(([, label, stroke]) => ({ label, value, stroke: colour(stroke), width: 2, points: { show: false } })),
+      ...lines.map(([, label, stroke]) => ({ label, value, stroke: colour(stroke), width: 2, points: { show: false, filter: isolated, size: 6, fill: colour(stroke) } })),
     ],
   };
-  const plot = new uPlot(options, [[], ...lines.map(() => [])], place);
-  new ResizeObserver(() => plot.setSize({ width: place.clientWidth, height: HEIGHT })).observe(place.parentElement);
-  return plot;
+  return new uPlot(options, [[], ...lines.map(() => [])], place);
 }
 
 export function showRates(rates) {
-  setText($("#rates .note"), rates.time.length > 1 ? "" : "The first readings come within a few seconds.");
+  lastRates = rates;
+  const isYounger = rates.own_since > rates.time[0] + START_SECONDS;
+  const before = isYounger ? `This node started at ${clock(rates.own_since)}. Before that, only the nodes that have run since are counted.` : "";
+  setText($("#rates .note"), rates.time.length > 1 ? before : "The first readings come within a few seconds.");
   for (const [selector, lines] of Object.entries(CHARTS)) {
     if (!plots.has(selector)) plots.set(selector, newPlot($(selector), lines));
     plots.get(selector).setData([rates.time, ...lines.map(([name]) => rates[name])]);
   }
 }
+
+for (const selector of Object.keys(CHARTS)) {
+  new ResizeObserver(() => plots.get(selector)?.setSize({ width: $(selector).clientWidth, height: HEIGHT })).observe($(selector).parentElement);
+}
+
+// A canvas keeps the colours that it was drawn with.
+matchMedia("(prefers-color-scheme: dark)").onchange = () => {
+  plots.forEach((plot) => plot.destroy());
+  plots.clear();
+  if (lastRates) showRates(lastRates);
+};

@@ -1,11 +1,14 @@
 // Health, the picture of nodes and shards, events and backups.
 
-import { $, bytes, counted, duration, element, setText, showRows } from "./page.js";
+import { $, ago, bytes, counted, dateAndTime, duration, element, setText, showRows } from "./page.js";
 
 const CAUGHT_UP_ENTRIES = 500;
 const NUMBERED_SHARDS_MAX = 60;
 const CHANGES_SHOWN = 8;
 const SPANS_SHOWN = 3;
+
+export let lastStatus = null;
+let places = [];
 
 export function showHealth(health, sentence) {
   $("#health").className = health;
@@ -13,26 +16,34 @@ export function showHealth(health, sentence) {
 }
 
 export function showOverview(status) {
+  lastStatus = status;
   showHealth(status.health, status.summary);
   showRole(status);
-  setText($("#cluster"), status.cluster);
+  setText($("#cluster"), `${status.cluster}, as node ${status.node} sees it`);
   const held = status.nodes.some((node) => node.holds_version) ? ", held by cluster.hold_version" : "";
   setText($("#version"), `Cluster version ${status.cluster_version}${held}`);
   setText($("#user"), status.user);
   $("#nodes .cards").classList.toggle("many", status.shards.length > NUMBERED_SHARDS_MAX);
   showRows($("#nodes .cards"), status.nodes, (node) => node.id, newCard, (card, node) => showNode(card, node, status));
   showChanges(status);
-  showSchedule(status.backups);
-  const users = Object.entries(status.memory.users).map(([user, size]) => `${user} ${bytes(size)}`);
-  setText($("#memory"), `This process has ${bytes(status.memory.limit)} of memory. Held or reserved: ${users.join(" · ")}`);
-  const events = status.events.map((event, place) => ({ ...event, place })).reverse();
+  showSchedule(status);
+  showOtherPlaces(status);
+  showMemory(status);
+  const alone = "Without a majority, this is only what this node knows.";
+  for (const section of ["#nodes", "#events"]) setText($(`${section} .warning`), status.read_only ? alone : "");
   showRows(
     $("#events .rows"),
-    events,
+    [...status.events].reverse(),
     (event) => `${event.at_us} ${event.event}`,
     (event) => element("div", "row", event.event, element("span", "side quiet")),
-    (row, event) => setText($(".side", row), `${duration(Math.max(1, (status.now_us - event.at_us) / 1e6))} ago`),
+    (row, event) => setText($(".side", row), `${event.node ? `seen by node ${event.node}, ` : ""}${ago(event.at_us, status.now_us)}`),
   );
+}
+
+function showMemory({ node, memory }) {
+  const listed = (users) => Object.entries(users).filter(([, size]) => size).map(([user, size]) => `${user} ${bytes(size)}`).join(", ");
+  const parts = `Set aside, whether used or not: ${listed(memory.reserved)}. In use beside that: ${listed(memory.used) || "nothing"}.`;
+  setText($("#memory"), `Node ${node} has a memory limit of ${bytes(memory.limit)}. ${parts}`);
 }
 
 function showRole({ role = "primary", standby }) {
@@ -67,16 +78,16 @@ function roleOf(shard, node) {
 
 function newCard(node) {
   const parts = [element("span", "state"), element("strong"), element("div", "quiet facts")];
-  return element("div", "", ...parts, element("div", "tiles"));
+  return element("div", "", ...parts, element("div", "quiet caption"), element("div", "tiles"));
 }
 
 function showNode(card, node, status) {
   setText($("strong", card), node.name ? `Node ${node.id} (${node.name})` : `Node ${node.id}`);
   const failing = (node.jobs ?? []).filter((job) => job.failing);
   const short = node.disk === "low" || node.disk === "full";
-  card.className = `node ${node.alive && !node.excluded ? node.state : "down"}${short || node.clock_wrong || node.sick || failing.length ? " short" : ""}`;
+  card.className = `node ${node.alive && !node.excluded ? node.state : status.read_only && !node.excluded ? "unknown" : "down"}${short || (status.read_only && node.alive) || node.clock_wrong || node.sick || failing.length ? " short" : ""}`;
   const role = node.state === "draining" ? "leaves" : node.serving ? "controller" : node.observer ? "observer" : "up";
-  setText($(".state", card), node.excluded ? "excluded" : node.sick ? "sick" : node.alive ? role : "does not answer");
+  setText($(".state", card), node.excluded ? "excluded" : node.sick ? "sick" : node.alive ? role : status.read_only ? "unknown" : "does not answer");
   const facts = [
     node.address,
     node.version && `release ${node.version}`,
@@ -88,9 +99,13 @@ function showNode(card, node, status) {
     node.alive && node.clock_wrong && `wrong clock, by ${(node.clock_offset_us / 1e6).toFixed(1)} s`,
   ];
   setText($(".facts", card), facts.filter(Boolean).join(" · "));
+  // Without a majority, nothing is known of the other nodes' replicas.
+  const shards = status.read_only && !node.alive ? [] : status.shards.filter((shard) => roleOf(shard, node)).sort((one, other) => one.id - other.id);
+  const byNumber = status.shards.length > NUMBERED_SHARDS_MAX ? "" : ", by number";
+  setText($(".caption", card), shards.length ? `${counted(shards.length, "shard")}${byNumber}:` : "");
   showRows(
     $(".tiles", card),
-    status.shards.filter((shard) => roleOf(shard, node)),
+    shards,
     (shard) => shard.id,
     (shard) => element("span", "", String(shard.id)),
     (tile, shard) => {
@@ -118,43 +133,47 @@ function showChanges(status) {
   showRows($("#nodes .changes"), changes, (change) => change, (change) => element("li", "", change), () => {});
 }
 
-function showSchedule(backups) {
-  const time = (iso) => new Date(iso).toLocaleString();
+// The destination that is in force comes first. The cluster knows other ones only by their ids.
+function showSchedule({ backups, now_us }) {
   const lines = [];
-  if (backups?.state === "on" || backups?.state === "failing") {
+  if (!backups) lines.push(["bad", "The state of the backups is unknown, because no controller reports it."]);
+  else if (backups.state === "off") lines.push(["", "Not scheduled. ALTER SYSTEM SET backup.destination starts them."]);
+  else if (backups.state === "standby" || backups.state === "demoted") lines.push(["quiet", "This cluster schedules no backups until it is promoted."]);
+  else {
     const error = backups.last_error;
-    const to = backups.destination ? ` to ${backups.destination}` : "";
-    lines.push(["", `Every ${duration(backups.every_seconds)}${to}`]);
-    if (backups.failing_since) lines.push(["bad", `Failing since ${time(backups.failing_since)}`]);
+    lines.push(["destination", `Every ${duration(backups.every_seconds)} to ${backups.destination ?? "a destination that superusers see"}`]);
+    lines.push(["", backups.last_backup ? `Last backup ${duration(Math.max(1, backups.age_seconds))} ago` : "No backup has finished there yet"]);
+    if (backups.failing_since) lines.push(["bad", `Failing since ${dateAndTime(backups.failing_since)}`]);
     if (backups.failing_chores.length) lines.push(["bad", `Failing beside the backups: ${backups.failing_chores.join(", ")}`]);
     for (const span of backups.moments.slice(-SPANS_SHOWN)) {
-      lines.push(["quiet", `Can be restored: ${time(span.from)}${span.from === span.to ? "" : ` to ${time(span.to)}`}`]);
+      lines.push(["quiet", `Can be restored: ${dateAndTime(span.from)}${span.from === span.to ? "" : ` to ${dateAndTime(span.to)}`}`]);
     }
-    if (error) lines.push([backups.failing_since ? "bad" : "quiet", `Last error, ${time(error.at)}: ${error.message ?? error.sqlstate}`]);
+    if (error) lines.push([backups.failing_since ? "quiet bad" : "quiet", `Last error, ${dateAndTime(error.at)}: ${error.message ?? error.sqlstate}`]);
+    const current = places.find((place) => place.place === backups.place);
+    if (current) lines.push(["quiet", factsOf(current, now_us).join(" · ")]);
   }
-  const rests = backups?.state === "standby" || backups?.state === "demoted";
-  if (rests) lines.push(["quiet", "This cluster schedules no backups until it is promoted."]);
-  $("#backups .note").hidden = rests;
   showRows($("#backups .schedule"), lines, (line) => line.join(), ([kind, text]) => element("p", kind, text), () => {});
 }
 
-export function showBackups(places) {
-  const ago = (us) => `${duration(Math.max(1, (Date.now() * 1000 - us) / 1e6))} ago`;
-  setText($("#backups .note"), places.length ? "" : "This cluster knows of no backup. ALTER SYSTEM SET backup.destination has it make them.");
-  showRows(
-    $("#backups .rows"),
-    places,
-    (place) => place.place,
-    () => element("div", "row", element("strong", "wide"), element("span", "wide quiet")),
-    (row, place) => {
-      setText($("strong", row), place.last_us ? `Last backup ${ago(place.last_us)}` : "No backup has finished yet");
-      const facts = [
-        place.running && `${counted(place.running, "backup")} under way`,
-        place.full_us && `last full one ${ago(place.full_us)}`,
-        place.continuous && "every change is kept",
-        `place ${place.place.slice(0, 8)}`,
-      ];
-      setText($(".quiet", row), facts.filter(Boolean).join(" · "));
-    },
-  );
+function factsOf(place, nowUs) {
+  const facts = [
+    place.running && `${counted(place.running, "backup")} under way`,
+    place.full_us && `last full one ${ago(place.full_us, nowUs)}`,
+    place.continuous && "every change is kept",
+  ];
+  return facts.filter(Boolean);
+}
+
+function showOtherPlaces({ backups, now_us }) {
+  const others = backups ? places.filter((place) => place.place !== backups.place) : [];
+  $("#backups .others").hidden = others.length === 0;
+  showRows($("#backups .rows"), others, (place) => place.place, () => element("div", "row quiet"), (row, place) => {
+    const last = place.last_us ? `newest backup ${ago(place.last_us, now_us)}` : "no backup has finished";
+    setText(row, [`Id ${place.place.slice(0, 8)}: ${last}`, ...factsOf(place, now_us)].join(" · "));
+  });
+}
+
+export function showBackups(found) {
+  places = found;
+  if (lastStatus) showOtherPlaces(lastStatus);
 }

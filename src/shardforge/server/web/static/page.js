@@ -35,6 +35,11 @@ export function duration(seconds) {
   return seconds < 172800 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86400)} days`;
 }
 
+// Times and ages go by the cluster's clock, which the browser's may differ from.
+export const ago = (us, nowUs) => `${duration(Math.max(1, (nowUs - us) / 1e6))} ago`;
+export const timeOfDay = (us) => new Date(us / 1000).toLocaleTimeString("en-GB");
+export const dateAndTime = (time) => new Date(time).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
+
 export function bytes(count) {
   const power = Math.min(4, Math.floor(Math.log10(Math.max(count, 1)) / 3));
   return `${Number((count / 1000 ** power).toPrecision(3))} ${["bytes", "kB", "MB", "GB", "TB"][power]}`;

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
+from shardforge.ids import NodeId
 from shardforge.rpc.calls import NOTHING
 from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each
@@ -15,11 +16,14 @@ from shardforge.sql.catalog.replication.slots import Sending
 from shardforge.sql.parse.lexemes import without_comments
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US, Process
-from shardforge.telemetry.counters import Sample
+from shardforge.telemetry.counters import LATENCY_BOUNDS, Sample
+from shardforge.versions import ClusterVersion
 
 QUERY_CHARACTERS_MAX: Final = 64 * 1024
 """Other processes see so much of a statement's text."""
 
+_BUCKETS_OF_0_6: Final = 17
+"""The latencies of release 0.6.0 end at ten seconds."""
 _SUBSCRIPTION: Final = re.compile("subscription", re.IGNORECASE)
 _SOURCE: Final = re.compile(r"\b(?:create|alter)\s+subscription\b.*?\bconnection\b", re.IGNORECASE | re.DOTALL)
 
@@ -107,8 +111,25 @@ async def _details(instance: Instance, _: None) -> dict[int, Details]:
     return found
 
 
+async def samples_of_others(instance: Instance, after: int) -> dict[NodeId, list[Sample]]:
+    """The other processes' readings of their counters: at least those after a moment."""
+    if instance.membership is None or instance.membership.calls.are_understood(_RECENT_SAMPLES.method):
+        return await _RECENT_SAMPLES.ask_nodes(instance, after)
+    found, buckets = await _SAMPLES.ask_nodes(instance, None), len(LATENCY_BOUNDS) + 1
+    return {node: [_with_buckets(one, buckets) for one in each(samples)] for node, samples in found.items()}
+
+
+async def _recent_samples(instance: Instance, after: int) -> list[Sample]:
+    return [one for one in instance.telemetry.samples if one.moment > after]
+
+
 async def _samples(instance: Instance, _: None) -> list[Sample]:
-    return list(instance.telemetry.samples)
+    return [_with_buckets(one, _BUCKETS_OF_0_6) for one in each(list(instance.telemetry.samples))]
+
+
+def _with_buckets(sample: Sample, count: int) -> Sample:
+    latencies = [*sample.latencies, *[0] * count]
+    return sample._replace(latencies=[*latencies[: count - 1], sum(latencies[count - 1 :])])
 
 
 async def _sending(instance: Instance, _: None) -> list[Sending]:
@@ -119,10 +140,11 @@ async def _receiving(instance: Instance, _: None) -> list[Receiving]:
     return list(instance.receiving.values())
 
 
-SAMPLES: Final = Question("samples", NOTHING, list[Sample], _samples)
+_SAMPLES: Final = Question("samples", NOTHING, list[Sample], _samples)
+_RECENT_SAMPLES: Final = Question("recent_samples", int, list[Sample], _recent_samples, ClusterVersion.V0_7)
 DOING: Final = Question("doing", int, Doing, _doing)
 PROGRESSING: Final = Question("progressing", NOTHING, Progressing, _progressing)
 DETAILS: Final = Question("details", NOTHING, dict[int, Details], _details)
 SENDING: Final = Question("sending", NOTHING, list[Sending], _sending)
 RECEIVING: Final = Question("receiving", NOTHING, list[Receiving], _receiving)
-QUESTIONS: Final = (DOING, DETAILS, PROGRESSING, SAMPLES, SENDING, RECEIVING)
+QUESTIONS: Final = (DOING, DETAILS, PROGRESSING, _SAMPLES, _RECENT_SAMPLES, SENDING, RECEIVING)
