@@ -38,17 +38,15 @@ _SUFFIXES: Final = {f".{form}": form for form in Format} | {".ndjson": Format.JS
 @with_remote
 def export(
     remote: Remote,
-    file: Annotated[Path, typer.Argument(help="A new CSV, JSON Lines or Parquet file.", callback=local_path)],
-    table: Annotated[str, typer.Option(help="The table or view; the default has the file's name.")] = "",
-    query: Annotated[str, typer.Option(help="A query in place of a table.")] = "",
+    file: Annotated[Path, typer.Argument(help="CSV, JSON Lines or Parquet.", callback=local_path)],
+    table: Annotated[str, typer.Option(help="By default, the file's name.")] = "",
+    query: Annotated[str, typer.Option(help="Instead of a table.")] = "",
     source: Annotated[str, typer.Option("--from", help="A PostgreSQL connection string.")] = "",
-    form: Annotated[Format | None, typer.Option("--format", help="If the suffix does not name it.")] = None,
-    escape_formulas: Annotated[
-        bool, typer.Option("--escape-formulas", help="In CSV, put ' before texts that a spreadsheet would run.")
-    ] = False,
+    form: Annotated[Format | None, typer.Option("--format", help="By default, the suffix.")] = None,
+    escape_formulas: Annotated[bool, typer.Option("--escape-formulas", help="In CSV, put ' before formulas.")] = False,
     accept: Annotated[list[Accept] | None, typer.Option(help="A risk to accept.")] = None,
 ) -> None:
-    """Write a table or a query into a file, from one snapshot. The file appears whole or not at all."""
+    """Write a table or query into a new file."""
     import psycopg  # other commands need neither the driver nor the formats
 
     from shardforge.config import libpq

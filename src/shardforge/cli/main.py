@@ -159,12 +159,12 @@ def sql(
     remote: Remote,
     dsn: Annotated[str | None, typer.Argument(help="A PostgreSQL connection string.")] = None,
     command: Annotated[list[str] | None, typer.Option("--command", "-c", help="Run this and exit.")] = None,
-    file: Annotated[list[Path] | None, typer.Option("--file", "-f", help="Run this script and exit.")] = None,
+    file: Annotated[list[Path] | None, typer.Option("--file", "-f", help="Run this script.")] = None,
     single_transaction: Annotated[
         bool, typer.Option("--single-transaction", "-1", help="Commit all statements or none.")
     ] = False,
 ) -> None:
-    """Open a SQL shell, or run -c, -f or standard input up to the first error."""
+    """Open a SQL shell, or run statements."""
     from shardforge.cli.shell import run_shell  # loads the driver
 
     if command and file:
