@@ -12,14 +12,14 @@ from shardforge.server.redaction import logged_message, redacted
 from shardforge.server.statement_texts import counted_as
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.routines.conditions import standard_states
-from shardforge.sql.session.commands.explain import has_shown_plan
+from shardforge.sql.session.commands.explain import example_of
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.session import Session
 from shardforge.telemetry import ways
 from shardforge.telemetry.counters import Telemetry
 from shardforge.telemetry.spans import Span, Tracing
-from shardforge.telemetry.statement_metrics import Example, Identity
-from shardforge.telemetry.statement_tallies import EXAMPLE_CHARACTERS_MAX, Tally
+from shardforge.telemetry.statement_metrics import Identity
+from shardforge.telemetry.statement_tallies import Tally
 
 _DEFINING: Final = (
     *("create", "alter", "drop", "grant", "rename", "comment", "define", "reassign", "refresh", "cluster"),
@@ -69,12 +69,13 @@ class StatementLog:
         query_id, text = counted_as(counted.text, planned=counted.executable is not None)
         identity = Identity(settings.user_oid, session.database, query_id)
         tally = self.telemetry.statements.tally(identity, text, settings.search_path)
-        if len(counted.text) < EXAMPLE_CHARACTERS_MAX // 2 and has_shown_plan(counted):
-            example = Example(counted.text, settings.search_path, counted.declared_types)
-            self.telemetry.statements.keep_example(tally, example)
         way = ways.ORDINARY if counted.executable is None else counted.executable.way
         tally.by_key = way in (ways.READ_BY_KEY, ways.ONE_ROW) and counted.kind != "insert"
         planned = counted.origin or counted
+        if counted is prepared or planned.miss or tally.example is None:  # each run of an EXECUTE comes here
+            example = example_of(session, counted)
+            if example is not None:
+                self.telemetry.statements.keep_example(tally, example)
         if planned.miss:
             tally.misses[planned.miss] = tally.misses.get(planned.miss, 0) + 1
             planned.miss = ""

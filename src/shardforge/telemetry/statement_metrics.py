@@ -23,6 +23,7 @@ class StatementMetrics(NamedTuple):
     identity: Identity
     text: str
     search_path: str
+    """Only the console of release 0.6.0 reads this."""
     calls: int
     rows: int
     total: float
@@ -41,7 +42,8 @@ class Example(NamedTuple):
     """One run of a statement as its client sent it, from which it can be planned again. Nobody is shown its text."""
 
     text: str
-    search_path: str
+    settings: dict[str, str]
+    """Those on which the meaning of its text depends."""
     parameter_types: tuple[int, ...]
 
 

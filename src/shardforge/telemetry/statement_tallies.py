@@ -12,8 +12,10 @@ from shardforge.telemetry.statement_metrics import Example, Identity, StatementM
 
 STATEMENTS_MAX: Final = 5000
 _KEPT_SHARE: Final = 0.95
-EXAMPLE_CHARACTERS_MAX: Final = 8 << 20
-"""The length of a process's examples together. Beyond it, the longest are dropped."""
+EXAMPLES_SIZE_MAX: Final = 8 << 20
+"""The size of a process's examples together, in characters. Beyond it, the largest are dropped."""
+_TYPE_SIZE: Final = 40
+"""The bytes of an oid in a tuple. A short statement may declare 65,535 parameters."""
 WINDOW_MINUTES_MAX: Final = 60
 _EXACT_MINUTES: Final = 5
 _STEP_MINUTES: Final = 10
@@ -42,6 +44,7 @@ class Tally:
         self.text = text
         self.search_path = search_path
         self.example: Example | None = None
+        self.example_size = 0
         self.dropped = False
         """Whether the table has let go of it: plans then look again."""
         self.calls = 0
@@ -106,7 +109,7 @@ class StatementTable:
 
     def __init__(self) -> None:
         self.tallies: dict[Identity, Tally] = {}
-        self._example_characters = 0
+        self._examples_size = 0
         self.evictions = 0
         self.reset_us = 0
         """When all were last dropped on request, in microseconds since 1970."""
@@ -124,29 +127,31 @@ class StatementTable:
             found = self.tallies[identity] = Tally(identity, text, search_path)
         return found
 
-    def keep_example(self, tally: Tally, example: Example | None) -> None:
+    def keep_example(self, tally: Tally, example: Example) -> None:
         """Replace a tally's example."""
-        self._example_characters -= _example_length(tally)
-        tally.example = example
-        self._example_characters += _example_length(tally)
-        if self._example_characters > EXAMPLE_CHARACTERS_MAX:
-            by_length = sorted(self.tallies.values(), key=_example_length)
-            while self._example_characters > EXAMPLE_CHARACTERS_MAX * _KEPT_SHARE:
-                longest = by_length.pop()
-                self._example_characters -= _example_length(longest)
-                longest.example = None
+        size = len(example.text) + sum(map(len, example.settings.values())) + _TYPE_SIZE * len(example.parameter_types)
+        if tally.dropped or size > EXAMPLES_SIZE_MAX // 2:
+            return
+        self._set_example(tally, example, size)
+        if self._examples_size > EXAMPLES_SIZE_MAX:
+            by_size = sorted(self.tallies.values(), key=_example_size)
+            while self._examples_size > EXAMPLES_SIZE_MAX * _KEPT_SHARE:
+                self._set_example(by_size.pop(), None, 0)
+
+    def _set_example(self, tally: Tally, example: Example | None, size: int) -> None:
+        self._examples_size += size - tally.example_size
+        tally.example, tally.example_size = example, size
 
     def drop(self, tallies: list[Tally]) -> None:
         """Forget these."""
         for tally in tallies:
             tally.dropped = True
-            self._example_characters -= _example_length(tally)
-            tally.example = None
+            self._set_example(tally, None, 0)
             del self.tallies[tally.identity]
 
 
-def _example_length(tally: Tally) -> int:
-    return 0 if tally.example is None else len(tally.example.text)
+def _example_size(tally: Tally) -> int:
+    return tally.example_size
 
 
 def _calls(tally: Tally) -> int:

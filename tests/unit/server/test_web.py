@@ -15,10 +15,12 @@ import pytest
 from shardforge.config.sections import AUTO_PORT
 from shardforge.server.web import site
 from shardforge.server.web.rates import Readings, quantile, series
+from shardforge.sql.session.cluster.activity import samples_of_others
 from shardforge.sql.session.cluster.statements import begin_minute
 from shardforge.telemetry.counters import LATENCY_BOUNDS, SAMPLES_MAX, Sample
 from shardforge.telemetry.statement_metrics import Example, Identity
-from shardforge.telemetry.statement_tallies import EXAMPLE_CHARACTERS_MAX, StatementTable
+from shardforge.telemetry.statement_tallies import EXAMPLES_SIZE_MAX, StatementTable
+from shardforge.versions import OLDEST
 from tests.inprocess import MEMORY
 from tests.pairs import pair
 from tests.three_nodes import until
@@ -160,19 +162,65 @@ async def test_every_statement_with_a_plan_shows_it_without_its_constants():
         await tab.log_in("ann")
         assert "secret" not in str(await plan_of(tab, "keyed"))
         assert (await plan_of(tab, "plus"))["indexes"] == [index]
-        await there.execute("ALTER TABLE t RENAME TO u")
-        assert 'relation "t" does not exist' in (await plan_of(tab, "plus"))["plan"][0]
+
+
+async def test_a_plan_is_made_with_the_types_settings_and_tables_of_its_run():
+    async with console() as (both, tab):
+        there = await both.connect_to_leader()
+        await there.execute("CREATE TABLE t (a int PRIMARY KEY, b int, d date)")
+        await there.execute("INSERT INTO t SELECT g, g FROM generate_series(1, 3000) g; ANALYZE")
+        await tab.log_in("shardforge")
+        await there.execute("PREPARE q(int, int) AS SELECT a AS typed FROM t WHERE b = $1 + $2")
+        await there.execute("SET DateStyle = 'ISO, DMY'")
+        await there.execute("SELECT a AS dated FROM t WHERE d = '31/12/2020'")
+        await there.execute("CREATE TEMP TABLE copied AS SELECT a FROM t WHERE b = 1")
+        await there.execute("CREATE TEMP TABLE t (b int)")
+        await there.execute("SELECT a AS qualified FROM public.t WHERE b = 1")
+        await there.execute("SELECT b AS hidden FROM t WHERE b = 1")
+        await there.execute("EXPLAIN UPDATE t AS carried SET b = 2 WHERE b = 1")
+        plans = {one: await plan_of(tab, one) for one in ("typed", "dated", "copied", "qualified", "hidden", "carried")}
+        assert [one for one in plans if "Scan on t" in str(plans[one])] == ["typed", "dated", "copied", "qualified"]
+
+
+async def test_planning_for_another_role_shows_no_constant_in_an_error_and_runs_no_function():
+    async with console() as (both, tab):
+        there = await both.connect_to_leader()
+        await there.execute("CREATE ROLE ann LOGIN IN ROLE pg_monitor; CREATE SEQUENCE secret; CREATE TABLE t (a int)")
+        function = "CREATE OR REPLACE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN {}; END'"
+        await there.execute(function.format("RETURN 1"))
+        await there.execute("CREATE DOMAIN checked AS int CHECK (f(VALUE) = 1)")
+        await there.execute("SELECT a AS called FROM t WHERE a IN (f(1), '2'::checked) AND '{3}'::checked[] IS NULL")
+        await there.execute("SELECT 'secret'::regclass AS named")
+        await there.execute(f"DROP SEQUENCE secret; {function.format('RAISE division_by_zero')}")
+        await tab.log_in("shardforge")
+        assert '"secret" does not exist' in str(await plan_of(tab, "named"))
+        await tab.log_in("ann")
+        assert "cannot be planned" not in str(await plan_of(tab, "called"))
+        assert re.findall("secret|42P01", str(await plan_of(tab, "named"))) == ["42P01"]
 
 
 def test_the_longest_examples_give_way_and_dropped_ones_free_their_room():
     table = StatementTable()
     tallies = [table.tally(Identity("1", "d", number), "", "") for number in range(4)]
     for tally, share in zip(tallies, (0.1, 0.45, 0.4, 0.2), strict=True):
-        table.keep_example(tally, Example("x" * int(share * EXAMPLE_CHARACTERS_MAX), "", ()))
+        table.keep_example(tally, Example("x" * int(share * EXAMPLES_SIZE_MAX), {}, ()))
     assert [tally.example is not None for tally in tallies] == [True, False, True, True]
     table.drop([tallies[2]])
-    table.keep_example(tallies[1], Example("x" * (EXAMPLE_CHARACTERS_MAX // 2), "", ()))
+    table.keep_example(tallies[1], Example("x" * (EXAMPLES_SIZE_MAX // 2), {}, ()))
     assert tallies[1].example is not None
+    table.keep_example(tallies[0], Example("", {"search_path": "x" * (EXAMPLES_SIZE_MAX // 8)}, (23,) * 65535))
+    assert [tally.example is not None for tally in tallies] == [True, False, False, True]
+
+
+async def test_during_an_upgrade_only_new_readings_are_converted_to_the_present_buckets(monkeypatch):
+    async with pair() as both:
+        asker, buckets = both.other.instance, len(LATENCY_BOUNDS) + 1
+        monkeypatch.setattr(asker.membership.calls, "are_understood", lambda method: method.since == OLDEST)
+        both.node.telemetry.samples.clear()
+        both.node.telemetry.sample(1)
+        both.node.telemetry.sample(2)
+        found = (await samples_of_others(asker, 1))[both.node.id]
+        assert (found[0].moment, len(found[0].latencies)) == (2, buckets)
 
 
 async def test_a_token_ends_with_its_password_its_role_or_a_logout():

@@ -25,7 +25,7 @@ from shardforge.server.web.visitors import Visitor
 from shardforge.sql.plan.explain import HINT, Audience
 from shardforge.sql.session.cluster.activity import samples_of_others
 from shardforge.sql.session.cluster.statements import Statements
-from shardforge.sql.session.commands.explain import plan_of_text
+from shardforge.sql.session.commands.explain import plan_of_example
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import UNIX_EPOCH_TO_2000_US
 from shardforge.sql.session.session import Session
@@ -40,11 +40,9 @@ Json = dict[str, Any]
 TEXT_SHOWN: Final = 4000
 WORK_SECONDS_MAX: Final = 15.0
 _NO_EXAMPLE: Final = (
-    "There is no plan: this kind of statement has none, its text was too long to keep,"
+    "There is no plan: this kind of statement has none, it uses a temporary table, its text was too long to keep,"
     " or it ran at a node that cannot be asked now."
 )
-_ERRORS_OF_NAMES: Final = ("3F000", "42501", "42703", "42883", "42P01")
-"""The messages of other errors may quote a constant."""
 _RESERVED: Final = ("program", "caches")
 """These users of memory report their allowances, whatever they hold."""
 _SETTINGS: Final = {"application_name": "console", "search_path": "pg_catalog"}
@@ -134,7 +132,8 @@ class Views:
     async def plan(self, visitor: Visitor, which: Identity) -> Json:
         """The plan that a run of a statement would get now, and the indexes that would help it. Nothing is run.
 
-        The plan has no constants. An index on a key of JSON has one, so it is for superusers and the statement's role.
+        The plan has no constants. An error's message or an index on a key of JSON may have one, so these are only for
+        superusers and the statement's role.
         """
         watched = await self._as(visitor, _watched_statements)
         role = visitor.instance.catalog.role_named(which.user)
@@ -143,11 +142,11 @@ class Views:
         example = await Statements(visitor.instance).example(which)
         if example is None:
             return {"plan": [_NO_EXAMPLE], "indexes": []}
-        # As its own role: planning may call its functions, which must not get the visitor's rights.
+        # As its own role, because its rights and policies decide the plan.
         settings = {
+            **example.settings,
             "session_authorization": role.name,
             "is_superuser": "on" if role.superuser else "off",
-            "search_path": example.search_path,
             "default_transaction_read_only": "on",
             **self._sessions.audit.settings_of(role.name, which.database),
         }
@@ -224,9 +223,9 @@ async def _watched_statements(session: Session) -> Counted:
 async def _plan(example: Example, session: Session, *, is_owner: bool) -> list[str]:
     audience = Audience(session.catalog, sees_constants=False, sees_constants_in_hints=is_owner)
     try:
-        return plan_of_text(session, example.text, example.parameter_types, audience)
+        return plan_of_example(session, example, audience)
     except DatabaseError as error:
-        reason = error.message if error.sqlstate in _ERRORS_OF_NAMES else f"SQLSTATE {error.sqlstate}"
+        reason = error.message if is_owner else f"SQLSTATE {error.sqlstate}"
         return [f"This statement cannot be planned now, or not outside its session: {reason}"]
 
 

@@ -302,14 +302,19 @@ def parse_type_name(text: str) -> Node:
     return name
 
 
-def range_vars(tree: Node) -> Iterator[Node]:
-    """Yield each RangeVar of a parse tree: the name of a relation, or of a WITH query."""
+def range_vars(tree: Node, *, targets: bool = False) -> Iterator[Node]:
+    """Yield each RangeVar of a parse tree: the name of a relation, or of a WITH query.
+
+    The parser does not wrap the targets of INSERT, UPDATE, DELETE and MERGE, so they count only with `targets`.
+    """
     waiting: list[object] = [tree]
     while waiting:
         part = waiting.pop()
         if isinstance(part, dict):
             if "RangeVar" in part:
                 yield part["RangeVar"]
+            elif targets and "relname" in part.get("relation", ()):
+                yield part["relation"]
             waiting.extend(reversed(part.values()))
         elif isinstance(part, list):
             waiting.extend(reversed(part))

@@ -37,6 +37,8 @@ async def test_a_hint_names_the_expression_that_is_compared(session):
     for condition, keys in {
         "lower(email) = 'a'": "(lower(email))",
         "'x' = doc->'a'->>'k'": "(doc -> 'a' ->> 'k')",
+        "doc->'b' = '1'": "(doc -> 'b')",
+        "trim(email) = 'a'": "(btrim(email))",
         """upper(email) = 'A' AND "order" > 3""": '(upper(email)), "order"',
     }.items():
         [hint] = await hints(session, f"SELECT id FROM t WHERE {condition}")

@@ -165,7 +165,8 @@ function factsOf(place, nowUs) {
 }
 
 function showOtherPlaces({ backups, now_us }) {
-  const others = backups ? places.filter((place) => place.place !== backups.place) : [];
+  // Without a controller, or with one of release 0.6.0, the current place is unknown.
+  const others = backups?.place === undefined ? [] : places.filter((place) => place.place !== backups.place);
   $("#backups .others").hidden = others.length === 0;
   showRows($("#backups .rows"), others, (place) => place.place, () => element("div", "row quiet"), (row, place) => {
     const last = place.last_us ? `newest backup ${ago(place.last_us, now_us)}` : "no backup has finished";

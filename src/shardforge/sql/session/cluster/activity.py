@@ -112,11 +112,11 @@ async def _details(instance: Instance, _: None) -> dict[int, Details]:
 
 
 async def samples_of_others(instance: Instance, after: int) -> dict[NodeId, list[Sample]]:
-    """The other processes' readings of their counters: at least those after a moment."""
+    """The other processes' readings of their counters after a moment."""
     if instance.membership is None or instance.membership.calls.are_understood(_RECENT_SAMPLES.method):
         return await _RECENT_SAMPLES.ask_nodes(instance, after)
     found, buckets = await _SAMPLES.ask_nodes(instance, None), len(LATENCY_BOUNDS) + 1
-    return {node: [_with_buckets(one, buckets) for one in each(samples)] for node, samples in found.items()}
+    return {node: [_with_buckets(one, buckets) for one in hour if one.moment > after] for node, hour in found.items()}
 
 
 async def _recent_samples(instance: Instance, after: int) -> list[Sample]:

@@ -35,14 +35,19 @@ async def prepare(session: SessionState, node: Node, prepared: Prepared, params:
     name = node["name"]
     if name in session.prepared:
         raise QueryError(f'prepared statement "{name}" already exists', "42P05")
-    environment = _environment(session, prepared.text)
-    written = [resolve_type_name(item["TypeName"], environment) for item in node.get("argtypes", [])]
-    types = [one.domain or one.oid for one in written]
+    types = written_types(session, node, prepared.text)
     inner = replace(prepared.statement, node=node["query"])
     session.prepared[name] = replace(
         await prepare_locked(session, inner, types, part="query", lifts=False), by_sql=True
     )
     return Outcome("PREPARE")
+
+
+def written_types(session: SessionState, node: Node, text: str) -> tuple[int, ...]:
+    """The types that a PREPARE declares for its parameters."""
+    environment = _environment(session, text)
+    written = [resolve_type_name(item["TypeName"], environment) for item in node.get("argtypes", [])]
+    return tuple(one.domain or one.oid for one in written)
 
 
 def _environment(session: SessionState, text: str) -> BindEnvironment:
