@@ -98,6 +98,11 @@ class DatabaseError(Exception):
         """The reaction open to the caller."""
         return reaction_to(self.sqlstate)
 
+    @property
+    def is_retryable(self) -> bool:
+        """Whether the same request may succeed later or elsewhere."""
+        return self.reaction in (Reaction.RETRY_TRANSACTION, Reaction.TRY_AGAIN)
+
     def __str__(self) -> str:
         return self.prefix + self.message
 

@@ -1,10 +1,10 @@
-"""The client of a session that runs in a task instead of a connection."""
+"""Calls: requests that each seem to have a session of their own, and commit their own work."""
 
 from __future__ import annotations
 
 import asyncio
 
-from shardforge.errors import DatabaseError
+from shardforge.errors import DatabaseError, TransactionError
 from shardforge.server.sessions import Sessions
 from shardforge.sql.session.session import Session
 
@@ -47,3 +47,16 @@ class Call:
         self._sessions.clients.pop(self.session, None)
         if not self.closed.done():
             self.closed.set_result(None)
+
+
+def reported_error(session: Session, error: DatabaseError) -> DatabaseError:
+    """The error for the client of a failed call: 40003 if it would invite a retry of work that may be committed."""
+    says_rolled_back = error.sqlstate[:2] == "40" and error.sqlstate not in ("40002", "40003")
+    if not session.has_committed or not (error.is_retryable or says_rolled_back):
+        return error
+    return TransactionError(
+        f"the call failed after it may have committed some of its work: {error.message}",
+        "40003",
+        detail=f"The SQLSTATE of that failure is {error.sqlstate}.",
+        hint="Find out what was committed before you repeat it.",
+    )

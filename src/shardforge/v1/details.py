@@ -86,17 +86,11 @@ _REACTIONS = {
 }
 TEXT_BYTES_MAX = 800
 """Of each text in a status. Clients refuse more than 8 kB of metadata, and a message stands there twice."""
-_RETRYABLE = (Reaction.RETRY_TRANSACTION, Reaction.TRY_AGAIN)
 
 
 def code_of(sqlstate: str) -> int:
     """The number of the status code for an SQLSTATE."""
     return _CODES.get(sqlstate) or _CODES.get(sqlstate[:2]) or code_pb2.FAILED_PRECONDITION
-
-
-def invites_retry(error: DatabaseError) -> bool:
-    """Whether the status code or the details of an error tell the client that it may try again."""
-    return error.reaction in _RETRYABLE or code_of(error.sqlstate) in (code_pb2.ABORTED, code_pb2.UNAVAILABLE)
 
 
 def cut(text: str) -> str:
@@ -115,7 +109,7 @@ def details_of(error: DatabaseError, statement: int = 0) -> bytes:
         hint=cut(error.hint),
         family=family,
         reaction=_REACTIONS[error.reaction],
-        retryable=error.reaction in _RETRYABLE,
+        retryable=error.is_retryable,
         position=error.position,
         schema=error.schema,
         table=error.table,

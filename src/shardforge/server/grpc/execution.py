@@ -17,7 +17,7 @@ from shardforge.scheduler.slices import SLICE_SECONDS
 from shardforge.scheduler.waiting import spawn
 from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.server.authentication import Attempt
-from shardforge.server.calls import Call
+from shardforge.server.calls import Call, reported_error
 from shardforge.server.grpc.access import Credentials
 from shardforge.server.grpc.idle import CallSession, IdleSessions
 from shardforge.server.grpc.results import RESULT_BYTES_MAX, Collector, tail_of
@@ -30,7 +30,6 @@ from shardforge.sql.session.settings.values import COMMIT_KEY
 from shardforge.sql.types.encodings import UTF8
 from shardforge.unpatched import perf_counter
 from shardforge.v1 import database_pb2 as pb
-from shardforge.v1.details import invites_retry
 
 if TYPE_CHECKING:
     from shardforge.server.sessions import Sessions
@@ -195,13 +194,7 @@ async def _worked(run: Run, call: Call, work: Callable[[Run], Awaitable[T]]) -> 
         failure, number = failed.error, failed.number
     except DatabaseError as error:
         failure = error
-    if call.session.has_committed and invites_retry(failure):
-        failure = TransactionError(
-            f"the call failed after it may have committed some of its work: {failure.message}",
-            "40003",
-            detail=f"The SQLSTATE of that failure is {failure.sqlstate}.",
-            hint="Find out what was committed before you repeat it.",
-        )
+    failure = reported_error(call.session, failure)
     raise StatementFailed(failure, number) if number else failure
 
 

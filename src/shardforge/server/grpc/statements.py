@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from shardforge.errors import DatabaseError, QueryError, Reaction, too_deep, unsupported
+from shardforge.errors import DatabaseError, QueryError, too_deep, unsupported
 from shardforge.scheduler.cleanup import followed_by, undone_by
 from shardforge.scheduler.metering import metered
 from shardforge.scheduler.yielding import preemptible
@@ -20,7 +20,7 @@ from shardforge.server.lock_wait_log import log_deadlock
 from shardforge.sql.execute.reshaping import run_undescribed
 from shardforge.sql.session.preparing.statements import check_parameter_count
 from shardforge.sql.session.results.outcome import Outcome
-from shardforge.sql.session.transaction.commit_key import committed_before
+from shardforge.sql.session.transaction.commit_key import is_failed_repetition
 from shardforge.sql.session.transaction.repetition import repeated
 from shardforge.sql.types.encodings import UTF8
 from shardforge.unpatched import perf_counter
@@ -115,21 +115,14 @@ class Run:
             sending = self._send(outcome, sink)
             tag = await (sending if outcome.packed_batches is None else undone_by(sending, outcome.discard))
         except DatabaseError as error:
-            if not own:
-                await self._check_repetition(error)
+            if not own and await is_failed_repetition(session, error):
+                raise RepetitionFailed from error
             raise
         self._log.done(session, prepared, perf_counter() - begun, tag, self._traceparent)
         return tag
 
     def _type_named(self, name: str) -> int:
         return self._session.catalog_functions().regtype_in(name)
-
-    async def _check_repetition(self, error: DatabaseError) -> None:
-        """Raises RepetitionFailed where the failed statement was carried out before, and 22023 if that was another."""
-        transaction = self._session.open_transaction
-        if error.reaction is Reaction.FIX_STATEMENT and self.repeats and transaction is not None:
-            await committed_before(self._session, transaction)
-            raise RepetitionFailed from error
 
     async def _send(self, outcome: Outcome, sink: Sink) -> str:
         """Give the rows to the sink, and return the command tag."""

@@ -13,21 +13,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from shardforge.encoding.kept import COMMITTED_BEFORE, FAMILY_FIELD, LOGIN_MARK, OWN, REUSABLE, UNSENT_FIELD
-from shardforge.errors import DatabaseError, QueryError, Reaction, TransactionError, unsupported
+from shardforge.errors import DatabaseError, QueryError, TransactionError, unsupported
 from shardforge.rpc.refusals import encode_error
 from shardforge.scheduler.yielding import takes_long, wait_here
+from shardforge.server.calls import reported_error
 from shardforge.server.pgwire import backend
 from shardforge.sql.catalog.passwords import usable_verifier
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.resources import temporary
 from shardforge.sql.session.session import Session
-from shardforge.sql.session.transaction.commit_key import committed_before
+from shardforge.sql.session.transaction.commit_key import is_failed_repetition
 
 if TYPE_CHECKING:
     from shardforge.server.sessions import Sessions
 
 RESULT_BYTES_MAX: Final = 64 * 1024 * 1024
-_RETRYABLE: Final = (Reaction.RETRY_TRANSACTION, Reaction.TRY_AGAIN)
 
 
 class Kept:
@@ -40,9 +39,9 @@ class Kept:
         self._basis_version = self._version()
         self._overrides = session.settings.overrides()
         self._settings_version = -1
-        self._catalog: object = None
-        self._has_own_settings = self._has_temporary = self._is_retired = self._is_reported_reusable = False
-        """What the session has. It is looked at again only after a change of its settings or of the catalog."""
+        self._has_own_settings = False
+        """As of `_settings_version`."""
+        self._is_retired = self._is_reported_reusable = False
         self._result_bytes = 0
 
     def _version(self) -> tuple[object, ...]:
@@ -74,7 +73,7 @@ class Kept:
         if self._is_retired or not (instance.is_stale or sessions.serves):
             self._is_retired = True
             raise TransactionError("the kept connection needs a new login", "57P01")
-        session.is_spare = session.has_committed = session.has_repeated_key = False
+        session.is_spare = False
         self._result_bytes = 0
 
     def check(self, text: str, prepared: Prepared) -> None:
@@ -100,19 +99,15 @@ class Kept:
 
     async def check_repetition(self, error: DatabaseError) -> None:
         """Raises 01S00 if a failed statement was carried out before, and 22023 if its key is another transaction's."""
-        transaction = self._session.open_transaction
-        if self._session.has_repeated_key and error.reaction is Reaction.FIX_STATEMENT and transaction is not None:
-            await committed_before(self._session, transaction)
+        if await is_failed_repetition(self._session, error):
             raise QueryError("the transaction was committed before", COMMITTED_BEFORE) from error
 
     def error_response(self, error: DatabaseError, severity: str) -> bytes:
         """The ErrorResponse, with what the client has to know about a retry."""
         session = self._session
         # A new session may get newer data, or a node that serves.
-        self._is_retired |= session.instance.is_stale and error.reaction in _RETRYABLE
-        if error.reaction in _RETRYABLE and session.has_committed and not session.is_spare:
-            detail = f"It has failed with {error.sqlstate}: {error.message}"
-            error = TransactionError("the call has failed after it may have committed", "40003", detail=detail)
+        self._is_retired |= session.instance.is_stale and error.is_retryable
+        error = reported_error(session, error)
         family = next(one for one in type(error).__mro__ if DatabaseError in (one, one.__base__))
         fields = [
             (FAMILY_FIELD, family.__name__),
@@ -124,6 +119,7 @@ class Kept:
         """End the call. Returns the ParameterStatus for the client, if it needs one."""
         session = self._session
         session.is_spare = True
+        session.forget_call()
         is_reusable = not (self._has_leftovers() or self._is_retired or self._is_cut_off())
         if is_reusable == self._is_reported_reusable:
             return b""
@@ -136,26 +132,12 @@ class Kept:
         return instance.is_stale and (stale_reads is None or instance is not stale_reads.instance)
 
     def _has_leftovers(self) -> bool:
-        """Forget what is cheap to forget, and tell whether a later call could notice anything else."""
+        """Whether a later call could notice anything that this one has left."""
         session, settings = self._session, self._session.settings
-        session.forget_reads()
-        session.routines.forget_portals()
         if settings.version != self._settings_version:
-            settings.forget_custom()
             self._has_own_settings = settings.overrides() != self._overrides
             self._settings_version = settings.version
-        if (catalog := session.instance.catalog.snapshot_of(session.database_id)) is not self._catalog:
-            self._catalog, self._has_temporary = catalog, bool(temporary.schema_of(session))
-        return bool(
-            self._has_own_settings
-            or self._has_temporary
-            or len(session.prepared) > ("" in session.prepared)
-            or not session.advisory.is_idle
-            or session.cursors
-            or session.channels.listening
-            or session.sending
-            or session.routines.python.is_running
-        )
+        return self._has_own_settings or len(session.prepared) > ("" in session.prepared) or session.holds_resources
 
 
 def refused_login(error: DatabaseError) -> DatabaseError:

@@ -364,16 +364,21 @@ class Session(TransactionControl):
 
     # ------------------------------------------------------------ ending
 
+    @property
+    def holds_resources(self) -> bool:
+        """Whether it holds something beyond its transaction that only DISCARD ALL or `close` gives up."""
+        if self.cursors or self.sending or self.channels.listening or not self.advisory.is_idle:
+            return True
+        return self.routines.python.is_running or bool(temporary.schema_of(self))
+
     def try_suspend(self) -> bool:
         """End the session at once, reset so that it can `resume` with its caches. It then needs no `close`.
 
         Returns False if it holds something that takes waiting to give up. The caller then closes it.
         """
-        if self.in_block or self.has_implicit_transaction or self.cursors or self.sending or not self.advisory.is_idle:
+        if self.in_block or self.has_implicit_transaction or self.holds_resources:
             return False
-        if self.routines.python.is_running or temporary.schema_of(self):
-            return False
-        self.settings.forget_custom()
+        self.forget_call()
         try:
             self.discard_all()
         except DatabaseError:  # its role or its database has been dropped
@@ -390,7 +395,6 @@ class Session(TransactionControl):
     def resume(self, origin: Origin) -> None:
         """Begin a suspended session again, with a new process id, for a client of the same role. Raises: 53300."""
         self.renew(self.instance.process_ids.take(self.instance.sessions), origin)
-        self.routines.forget_portals()
         self.instance.register(self)
 
     async def close(self) -> None:

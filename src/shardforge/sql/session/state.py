@@ -78,7 +78,7 @@ class SessionState(Process):
         self.irreversible_calls = 0
         """The number of calls whose effects a retry of their statement could neither undo nor replay."""
         self.has_committed = False
-        """Whether anything may have been committed since the session began."""
+        """Whether anything may have been committed since the session began, or since `forget_call`."""
         self.has_repeated_key = False
         """Whether it has met a commit key that was committed before."""
         self.has_shown_writes = False
@@ -124,18 +124,19 @@ class SessionState(Process):
             self.adopt_transaction_defaults()
 
     def renew(self, process_id: int, origin: Origin) -> None:
-        """Take the identity of another client, and forget what DISCARD ALL leaves of the last one."""
+        """Take the identity of another client, under which it is audited and notifies."""
         super().renew(process_id, origin)
         instance = self.instance
         self.started_us = self.state_us = self.statement_us = instance.clock.wall_us()
-        self.has_committed = self.has_repeated_key = False
         self.auditor = Auditor(self)
         self.channels = SessionChannels(instance.channels, self.database, process_id, self._begin_for_channels)
-        self.forget_reads()
         self.adopt_transaction_defaults()
 
-    def forget_reads(self) -> None:
-        """Forget currval and lastval, the seed of `random`, the snapshot of statistics, and the gaps reported."""
+    def forget_call(self) -> None:
+        """Forget the traces of a call that the next one could see, and that cost nothing to drop."""
+        self.has_committed = self.has_repeated_key = False
+        self.settings.forget_custom()
+        self.routines.forget_portals()
         self.sequences.forget()
         self.statistics.forget()
         self._gaps.forget()

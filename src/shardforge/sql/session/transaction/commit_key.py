@@ -15,7 +15,7 @@ from datetime import UTC, datetime, timedelta
 
 from shardforge.encoding.kept import COMMITTED_BEFORE
 from shardforge.encoding.keys import commit_key_record
-from shardforge.errors import QueryError, TransactionError
+from shardforge.errors import DatabaseError, QueryError, Reaction, TransactionError
 from shardforge.ids import Timestamp
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.session.settings.values import COMMIT_KEY
@@ -73,6 +73,17 @@ async def committed_before(session: SessionState, transaction: Transaction) -> b
         detail=_when(found.timestamp),
     )
     return True
+
+
+async def is_failed_repetition(session: SessionState, error: DatabaseError) -> bool:
+    """Whether a statement has failed in a transaction that was committed before, as an INSERT of the same key does.
+
+    Raises: QueryError 22023 when that was another transaction.
+    """
+    transaction = session.open_transaction
+    if not session.has_repeated_key or error.reaction is not Reaction.FIX_STATEMENT or transaction is None:
+        return False
+    return await committed_before(session, transaction)
 
 
 def check_nothing_shown(session: SessionState) -> None:
