@@ -13,7 +13,7 @@ from psycopg.pq.abc import PGresult
 
 from shardforge.client.flows import Flow
 from shardforge.client.pool import Link, Pool, encoded
-from shardforge.encoding.kept import COMMITTED_BEFORE, OWN, TYPE_MARK
+from shardforge.encoding.kept import COMMITTED_BEFORE, NEVER_STORED, OWN, TYPE_MARK
 from shardforge.errors import DatabaseError, QueryError, Reaction
 
 Statement = str | tuple[str, Sequence[object]]
@@ -115,13 +115,15 @@ def _attempt(opening: list[str], statements: Sequence[Statement], retries: int, 
     results = []
     try:
         results = [_result(link, answer, []) for answer in (yield from link.answers())[len(opening) :]]
+        earlier = len(link.notices)  # a statement may raise any notice, or roll its key back
         send(link, f"{OWN}COMMIT")
         yield from link.answers()
+        repeats = COMMITTED_BEFORE in dict(link.notices[earlier:])
     except QueryError as error:
         # The node fails a repetition that it cannot run again, or whose rows would be taken for stored.
-        if error.sqlstate not in (COMMITTED_BEFORE, "23505") or COMMITTED_BEFORE not in dict(link.notices):
+        if error.sqlstate not in (COMMITTED_BEFORE, NEVER_STORED) or COMMITTED_BEFORE not in dict(link.notices):
             raise
-    repeats = COMMITTED_BEFORE in dict(link.notices)
+        repeats = True
     return TransactionResult([] if repeats else results, repeats, retries, [text for _, text in link.notices])
 
 

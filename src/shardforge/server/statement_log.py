@@ -46,7 +46,7 @@ class StatementLog:
         kind, settings = prepared.kind, session.settings
         self.telemetry.statement_done(kind, seconds)
         session.worked(int(seconds * 1e6))
-        session.note_answer(has_rows=prepared.columns is not None)
+        session.note_answer(prepared)
         # The statement is answered, so the work on its text must not be declined: it would be answered again.
         tally = (prepared if prepared.origin is None else prepared.origin).tally
         if tally is None or tally.dropped or tally.user != settings.user_oid:

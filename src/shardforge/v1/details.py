@@ -38,6 +38,7 @@ _CODES: dict[str, int] = {
     "23": code_pb2.FAILED_PRECONDITION,
     "23505": code_pb2.ALREADY_EXISTS,
     "28": code_pb2.UNAUTHENTICATED,
+    "2DS00": code_pb2.ALREADY_EXISTS,
     "3D": code_pb2.NOT_FOUND,
     "3F": code_pb2.NOT_FOUND,
     "40": code_pb2.ABORTED,

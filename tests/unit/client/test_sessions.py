@@ -167,11 +167,19 @@ def test_a_commit_key_commits_once(database, settings):
     assert (first.committed_before, first.results[0].rows) == (False, [(1,)])
     for again in (run("INSERT INTO t VALUES (0, 1)"), run("INSERT INTO t (n) VALUES (2) RETURNING id")):
         assert (again.committed_before, again.results) == (True, [])
+    assert run("SELECT 1 / (n - 1) FROM t").committed_before
     database.execute("CREATE TABLE IF NOT EXISTS elsewhere (n int)")
     for value in ("1", "1 / (random() * 0)"):
         with fails_with("22023"):
             run(f"INSERT INTO elsewhere SELECT {value}")
     assert outcome(database, "TABLE t") == [(0, 1)]
+
+
+def test_a_notice_cannot_pass_a_duplicate_off_as_a_repetition(database):
+    database.execute("INSERT INTO t VALUES (0)")
+    with fails_with("23505"):
+        database.transaction(["DO $$ BEGIN RAISE NOTICE SQLSTATE '01S00'; END $$", "INSERT INTO t VALUES (0)"])
+    assert not database.transaction(["DO $$ BEGIN RAISE NOTICE SQLSTATE '01S00'; END $$"]).committed_before
 
 
 def test_a_conflict_is_retried(database):

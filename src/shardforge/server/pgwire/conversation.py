@@ -404,6 +404,8 @@ class Conversation:
             except DatabaseError as refusal:
                 failure = refusal
             if failure is not None:
+                if kind == EXECUTE and self.output.kept is not None:
+                    await yielding.preemptible(self.output.kept.check_repetition(failure))
                 await metered(repeated(self.session, failure, partial(self._take_back, kind), self._again(kind)))
         except asyncio.CancelledError:
             if connection.terminated is not None and connection.terminated is connection.cancel_reason:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
-from shardforge.errors import DatabaseError, QueryError
+from shardforge.errors import QueryError
 from shardforge.rpc.refusals import decode_error
 from shardforge.scheduler.yielding import run_to_end
 from shardforge.server.formats import REMEMBERED_MAX, Decoder, ParameterDecoder, decoded
@@ -418,10 +418,6 @@ class Extended:
                         raise
                     prepared = portal.prepared = error.now
                     self.describe_portal(name)
-                except DatabaseError as failed:
-                    if output.kept is not None:
-                        await output.kept.check_repetition(failed)
-                    raise
             if outcome.copy_in is not None or outcome.copy_out is not None:
                 return outcome
             portal.tag = await output.send_outcome(outcome, prepared.columns, portal.formats)

@@ -116,6 +116,11 @@ def of_node(node: Any) -> Effects:
     return declared(node.volatile) if effects is None else effects
 
 
+def sees_writes(node: Any) -> bool:
+    """Whether a node is a call whose result may depend on its transaction's writes, or on a sequence."""
+    return type(node) is tree.Call and of_node(node) & (WRITES | READS | SNAPSHOT | SEQUENCE | _SEES_SEQUENCES) != 0
+
+
 def summary(value: Any) -> Effects:
     """The effects of everything under `value`."""
     found = 0

@@ -80,11 +80,9 @@ class SessionState(Process):
         self.has_committed = False
         """Whether anything may have been committed since the session began, or since `forget_call`."""
         self.has_repeated_key = False
-        """Whether it has met a commit key that was committed before."""
+        """Whether a transaction was discarded because its commit key was committed before."""
         self.has_shown_writes = False
-        """Whether the client has got rows since the transaction's first write."""
-        self._answered_key = ""
-        """The commit key at the end of the client's last statement in this transaction."""
+        """Whether the client has got rows that may depend on the transaction's own writes."""
         self.coordinator: Coordinator = instance.store.coordinator
         self.passes_gate = True
         """Whether it may write only while the cluster takes the writes of clients."""
@@ -463,12 +461,11 @@ class SessionState(Process):
         self.lock_owner.transaction = transaction.id
         return transaction
 
-    def note_answer(self, *, has_rows: bool) -> None:
-        """Note that the client has got a statement's answer. The `set_config` of a commit key shows no writes."""
-        transaction, key = self._transaction, self.settings.commit_key
-        if has_rows and key == self._answered_key and transaction is not None and transaction.has_written:
-            self.has_shown_writes = True
-        self._answered_key = key
+    def note_answer(self, prepared: Prepared) -> None:
+        """Note that the client has got a statement's answer."""
+        transaction = self._transaction
+        if transaction is not None and transaction.has_written and not self.has_shown_writes:
+            self.has_shown_writes = prepared.may_show_writes(self.lock_owner)
 
     def keep_time(self) -> None:
         """Give the next transaction its time now, unless it has one. Input such as 'now' is about to be read."""

@@ -248,12 +248,15 @@ async def test_a_repeated_key_returns_no_value_however_it_was_set(node: Node, cl
         assert not (await client.transaction(statements)).committed_before
         assert (await client.transaction(statements))[:2] == ([], True)
     await client.execute(f"{insert}, {config.format('c')}")
-    assert (await failure(client.execute(f"{insert}, {config.format('c')}"))).sqlstate == "23505"
+    assert (await failure(client.execute(f"{insert}, {config.format('c')}"))).sqlstate == "2DS00"
     forged = await client.transaction(["DO $$ BEGIN RAISE NOTICE SQLSTATE '01S00'; END $$", insert], commit_key="d")
     assert not forged.committed_before
     await client.transaction([insert], commit_key="e\\", settings={"standard_conforming_strings": "off"})
     assert (await client.transaction([insert], commit_key="e\\")).committed_before
-    assert (await client.execute("SELECT count(*) FROM t")).rows == [(5,)]
+    dropped = "DO $$ BEGIN SET LOCAL shardforge.commit_key = 'a'; PERFORM 1/0; EXCEPTION WHEN others THEN END $$"
+    assert not (await client.transaction([dropped, insert])).committed_before
+    assert (await failure(client.transaction([dropped, "SELECT 1/0"]))).sqlstate == "22012"
+    assert (await client.execute("SELECT count(*) FROM t")).rows == [(6,)]
 
 
 @given_by(check)

@@ -204,20 +204,30 @@ async def test_keys_are_kept_for_a_day(node: Node, session: Session) -> None:
     assert await value(session) == 2
 
 
-async def test_a_repetition_that_has_shown_its_writes_fails_its_commit(node: Node, session: Session) -> None:
+async def test_a_repetition_fails_its_commit_only_if_it_may_have_shown_its_writes(node: Node, session: Session) -> None:
     connection = await connect(node)
-    read, late = "SELECT v FROM t", "SELECT set_config('shardforge.commit_key', 'a', true)"
+    read, config = "SELECT v FROM t", "set_config('shardforge.commit_key', 'a', true)"
+    late = f"SELECT {config}"
+    await connection.execute(
+        "CREATE TABLE prices AS SELECT 1 AS price; CREATE SEQUENCE ids; CREATE VIEW shown AS TABLE t;"
+        "CREATE FUNCTION total() RETURNS int STABLE LANGUAGE plpgsql AS $$ BEGIN RETURN (SELECT sum(v) FROM t); END $$"
+    )
 
-    async def transact(*statements: str) -> None:
-        async with connection.transaction():
-            for sql in statements:
-                await connection.fetch(sql)
+    async def transact(*statements: str) -> str | None:
+        try:
+            async with connection.transaction():
+                for sql in statements:
+                    await (connection.execute if sql.startswith("COPY") else connection.fetch)(sql)
+        except asyncpg.PostgresError as error:
+            return error.sqlstate
+        return None
 
-    await transact(KEY, f"{ADD} RETURNING v")
-    for shown in ((KEY, f"{ADD} RETURNING v"), (KEY, ADD, read), (f"{ADD} RETURNING v", late)):
-        with pytest.raises(asyncpg.UniqueViolationError, match="was committed before"):
-            await transact(*shown)
-    await transact(KEY, read, ADD)
-    await transact(ADD, late)
+    assert await transact(KEY, f"{ADD} RETURNING v", "SELECT nextval('ids')") is None
+    harmless = ["SELECT 1", "SHOW TimeZone", "TABLE prices", "SELECT now(), pg_notify('news', '')", late]
+    assert {sql: await transact(KEY, read, ADD, sql) for sql in harmless} == dict.fromkeys(harmless)
+    assert await transact(ADD, late) is None
+    showing = [f"{ADD} RETURNING v", read, "TABLE shown", "SELECT total()", "SELECT lastval()", "COPY t TO STDOUT"]
+    assert {sql: await transact(KEY, ADD, sql) for sql in showing} == dict.fromkeys(showing, "2DS00")
+    assert await transact(f"{ADD} RETURNING v", late) == await transact(f"{ADD} RETURNING v, {config}") == "2DS00"
     assert await connection.fetchval(read) == 1
     await connection.close()

@@ -11,6 +11,7 @@ from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.expressions.long_values import CellReader
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.privileges import Need
+from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.execute import Executable
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.list_lengths import Lifted
@@ -74,6 +75,8 @@ class Prepared:
     """Set while its partitions have still to be chosen. Its own executable must not run then."""
     is_chosen: bool = False
     """Whether its plan has only the partitions for the values `chosen_for`, or for any values if these are None."""
+    calls_see_writes: bool = True
+    """Whether its functions may return values that depend on the transaction's writes; see `sees_writes`."""
     chosen_for: Sequence[Any] | None = None
 
     def with_plan(self, plan: PartitionPlan, values: Sequence[Any] | None) -> Prepared:
@@ -131,7 +134,18 @@ class Prepared:
             self.reads,
             self.part,
             outline=self.outline,
+            calls_see_writes=self.calls_see_writes,
         )
+
+    def may_show_writes(self, owner: LockOwner) -> bool:
+        """Whether its client gets rows that may depend on the writes of the transaction with these locks."""
+        if self.kind == "copystmt":
+            return not self.node["CopyStmt"].get("is_from")
+        if self.columns is None or self.kind == "variableshowstmt":
+            return False
+        if self.calls_see_writes or self.outline is not None:
+            return True
+        return any(owner.may_write(use.table) for use in self.locks)
 
     def take_miss(self, inner: Prepared) -> None:
         """If a statement that this one runs had to be planned, have that counted for this one, which clients know."""

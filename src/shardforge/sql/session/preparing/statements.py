@@ -8,9 +8,10 @@ from functools import partial
 from typing import Any
 
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import LaterFree, free_tree_later
+from shardforge.scheduler.yielding import LaterFree, each, free_tree_later
 from shardforge.sql.bind import BindEnvironment, bind_statement, walk
 from shardforge.sql.bind.dml.view_columns import Ruled
+from shardforge.sql.bind.effects import sees_writes
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.bind.partition_maps import Kept
 from shardforge.sql.bind.tree import BoundStatement, OutputColumn, Update
@@ -190,6 +191,7 @@ def planned(
         later_free=later_free,
         reads=reads_rows(bound, parts),
         outline=outline,
+        calls_see_writes=any(map(sees_writes, each(parts))),
     )
 
 

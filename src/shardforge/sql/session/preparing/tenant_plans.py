@@ -188,6 +188,7 @@ def _prepared(model: Prepared, executable: Executable, match: Match) -> Prepared
         cell_readers=model.cell_readers,
         reads=model.reads,
         part=model.part,
+        calls_see_writes=model.calls_see_writes,
     )
 
 

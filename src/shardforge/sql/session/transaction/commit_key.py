@@ -3,7 +3,7 @@
 SET LOCAL claims the key at once, so that an earlier attempt still under way is waited for and its outcome told before
 the transaction's own statements run; COMMIT claims it in any case (`set_config` cannot wait) and decides. A
 transaction that finds its key committed is rolled back and answered COMMIT, with a notice of SQLSTATE 01S00. If it
-has returned rows since its first write, its COMMIT fails instead.
+may have shown its own writes to the client, its COMMIT fails instead (2DS00).
 
 Another transaction's use of the key is refused: one that writes to a table that the first did not write to. Users and
 databases have keys of their own.
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from shardforge.encoding.kept import COMMITTED_BEFORE
+from shardforge.encoding.kept import COMMITTED_BEFORE, NEVER_STORED
 from shardforge.encoding.keys import commit_key_record
 from shardforge.errors import DatabaseError, QueryError, Reaction, TransactionError
 from shardforge.ids import Timestamp
@@ -34,7 +34,6 @@ async def announce(session: SessionState) -> None:
         return
     found = await claim(transaction, _place(session))
     if found is not None:
-        session.has_repeated_key = True
         session.notice(
             "NOTICE",
             COMMITTED_BEFORE,
@@ -81,19 +80,19 @@ async def is_failed_repetition(session: SessionState, error: DatabaseError) -> b
     Raises: QueryError 22023 when that was another transaction.
     """
     transaction = session.open_transaction
-    if not session.has_repeated_key or error.reaction is not Reaction.FIX_STATEMENT or transaction is None:
+    if error.reaction is not Reaction.FIX_STATEMENT or transaction is None:
         return False
     return await committed_before(session, transaction)
 
 
 def check_nothing_shown(session: SessionState) -> None:
-    """Raises: 23505 if the client of a repeated transaction has got rows that it would take for stored."""
+    """Raises: 2DS00 if the client of a repeated transaction has got rows that it would take for stored."""
     if session.has_shown_writes:
         raise QueryError(
             f'a transaction with {COMMIT_KEY} "{session.settings.commit_key}" was committed before',
-            "23505",
-            detail="This one is discarded, so the rows that it returned after its first write were never stored.",
-            hint="Read what the first one has stored.",
+            NEVER_STORED,
+            detail="This one is discarded, and the values that it has returned may differ from the stored ones.",
+            hint="The work is done. Read what was stored, and do not repeat it under another key.",
         )
 
 

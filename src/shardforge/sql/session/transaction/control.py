@@ -203,7 +203,6 @@ class TransactionControl(SessionState):
         self.overlay = None
         self.routines.bound = None
         self.keeps_time = self.has_shown_writes = False
-        self._answered_key = ""
         self.savepoints.clear()
         if self.exported:
             shared_snapshots.end_exports(self)
