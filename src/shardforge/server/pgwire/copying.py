@@ -8,6 +8,7 @@ from typing import Protocol
 from shardforge.errors import NetworkError, QueryError
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.yielding import yield_point
+from shardforge.server.formats import encoder
 from shardforge.server.pgwire import backend, frontend
 from shardforge.server.pgwire.line_writer import LineWriter
 from shardforge.server.pgwire.output import WRITE_BYTES, Output
@@ -101,7 +102,8 @@ async def _send_lines(output: Output, copy: TextOut) -> None:
     writer = None
     if COMPILED and copy.form.encoding == copy.settings.client_encoding == UTF8:
         cells = [CellWriter(column.type, False, copy.settings) for column in copy.result_columns]
-        writer = LineWriter(Columns(cells, output.shape(copy.result_columns, ()).encoders), copy.form, copy.columns)
+        encoders = [encoder(column.type, 0, copy.settings) for column in copy.result_columns]
+        writer = LineWriter(Columns(cells, encoders), copy.form, copy.columns)
     if copy.header:
         _add_message(output, copy.header)
         await output.drained()

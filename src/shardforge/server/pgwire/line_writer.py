@@ -98,7 +98,9 @@ class LineWriter:
 
     def _is_ambiguous(self, out: BytesWriter, at: i64) -> bool:
         """Whether a field of CSV would be read as NULL, or as the end of the data."""
-        return self._csv and (_ends_with(out, at, self._null_text) or (self._is_alone and _ends_with(out, at, b"\\.")))
+        return self._csv and (
+            _rest_equals(out, at, self._null_text) or (self._is_alone and _rest_equals(out, at, b"\\."))
+        )
 
     def _rewrite(self, out: BytesWriter, at: i64) -> None:
         """Quote or escape the field that begins at `at`."""
@@ -133,7 +135,7 @@ def _write_encoded(out: BytesWriter, column: Column, value: object) -> bool:
     return True
 
 
-def _ends_with(out: BytesWriter, at: i64, text: bytes) -> bool:
+def _rest_equals(out: BytesWriter, at: i64, text: bytes) -> bool:
     """Whether exactly this text stands from `at` on."""
     size: i64 = len(text)
     if len(out) - at != size:

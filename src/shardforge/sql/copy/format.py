@@ -101,7 +101,7 @@ def plain_lines(columns: Sequence[Sequence[Field]], form: CopyFormat) -> str | N
 def text_escapes(form: CopyFormat) -> dict[int, str]:
     """Return the escapes of the text format, as a table for `str.translate`."""
     table = dict(_TO_TEXT)
-    table[ord(form.delimiter)] = "\\t" if form.delimiter == "\t" else "\\" + form.delimiter
+    table.setdefault(ord(form.delimiter), "\\" + form.delimiter)
     return table
 
 

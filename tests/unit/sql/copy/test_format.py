@@ -114,6 +114,10 @@ def test_bytes_that_are_not_utf8_are_an_error() -> None:
     assert caught.value.sqlstate == "22021"
 
 
+def test_a_control_character_as_the_delimiter_keeps_its_escape() -> None:
+    assert line_writer(CopyFormat(delimiter="\f"))(["a\fb", "c"]) == "a\\fb\fc\n"
+
+
 def test_quotes_are_forced_for_values_only() -> None:
     form = CopyFormat(csv=True, delimiter=",", null="", force_quote=None)
     assert header_writer(form)(["a", "b c", "d,e"]) == 'a,b c,"d,e"\n'
