@@ -18,8 +18,6 @@ from shardforge.importer.texts import lines_of
 _SEPARATORS: Final = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars"}
 _DECLARED: Final = re.compile(r"sep=(.)[\r\n]+").fullmatch
 """The first line by which a file tells Excel its separator."""
-_QUOTED: Final = re.compile(r'(?<!\w)"(?:[^"]++|"")*+"?')
-"""A cell in quotes, which may have several lines. A quote amid a cell, as in 3" disk, begins none."""
 csv.field_size_limit(1 << 30)
 
 
@@ -107,7 +105,9 @@ def _separator(file: Path, encoding: str, skip: int) -> str:
 def _is_spaced(file: Path, encoding: str, separator: str, skip: int) -> bool:
     """Whether blanks follow the separators of the first line and of most. Otherwise a blank belongs to its value."""
     sample = "".join(islice(lines_of(file, encoding), skip, skip + SAMPLE_ROWS))
-    lines = [line for line in _QUOTED.sub('""', sample).splitlines() if separator in line]
+    # A cell in quotes may have several lines. A quote amid a cell, as in 3" disk, begins none.
+    emptied = re.sub(rf'((?:\A|[{re.escape(separator)}\r\n]) *+)"(?:[^"]++|"")*+"?', r'\1""', sample)
+    lines = [line for line in re.split(r"[\r\n]+", emptied) if separator in line]
     tight = re.compile(rf"{re.escape(separator)}[^\s{re.escape(separator)}]").search
     loose = [not tight(line) for line in lines]
     spaced = sum(is_loose and f"{separator} " in line for line, is_loose in zip(lines, loose, strict=True))

@@ -19,7 +19,7 @@ from shardforge.losses import Loss
 
 _ROWS_A_QUERY: Final = 10_000
 _NANOSECONDS: Final = r":\d\d\.\d{6}0*[1-9]"
-_DATE: Final = r"(?<![\d.])\d{4}-\d"
+_DATE: Final = r"(?<![\d.])\d{4,}-\d"
 _ZONE: Final = r":\d\d(\.\d+)? ?(Z|UTC|[+-]\d)"
 _ONLY_DAYS: Final = r'(\d{4,}-\d\d-\d\d( BC)?|-?infinity|NULL|\[-?\d+:-?\d+\]|[{}",=])*+'
 _FULL_NAMES: Final = {

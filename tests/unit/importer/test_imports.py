@@ -264,6 +264,10 @@ def test_blanks_belong_to_values_if_the_header_has_none(saved):
     assert rows(saved("a,b\nx, y\nz, w\n")) == [["x", " y"], ["z", " w"]]
 
 
+def test_a_quote_amid_a_cell_does_not_hide_the_lines_below_it(saved):
+    assert rows(saved("a, b\n5' \",x\nu,v\nw,y\nz, kept\n"))[-1] == ["z", " kept"]
+
+
 @pytest.mark.parametrize(
     ("content", "kept"),
     [
