@@ -70,13 +70,18 @@ def _visible(cells: Sequence[str]) -> tuple[list[str], list[int]]:
     """Return the cells with their control characters spelled out, and the width of each one's longest line."""
     if not cells:
         return [], []
-    text = _CONTROL.sub(_spelled, _SEPARATOR.join(cells))
+    text = without_controls(_SEPARATOR.join(cells))
     shown = text.split(_SEPARATOR)
     if "\t" in text:
         shown = ["\n".join(map(_without_tabs, cell.split("\n"))) if "\t" in cell else cell for cell in shown]
         text = _SEPARATOR.join(shown)
     spans = shown if text.isascii() else _as_wide(text).split(_SEPARATOR)
     return shown, [max(map(len, span.split("\n"))) for span in spans] if "\n" in text else list(map(len, spans))
+
+
+def without_controls(text: str) -> str:
+    """Return a text with its control characters spelled out, except tabs and newlines."""
+    return _CONTROL.sub(_spelled, text)
 
 
 def _spelled(found: re.Match[str]) -> str:

@@ -9,13 +9,13 @@ import select
 import sys
 from collections.abc import Iterable
 from itertools import chain, islice
-from typing import Any, Final
+from typing import Any, Final, TextIO
 
 import psycopg
 from psycopg.pq import ExecStatus
 from psycopg.pq.abc import PGresult
 
-from shardforge.cli.aligned import Column, aligned, expanded
+from shardforge.cli.aligned import Column, aligned, expanded, without_controls
 from shardforge.cli.script import Script
 
 _NUMBERS: Final = frozenset(
@@ -100,6 +100,8 @@ class Exchange:
         count, get_value, columns = result.ntuples, result.get_value, []
         for number in range(result.nfields):
             values = [result.fname(number) or b"", *[get_value(row, number) or b"" for row in range(count)]]
+            if result.fformat(number):  # of a binary cursor, psql shows what comes before the first byte 0
+                values = [bytes(value).partition(b"\0")[0] for value in values]
             name, *cells = self.decode(b"\0".join(values)).split("\0")
             columns.append(Column(name, cells, result.ftype(number) in _NUMBERS))
         footer = [f"({count} row{'' if count == 1 else 's'})"]
@@ -125,14 +127,19 @@ class Exchange:
 
     def print(self, lines: Iterable[str]) -> None:
         """Write lines to standard output, in the session's encoding."""
-        encoding, left = self._connection.info.encoding, iter(lines)
+        left = iter(lines)
         while some := list(islice(left, _LINES_A_WRITE)):
-            sys.stdout.buffer.write("\n".join([*some, ""]).encode(encoding, "surrogateescape"))
+            self._write(sys.stdout, "\n".join([*some, ""]))
+
+    def _write(self, stream: TextIO, text: str) -> None:
+        """Messages, notifications and definitions hold texts of other users, which must not control a terminal."""
+        shown = without_controls(text) if stream.isatty() else text
+        stream.buffer.write(shown.encode(self._connection.info.encoding, "surrogateescape"))
 
     def warn(self, message: bytes) -> None:
         """Write a message with its newline to standard error, after all output so far."""
         sys.stdout.buffer.flush()
-        sys.stderr.buffer.write(self.script.location + message)
+        self._write(sys.stderr, self.decode(self.script.location + message))
         sys.stderr.buffer.flush()
 
     def fail(self, message: str) -> bool:

@@ -9,12 +9,12 @@ from typing import Annotated, Final
 
 import typer
 
-from shardforge.cli.output import fail
+from shardforge.cli.output import echo_note, fail
 from shardforge.cli.remote import Remote, local_path, with_remote
 from shardforge.config import ConfigError
 from shardforge.errors import DatabaseError
 from shardforge.losses import Losses
-from shardforge.storage.private_files import whole_file
+from shardforge.storage.files import whole_file
 
 
 class Format(StrEnum):
@@ -73,4 +73,4 @@ def export(
         fail(DatabaseError(str(error).strip() or "the connection was lost", error.sqlstate or "08006"))
     typer.echo(f"{file}: {count} row{'' if count == 1 else 's'}")
     for loss in losses.accepted:
-        typer.echo(f"  {loss.what}")
+        echo_note(loss.what)

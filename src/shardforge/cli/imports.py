@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from shardforge.cli.output import fail
+from shardforge.cli.output import echo_note, fail
 from shardforge.cli.remote import Remote, with_remote
 from shardforge.errors import DatabaseError
 from shardforge.losses import Losses
@@ -118,7 +118,7 @@ def import_files(
                 columns = ", ".join(f"{column.name} {column.type}" for column in source.columns)
                 typer.echo(f"{name}: {count} rows ({columns})")
                 for note in (*source.notes, *(loss.what for loss in losses.accepted)):
-                    typer.echo(f"  {note}")
+                    echo_note(note)
     except DatabaseError as error:
         fail(error)
     except psycopg.Error as error:

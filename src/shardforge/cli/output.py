@@ -7,6 +7,7 @@ from typing import Annotated, NoReturn
 
 import typer
 
+from shardforge.cli.aligned import without_controls
 from shardforge.errors import DatabaseError
 
 EXIT_UNUSABLE = 2
@@ -18,10 +19,15 @@ Accept = Annotated[list[str] | None, typer.Option(metavar="KIND", help="Accept t
 
 def explain(error: DatabaseError) -> None:
     """Say what is wrong."""
-    typer.echo(f"shardforge: {error}", err=True)
+    typer.echo(without_controls(f"shardforge: {error}"), err=True)
     for note in (error.detail, error.hint):
         if note:
-            typer.echo(indent(note, "  "), err=True)
+            echo_note(note, err=True)
+
+
+def echo_note(note: str, *, err: bool = False) -> None:
+    """Print an indented note. It may quote users' values, which must not control the terminal."""
+    typer.echo(indent(without_controls(note), "  "), err=err)
 
 
 def fail(error: DatabaseError) -> NoReturn:

@@ -21,8 +21,10 @@ class Script:
         self._lines = enumerate(lines, 1)
         self._name = name
         self._number = 0
-        self.pending: list[str] = []
+        self.pending: list[bytes] = []
         """The beginning of a statement whose end is still to come."""
+        self.has_quit = False
+        """Once it is set, no more lines are read."""
 
     @property
     def location(self) -> bytes:
@@ -47,21 +49,24 @@ class Script:
                     start = _NOTHING.match(line, start).end()  # type: ignore[union-attr]  # it may be empty
                 stop = splitter.find_stop(line, start)
                 sign = line[stop : stop + 1]
-                self.pending.append(line[start : stop + (sign == ";")])
+                part = line[start:stop] + ("\n" if sign == "\\" else sign)  # a command takes the rest of its line
+                self.pending.append(part.encode(encoding, "surrogateescape"))
                 if splitter.is_empty:
                     self.pending.clear()
                 if sign == "\\":
                     yield line[stop:].encode(encoding, "surrogateescape")
                     break
                 if sign == ";" and self.pending:
-                    yield self._take(encoding)
+                    yield self._take()
                 start = stop + 1
+            if self.has_quit:
+                break
         if self.pending:
-            yield self._take(session.encoding).removesuffix(b"\n")
+            yield self._take().removesuffix(b"\n")
 
-    def _take(self, encoding: str) -> bytes:
-        text, self.pending = "".join(self.pending), []
-        return text.encode(encoding, "surrogateescape")
+    def _take(self) -> bytes:
+        text, self.pending = b"".join(self.pending), []
+        return text
 
     def copy_data(self, *, is_binary: bool) -> Iterator[bytes]:
         r"""Yield the lines before the next `\.`. Binary data goes on to the end."""

@@ -42,7 +42,7 @@ class Shell:
     def __init__(self, connection: psycopg.Connection[Any]) -> None:
         self._connection = connection
         self._exchange = Exchange(connection, Script(sys.stdin.buffer))
-        self._is_timing = self._has_quit = False
+        self._is_timing = False
         self._restriction = ""
 
     def run(self, command: bytes) -> bool:
@@ -66,6 +66,8 @@ class Shell:
             if (name, argument) != ("\\unrestrict", self._restriction):
                 return exchange.fail("backslash commands are restricted; only \\unrestrict with its key is allowed")
             self._restriction = ""
+        elif any(word.startswith("\\") for word in argument.split()):  # psql would begin another command, or SQL
+            return exchange.fail(f"{name}: a backslash command needs a line of its own")
         elif name == "\\restrict" and argument:
             self._restriction = argument
         elif name in ("\\timing", "\\x") and argument not in ("", "on", "off"):
@@ -81,7 +83,7 @@ class Shell:
         elif name == "\\?":
             exchange.print([HELP])
         elif name in ("\\q", "\\quit"):
-            self._has_quit = True
+            exchange.script.has_quit = True
         elif name.removesuffix("+") in DESCRIBING:
             return self._describe(f"{name} {argument}")
         else:
@@ -116,11 +118,8 @@ class Shell:
         """Run commands and scripts up to the first error, and return whether there was none. Raises OSError."""
         if is_atomic:
             self._connection.execute("BEGIN")
-        for command in self._commands(commands, files):
-            if not self.run(command):
-                return False
-            if self._has_quit:
-                break
+        if not all(map(self.run, self._commands(commands, files))):
+            return False
         self._exchange.script = Script(())
         if is_atomic:
             return self._exchange.run(b"COMMIT", is_quiet=True)
@@ -159,14 +158,19 @@ class Shell:
                     text = "\\." if status == "ACTIVE" else "\\q"
                     pending.clear()
                 text = "\\q" if text.strip() in ("quit", "exit") and not pending and status != "ACTIVE" else text
-                yield from f"{text}\n".encode(info.encoding, "replace").splitlines(keepends=True)
+                try:
+                    data = f"{text}\n".encode(info.encoding)
+                except UnicodeEncodeError as error:
+                    self._exchange.fail(f"{error.object[error.start]!a} has no equivalent in the client_encoding")
+                    raise KeyboardInterrupt from None  # discards the statement, or cancels its COPY
+                yield from data.splitlines(keepends=True)
 
-        while not self._has_quit:
+        while not self._exchange.script.has_quit:
             self._exchange.script = Script(lines())
             with suppress(KeyboardInterrupt):
                 for command in self._exchange.script.commands(info):
                     self.run(command)
-                    if self._has_quit:
+                    if self._exchange.script.has_quit:  # unlike a script, it drops an unfinished statement
                         break
 
 

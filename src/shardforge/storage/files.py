@@ -13,15 +13,16 @@ import os
 import shutil
 import stat
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from fnmatch import fnmatchcase
 from itertools import takewhile
 from pathlib import Path
-from typing import Final, NamedTuple, Protocol, TypeVar
+from secrets import token_hex
+from typing import BinaryIO, Final, NamedTuple, Protocol, TypeVar
 
 from shardforge.errors import StorageError
 from shardforge.ports import Blocking
-from shardforge.storage.private_files import create_folder, open_private
+from shardforge.storage.private_files import create_file, create_folder, open_private
 
 T = TypeVar("T")
 
@@ -255,6 +256,23 @@ def sync_data(descriptor: int) -> None:
         os.fdatasync(descriptor)
     else:
         sync_whole(descriptor)
+
+
+@contextlib.contextmanager
+def whole_file(path: Path) -> Iterator[BinaryIO]:
+    """Write a private file, which gets its name only once it is complete and on disk. Raises FileExistsError."""
+    if os.path.lexists(path):  # only saves the work: the link decides
+        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
+    partial = path.with_name(f".{token_hex(8)}.partial")
+    try:
+        with create_file(partial) as file:
+            yield file
+            file.flush()
+            sync_whole(file.fileno())
+        path.hardlink_to(partial)  # a rename would replace a file that has appeared meanwhile
+    finally:
+        partial.unlink(missing_ok=True)
+    OS_FILES.sync_folder(path.parent)
 
 
 def matching(files: Files, folder: Path, pattern: str) -> list[Path]:

@@ -6,14 +6,12 @@ All calls block, and raise OSError.
 
 from __future__ import annotations
 
-import errno
 import os
 import re
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from secrets import token_hex
 from typing import BinaryIO, Final
 
 FILE_MODE: Final = 0o600
@@ -32,22 +30,6 @@ def open_private(path: str | Path, flags: int) -> int:
 def create_file(path: Path) -> BinaryIO:
     """Open a new file for writing. Raises FileExistsError if the name is taken, even by a dangling link."""
     return open(path, "xb", opener=open_private)
-
-
-@contextmanager
-def whole_file(path: Path) -> Iterator[BinaryIO]:
-    """Write a new file, which gets its name only once it is complete and on disk. Raises FileExistsError."""
-    if os.path.lexists(path):  # only saves the work: the link decides
-        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
-    partial = path.with_name(f".{token_hex(8)}.partial")
-    try:
-        with create_file(partial) as file:
-            yield file
-            file.flush()
-            os.fsync(file.fileno())
-        path.hardlink_to(partial)  # a rename would replace a file that has appeared meanwhile
-    finally:
-        partial.unlink(missing_ok=True)
 
 
 def create_folder(path: Path, *, exist_ok: bool = False) -> None:

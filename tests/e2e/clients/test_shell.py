@@ -52,6 +52,10 @@ $$ $q$) RETURNING id;
     "bad data": "CREATE TEMP TABLE t (id int);\nCOPY t FROM stdin;\nSELECT 1;\n\\.\nSELECT 2;\n",
     "open string": "SELECT 1; SELECT 'a;\n",
     "quit": "\ufeffSELECT 1;\n\\q\nSELECT 1 / 0;\n",
+    "quit amid a statement": "SELECT 1\n\\q\nSELECT 1 / 0;\n",
+    "a command amid a statement": "SELECT 1 AS a\\x\nFROM generate_series(1, 2);",
+    "a binary cursor": "BEGIN; DECLARE c BINARY CURSOR FOR SELECT 1 AS n, 'a' AS t; FETCH c; COMMIT;",
+    "an encoding amid a line": "SET client_encoding = LATIN1; SELECT length('é€\n');",
     "an encoding": "SET client_encoding = LATIN1;\nSELECT 'é;' AS a, length('é');",
     "a dump": "\\restrict abc\nSELECT 1;\n\\unrestrict abc\n\\x\n",
 }
@@ -83,6 +87,8 @@ def test_a_script_runs_as_in_psql(server, name):
 def test_options_work_as_in_psql(server, tmp_path):
     file = tmp_path / "script.sql"
     file.write_text(SCRIPTS["notices"] + "\n" + SCRIPTS["error"])
+    (quitting := tmp_path / "quitting.sql").write_text(SCRIPTS["quit"])
+    assert shell(server, "-f", quitting, "-f", file) == psql(server, "-f", quitting, "-f", file)
     copy = ("-c", "CREATE TEMP TABLE t (id int); COPY t FROM stdin; TABLE t")
     for words in (("-f", file), ("-1", *copy), ("-c", "SELECT 1; SELECT 1 / 0", "-c", "SELECT 2")):
         assert shell(server, *words, typed="5\n") == psql(server, *words, typed="5\n")
@@ -97,6 +103,7 @@ def test_options_work_as_in_psql(server, tmp_path):
         (("-1",), "INSERT INTO kept VALUES (1); SELECT 1 / 0;", 0),
         ((), "BEGIN; INSERT INTO kept VALUES (1);", 0),
         ((), "\\nosuch\nINSERT INTO kept VALUES (1);", 0),
+        ((), "\\dn \\\\ INSERT INTO kept VALUES (1);", 0),
         ((), "\\restrict a\n\\q\n", 0),
         ((), "INSERT INTO kept SELECT 1\0 WHERE false;", 0),
     ],
@@ -161,6 +168,10 @@ def test_the_prompt_continues_after_errors_and_ctrl_c(server, tmp_path):
             expect("shardforge=> ")
             for typed, *answers in (
                 ("SELECT 1 / 0;\r", "division by zero", "shardforge=> "),
+                ("SELECT (chr(27) || '[2J')::int;\r", 'integer: "\\x1B[2J"', "shardforge=> "),
+                ("LISTEN a; SELECT pg_notify('a', chr(27));\r", 'payload "\\x1B"', "shardforge=> "),
+                ("SET client_encoding = LATIN1;\r", "SET\r\n", "shardforge=> "),
+                ("SELECT '€';\r", "has no equivalent", "shardforge=> "),
                 ("SELECT 'dropped;\r", "shardforge-> "),
                 ("\x03", "shardforge=> "),
                 ("CREATE TEMP TABLE t (n int); COPY t FROM stdin;\r", ">> "),

@@ -1,11 +1,13 @@
 """`shardforge export` writes a whole, private, new file that loses nothing, or else it writes nothing."""
 
+import os
 import signal
 import stat
 
 import pytest
 
-from shardforge.storage.private_files import whole_file
+from shardforge.storage import files
+from shardforge.storage.files import whole_file
 from tests.e2e.commands import command
 from tests.e2e.forks import Fork
 from tests.e2e.waiting import until
@@ -46,6 +48,14 @@ def test_a_file_that_appears_meanwhile_is_kept(tmp_path):
     assert (file.read_text(), list(tmp_path.iterdir())) == ("theirs", [file])
 
 
+def test_the_name_is_on_disk_too(tmp_path, monkeypatch):
+    file, synced = tmp_path / "a.csv", []
+    monkeypatch.setattr(files, "sync_whole", lambda opened: synced.append((os.fstat(opened).st_ino, file.exists())))
+    with whole_file(file):
+        pass
+    assert synced == [(file.stat().st_ino, False), (tmp_path.stat().st_ino, True)]
+
+
 @pytest.mark.parametrize(
     ("name", "query", "message"),
     [
@@ -84,6 +94,12 @@ def test_formulas_need_a_decision(server, tmp_path):
     for name, options, mark in (("b.csv", ("--accept", "formulas"), ""), ("c.csv", ("--escape-formulas",), "'")):
         assert not exported(server, tmp_path / name, *query, *options).returncode
         assert (tmp_path / name).read_text() == f'"t"\n"-5"\n"+49 30"\n"a=b"\n"{mark}=1+1"\n"{mark}\t@a"\n"{mark}-a"\n'
+
+
+def test_no_value_controls_the_terminal(server, tmp_path):
+    query = ("--query", "SELECT '=' || chr(7) AS t")
+    assert '"=\\x07"' in exported(server, tmp_path / "a.csv", *query).stderr
+    assert '"=\\x07"' in exported(server, tmp_path / "a.csv", *query, "--accept", "formulas").stdout
 
 
 def test_a_policy_hides_no_rows_of_a_table(server, tmp_path):
