@@ -104,7 +104,7 @@ class Connection(End):
         self._frames = Frames()
         self._streams: dict[int, Stream] = {}
         self._has_called = False
-        self._early_resets = 0
+        self._abandoned = 0
         self._size = 0
         self._reservation = Reservation(gateway.sessions.budget)
 
@@ -135,11 +135,11 @@ class Connection(End):
     # ---- what the frames show --------------------------------------------------------------------
 
     def begin(self, stream: int) -> str:
-        """A call begins. Returns its tag."""
+        """A call begins. Returns its tag. Raises NetworkError."""
         unhandled = self._gateway.unhandled
         if len(self._streams) >= 2 * STREAMS_MAX:  # grpcio has refused some by itself, so no handler ends them
             for one in [one for one in self._streams.values() if one in unhandled][:-STREAMS_MAX]:
-                self.forget(one)
+                self._abandon(one)
         made = self._streams[stream] = Stream(self, stream)
         unhandled.add(made, is_first=not self._has_called)
         self._has_called = True
@@ -152,19 +152,23 @@ class Connection(End):
             self._streams[stream].receive(data, start, end)
 
     def end(self, stream: int, *, is_reset: bool) -> None:
-        """The client sends no more for a call. Raises NetworkError.
-
-        grpcio may hold a call that is reset before its handler starts, and nothing is charged for that. So a connection
-        may do this only `STREAMS_MAX` times before it logs in.
-        """
+        """The client sends no more for a call. Raises NetworkError."""
         found = self._streams.get(stream)
         if found is not None:
             found.end()
             if is_reset and found in self._gateway.unhandled:
-                self.forget(found)
-                self._early_resets += 1
-                if self._early_resets > STREAMS_MAX and self.ticket.lobby is not None:
-                    raise NetworkError("too many calls were reset before a login", "08P01")
+                self._abandon(found)
+
+    def _abandon(self, stream: Stream) -> None:
+        """Forget a call that has ended before its handler began. Raises NetworkError.
+
+        grpcio may still hold it, and nothing is charged for that. So a connection may have only `STREAMS_MAX` such
+        calls before it logs in.
+        """
+        self.forget(stream)
+        self._abandoned += 1
+        if self._abandoned > STREAMS_MAX and self.ticket.lobby is not None:
+            raise NetworkError("too many calls were abandoned before a login", "08P01")
 
     # ---- memory ----------------------------------------------------------------------------------
 

@@ -110,13 +110,22 @@ async def test_a_client_of_the_private_socket_cannot_pass_for_a_call(node, clien
             await channel.unary_unary(http2.QUERY)(padded(0), metadata=[(TAG, "0" * 16)])
 
 
+def reset_call(stream: int) -> bytes:
+    return http2.call(stream, http2.CHECK) + http2.frame(http2.RST_STREAM, 0, stream, bytes(4))
+
+
+def expired_call(stream: int) -> bytes:
+    return http2.frame(
+        http2.HEADERS, http2.END_HEADERS, stream, http2.fields(http2.CHECK) + b"\0\x0cgrpc-timeout\x021n"
+    )
+
+
+@pytest.mark.parametrize(("call", "count"), [(reset_call, STREAMS_MAX + 1), (expired_call, 4 * STREAMS_MAX)])
 @given_by(check)
-async def test_a_connection_that_only_resets_calls_is_closed(node, client) -> None:
+async def test_a_connection_whose_calls_reach_no_handler_is_closed(node, client, *, call, count) -> None:
     await client.execute("SELECT 1")
     reader, writer = await asyncio.open_connection(*node.address)
-    writer.write(http2.PREFACE)
-    for stream in range(1, 2 * STREAMS_MAX + 3, 2):
-        writer.write(http2.call(stream, http2.CHECK) + http2.frame(http2.RST_STREAM, 0, stream, bytes(4)))
+    writer.write(http2.PREFACE + b"".join(map(call, range(1, 2 * count, 2))))
     with suppress(ConnectionError):
         await asyncio.wait_for(reader.read(), 8)
     writer.close()
