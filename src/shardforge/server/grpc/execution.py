@@ -171,7 +171,11 @@ class SqlCalls:
             sessions.audit.log_refusal(error, *attempt)
             raise
         sessions.audit.log_login(session, "grpc")
-        return idle if idle is not None and idle.session is session else CallSession(session)
+        if idle is not None and idle.session is session:
+            return idle
+        if idle is not None:
+            idle.drop()
+        return CallSession(session)
 
 
 def _key_of(instance: Instance, attempt: Attempt, settings: Mapping[str, str]) -> Hashable:

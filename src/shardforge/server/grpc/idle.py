@@ -1,7 +1,7 @@
 """The sessions of calls that have ended, kept for later calls with the same role, database and settings.
 
 Invariant: an idle session is suspended (`Session.try_suspend`). It holds nothing and its instance does not list it, so
-it counts for no limit, blocks no DROP and no drain, and is closed by being forgotten.
+it counts for no limit, blocks no DROP and no drain, and needs no `close`.
 """
 
 from __future__ import annotations
@@ -26,6 +26,10 @@ class CallSession:
         self.session = session
         self.parameters = ParameterDecoder(session.settings)
         self.shapes = Shapes(session.settings)
+
+    def drop(self) -> None:
+        """Free the catalog of a suspended session now. The session has cycles, so it waits for the collector."""
+        self.session.forget_catalog()
 
 
 class IdleSessions:
@@ -53,8 +57,8 @@ class IdleSessions:
         """Keep a suspended session."""
         self._by_key[key] = [*self._by_key.pop(key, ()), suspended]
         self._count += 1
-        if self._count > IDLE_MAX:
-            self.take(next(iter(self._by_key)))
+        if self._count > IDLE_MAX and (evicted := self.take(next(iter(self._by_key)))) is not None:
+            evicted.drop()
         if self._expiry is None:
             self._expiry = asyncio.get_running_loop().call_later(IDLE_SECONDS, self.clear)
 
@@ -62,4 +66,7 @@ class IdleSessions:
         """Forget all of them."""
         if self._expiry is not None:
             self._expiry.cancel()
+        for alike in self._by_key.values():
+            for one in alike:
+                one.drop()
         self._by_key, self._count, self._expiry = {}, 0, None

@@ -174,6 +174,22 @@ async def test_idle_sessions_are_bounded_take_no_connection_and_delay_no_drain(m
         await until(lambda: not kept(node))
 
 
+@given_by(check)
+async def test_a_dropped_session_keeps_no_catalog_alive(node, client, *, monkeypatch):
+    """A session has cycles, so only the collector frees it."""
+    monkeypatch.setattr(idle, "IDLE_MAX", 1)
+
+    async def idle_after(**settings):
+        await client.execute("SELECT 1", settings=settings)
+        return kept(node)[0]
+
+    outdated = await idle_after()
+    await client.execute("ALTER ROLE shardforge SET lock_timeout = '7s'")
+    evicted, expired = await idle_after(), await idle_after(application_name="other")
+    pool_of(node).clear()
+    assert [one._known_names for one in (outdated, evicted, expired)] == [None] * 3
+
+
 @pytest.mark.parametrize("function", ["pg_cancel_backend", "pg_terminate_backend"])
 @given_by(check)
 async def test_a_call_that_interrupts_itself_is_answered(node, client, *, function):
