@@ -13,28 +13,20 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
-import threading
-import weakref
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-import grpc
-
 from shardforge.client.addresses import target_of
-from shardforge.client.calls import Target, not_connected
-from shardforge.client.flows import Flow, run, run_async
+from shardforge.client.calls import Channels, Target, not_connected
+from shardforge.client.flows import Flow, deadline_in, run, run_async, seconds_until
 from shardforge.client.frames import Query, load
-from shardforge.client.logins import Call, Logins
-from shardforge.client.pool import CALLS_MAX, Link, Pool, seconds_until
+from shardforge.client.pool import CALLS_MAX, Link, Pool
 from shardforge.client.statements import Column, Result, Statement, TransactionResult, execute, transaction
-from shardforge.unpatched import perf_counter
 from shardforge.v1 import database_pb2 as pb
-from shardforge.v1 import database_pb2_grpc as pb_grpc
 
 if TYPE_CHECKING:
     from shardforge.backup.archive import Backup
@@ -85,59 +77,20 @@ def connect_async(
     return AsyncClient(target_of(address, user, password, database, tls))
 
 
-class _Connections:
-    """What both clients have. `library` is grpc or grpc.aio. Channels are made by the first call that needs one."""
-
-    def __init__(self, target: Target, library: Any) -> None:
-        self._target, self._library = target, library
-        self._pool, self._logins = Pool(target), Logins(target)
-        self._channels: list[Any] = []
-        self._stubs: list[Any] = []
-        _CLIENTS.add(self)
-
-    def _after_fork(self) -> None:
-        self._pool.forget()
-
-    def _begin(self, method: str, request: object, timeout: float | None) -> Call:
-        if not self._stubs:
-            tls = self._target.credentials
-            secure = partial(self._library.secure_channel, credentials=tls)
-            opened = self._library.insecure_channel if tls is None else secure
-            channels = [opened(address, options=options) for address, options in self._target.routes]
-            self._channels += channels
-            self._stubs = [pb_grpc.DatabaseServiceStub(channel) for channel in channels]
-        return Call(self._logins, self._stubs, method, request, timeout)
-
-
-_CLIENTS: weakref.WeakSet[_Connections] = weakref.WeakSet()
-
-
-def _after_fork() -> None:
-    for client in _CLIENTS:
-        client._after_fork()
-
-
-os.register_at_fork(after_in_child=_after_fork)
-
-
-class Client(_Connections):
+class Client:
     """A client; it may be used by several threads. `timeout` is in seconds; None waits as long as the server does."""
 
     def __init__(self, target: Target) -> None:
-        super().__init__(target, grpc)
-        self._turns = threading.Semaphore(CALLS_MAX)
-
-    def _after_fork(self) -> None:
-        super()._after_fork()
-        self._turns = threading.Semaphore(CALLS_MAX)
+        self._async = AsyncClient(target)  # it runs the operations of many calls
+        self._pool, self._channels = self._async._pool, self._async._channels
 
     def _in_turn(self, flow: Flow[T], deadline: float | None) -> T:
-        if not self._turns.acquire(timeout=seconds_until(deadline)):
+        if not self._pool.threads.acquire(timeout=seconds_until(deadline)):
             raise not_connected(_BUSY)
         try:
             return run(flow)
         finally:
-            self._turns.release()
+            self._pool.threads.release()
 
     def _call_sql(self, settings: Mapping[str, str] | None, work: Callable[[Link], Flow[T]]) -> T:
         return self._in_turn(self._pool.call(work, settings or {}, None), None)
@@ -151,7 +104,7 @@ class Client(_Connections):
         settings: Mapping[str, str] | None = None,
     ) -> Result:
         """Run one statement, with parameters for $1, $2, ..., and commit it. Raises DatabaseError."""
-        deadline = _deadline(timeout)
+        deadline = deadline_in(timeout)
         return self._in_turn(self._pool.call(partial(execute, sql, parameters), settings or {}, deadline), deadline)
 
     def query(self, sql: str, parameters: Sequence[object] = (), *, settings: Mapping[str, str] | None = None) -> Query:
@@ -177,15 +130,13 @@ class Client(_Connections):
         settings: Mapping[str, str] | None = None,
     ) -> TransactionResult:
         """Run statements in one transaction; `retries`: how often again after a conflict. Raises DatabaseError."""
-        deadline = _deadline(timeout)
+        deadline = deadline_in(timeout)
         flow = transaction(self._pool, statements, isolation, read_only, commit_key, retries, settings or {}, deadline)
         return self._in_turn(flow, deadline)
 
     def status(self, *, timeout: float | None = None) -> dict[str, Any]:
         """The status document of the cluster. Raises DatabaseError."""
-        answer = self._call("GetClusterStatus", pb.GetClusterStatusRequest(), timeout)
-        found: dict[str, Any] = json.loads(answer.json)
-        return found
+        return dict(json.loads(self._call("GetClusterStatus", pb.GetClusterStatusRequest(), timeout).json))
 
     def metrics(self, *, timeout: float | None = None) -> str:
         """The node's metrics as Prometheus reads them. Raises DatabaseError."""
@@ -212,13 +163,11 @@ class Client(_Connections):
         The next one to the same place carries what has changed, unless `full`. A place with the backups of another
         cluster is refused with 55000, unless this one is to `take_over`. Raises DatabaseError.
         """
-        return self._awaited(
-            lambda client: client.backup(destination, key_file=key_file, full=full, take_over=take_over)
-        )
+        return _awaited(self._async.backup(destination, key_file=key_file, full=full, take_over=take_over))
 
     def backups(self, destination: str | Path, *, key_file: str | Path | None = None) -> list[Backup]:
         """The backups at a place, in order. Raises DatabaseError."""
-        return self._awaited(lambda client: client.backups(destination, key_file=key_file))
+        return _awaited(self._async.backups(destination, key_file=key_file))
 
     def restore(
         self,
@@ -236,41 +185,16 @@ class Client(_Connections):
         `database`: only that one; `table`: only that one in it; `name`: its new name; `accept`: as `--accept`.
         Raises DatabaseError.
         """
-        return self._awaited(
-            lambda client: client.restore(
-                destination, to=to, database=database, table=table, name=name, key_file=key_file, accept=accept
-            )
-        )
-
-    def _awaited(self, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
-        """Run an operation of many calls with the asyncio client, on its own thread: the caller's may have a loop."""
-
-        async def whole() -> T:
-            async with AsyncClient(self._target) as client:
-                return await work(client)
-
-        with ThreadPoolExecutor(1, "shardforge-client") as thread:
-            return thread.submit(asyncio.run, whole()).result()
+        restore = partial(self._async.restore, to=to, database=database, table=table, name=name, accept=accept)
+        return _awaited(restore(destination, key_file=key_file))
 
     def _call(self, method: str, request: object, timeout: float | None) -> Any:
-        call = self._begin(method, request, timeout)
-        while True:
-            login = call.begin()
-            try:
-                if login is not None:
-                    answer = call.stub.LogIn(login, timeout=call.timeout)
-                    if not answer.token:
-                        answer = call.stub.LogIn(call.prove(answer), timeout=call.timeout)
-                    call.logged_in(answer)
-                return getattr(call.stub, method)(request, timeout=call.timeout, metadata=call.metadata)
-            except grpc.RpcError as error:
-                call.failed(error)
+        return run(self._channels.call(method, request, deadline_in(timeout)))
 
     def close(self) -> None:
         """End the connections."""
         self._pool.close()
-        for channel in self._channels:
-            channel.close()
+        self._channels.close()
 
     def __enter__(self) -> Self:
         return self
@@ -279,11 +203,11 @@ class Client(_Connections):
         self.close()
 
 
-class AsyncClient(_Connections):
+class AsyncClient:
     """A client for one event loop. Cancelling a call cancels its statement."""
 
     def __init__(self, target: Target) -> None:
-        super().__init__(target, grpc.aio)
+        self._pool, self._channels = Pool(target), Channels(target)
         self._turns = asyncio.Semaphore(CALLS_MAX)
 
     async def _in_turn(self, flow: Flow[T], deadline: float | None) -> T:
@@ -306,10 +230,9 @@ class AsyncClient(_Connections):
         settings: Mapping[str, str] | None = None,
     ) -> Result:
         """Run one statement, with parameters for $1, $2, ..., and commit it. Raises DatabaseError."""
-        deadline = _deadline(timeout)
-        return await self._in_turn(
-            self._pool.call(partial(execute, sql, parameters), settings or {}, deadline), deadline
-        )
+        deadline = deadline_in(timeout)
+        flow = self._pool.call(partial(execute, sql, parameters), settings or {}, deadline)
+        return await self._in_turn(flow, deadline)
 
     async def transaction(
         self,
@@ -323,15 +246,13 @@ class AsyncClient(_Connections):
         settings: Mapping[str, str] | None = None,
     ) -> TransactionResult:
         """Run statements in one transaction; `retries`: how often again after a conflict. Raises DatabaseError."""
-        deadline = _deadline(timeout)
+        deadline = deadline_in(timeout)
         flow = transaction(self._pool, statements, isolation, read_only, commit_key, retries, settings or {}, deadline)
         return await self._in_turn(flow, deadline)
 
     async def status(self, *, timeout: float | None = None) -> dict[str, Any]:
         """The status document of the cluster. Raises DatabaseError."""
-        answer = await self.call("GetClusterStatus", pb.GetClusterStatusRequest(), timeout)
-        found: dict[str, Any] = json.loads(answer.json)
-        return found
+        return dict(json.loads((await self.call("GetClusterStatus", pb.GetClusterStatusRequest(), timeout)).json))
 
     async def metrics(self, *, timeout: float | None = None) -> str:
         """The node's metrics as Prometheus reads them. Raises DatabaseError."""
@@ -350,15 +271,17 @@ class AsyncClient(_Connections):
         take_over: bool = False,
     ) -> Backup:
         """Back the cluster up to a folder or an object store, as `Client.backup` does. For superusers."""
-        from shardforge.client import backups  # loads libraries that few programs need
+        from shardforge.backup.creation import create  # loads libraries that few programs need
+        from shardforge.client.backups import RemoteCluster, archive_at
 
-        return await backups.backup(self.call, destination, key_file, full=full, take_over=take_over)
+        archive = await archive_at(destination, key_file, create=True)
+        return await create(RemoteCluster(self.call), archive, full=full, take_over=take_over)
 
     async def backups(self, destination: str | Path, *, key_file: str | Path | None = None) -> list[Backup]:
         """List the backups at a place in order, as `Client.backups` does."""
-        from shardforge.client import backups
+        from shardforge.client.backups import archive_at
 
-        return await backups.backups(destination, key_file)
+        return await (await archive_at(destination, key_file)).backups()
 
     async def restore(
         self,
@@ -373,31 +296,22 @@ class AsyncClient(_Connections):
     ) -> Restored:
         """Restore a backup into this cluster, as `Client.restore` does. For superusers."""
         from shardforge.backup.plan import Selection
-        from shardforge.client import backups
+        from shardforge.backup.recovery import restore
+        from shardforge.backup.state import moment_of
+        from shardforge.client.backups import RemoteCluster, archive_at
 
-        return await backups.restore(self.call, destination, key_file, to, Selection(database, table, name), accept)
+        archive, wanted = await archive_at(destination, key_file), Selection(database, table, name)
+        moment, within_us = await moment_of(archive, to)
+        return await restore(RemoteCluster(self.call), archive, moment, within_us, wanted, accept=accept)
 
     async def call(self, method: str, request: object, timeout: float | None) -> Any:
         """Make a call of the API, as proto/database.proto has it, and return its answer. Raises DatabaseError."""
-        call = self._begin(method, request, timeout)
-        while True:
-            login = call.begin()
-            try:
-                if login is not None:
-                    answer = await call.stub.LogIn(login, timeout=call.timeout)
-                    if not answer.token:
-                        proof = await asyncio.to_thread(call.prove, answer)
-                        answer = await call.stub.LogIn(proof, timeout=call.timeout)
-                    call.logged_in(answer)
-                return await getattr(call.stub, method)(request, timeout=call.timeout, metadata=call.metadata)
-            except grpc.RpcError as error:
-                call.failed(error)
+        return await run_async(self._channels.call(method, request, deadline_in(timeout)))
 
     async def close(self) -> None:
         """End the connections."""
         self._pool.close()
-        for channel in self._channels:
-            await channel.close()
+        self._channels.close()
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -406,8 +320,10 @@ class AsyncClient(_Connections):
         await self.close()
 
 
-def _deadline(timeout: float | None) -> float | None:
-    return None if timeout is None else perf_counter() + timeout
+def _awaited(work: Coroutine[Any, Any, T]) -> T:
+    """Run an operation of many calls on its own thread, because the caller's may have an event loop."""
+    with ThreadPoolExecutor(1, "shardforge-client") as thread:
+        return thread.submit(asyncio.run, work).result()
 
 
 def _leave_request(node: int | str) -> pb.LeaveClusterRequest:

@@ -1,23 +1,19 @@
-"""Backups and restores over the gRPC API: `backup.Cluster` on a client, and what the clients offer to programs."""
+"""Backups and restores over the gRPC API: `backup.Cluster` on a client."""
 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Awaitable, Callable, Collection
-from datetime import datetime
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from msgspec import msgpack
 
-from shardforge.backup import creation, recovery
-from shardforge.backup.archive import Archive, Backup
+from shardforge.backup.archive import Archive
 from shardforge.backup.cluster import NO_TIMESTAMP, Held, Landing, Page
 from shardforge.backup.place import StoredPlace
 from shardforge.backup.plan import CLUSTER_KEYS, Selection
-from shardforge.backup.recovery import Restored
-from shardforge.backup.state import moment_of
 from shardforge.backup.transfer import again
 from shardforge.ids import Timestamp
 from shardforge.shard.timeline.timeline import Segment
@@ -127,32 +123,7 @@ class RemoteCluster:
         await self._call("FinishRestore", pb.FinishRestoreRequest(name=name, cancel=True), CALL_SECONDS)
 
 
-async def backup(
-    call: Call, destination: str | Path, key_file: str | Path | None, *, full: bool, take_over: bool
-) -> Backup:
-    """Make a backup; see `Client.backup`."""
-    archive = await Archive.open(StoredPlace(str(destination), create=True), _path(key_file), create=True)
-    return await creation.create(RemoteCluster(call), archive, full=full, take_over=take_over)
-
-
-async def backups(destination: str | Path, key_file: str | Path | None) -> list[Backup]:
-    """The backups at a place; see `Client.backups`."""
-    return await (await Archive.open(StoredPlace(str(destination)), _path(key_file))).backups()
-
-
-async def restore(
-    call: Call,
-    destination: str | Path,
-    key_file: str | Path | None,
-    at: datetime | None,
-    wanted: Selection,
-    accept: Collection[str],
-) -> Restored:
-    """Restore a backup; see `Client.restore`."""
-    archive = await Archive.open(StoredPlace(str(destination)), _path(key_file))
-    moment, within_us = await moment_of(archive, at)
-    return await recovery.restore(RemoteCluster(call), archive, moment, within_us, wanted, accept=accept)
-
-
-def _path(file: str | Path | None) -> Path | None:
-    return None if file is None else Path(file)
+async def archive_at(destination: str | Path, key_file: str | Path | None, *, create: bool = False) -> Archive:
+    """The backups in a folder or an object store."""
+    key = None if key_file is None else Path(key_file)
+    return await Archive.open(StoredPlace(str(destination), create=create), key, create=create)

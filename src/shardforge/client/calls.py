@@ -1,25 +1,39 @@
-"""Calls over gRPC: their channels, failover among these, and errors as exceptions of `shardforge.errors`.
+"""Calls over gRPC: their channels, logins and failover, and errors as exceptions of `shardforge.errors`.
 
-Invariant: an error says that nothing was done (08001, or what the server says), or that nobody knows (08007, 40003).
+A password is proved by SCRAM, and calls carry the token that it earns. A token is renewed when the node refuses it.
+Invariants: an error says that nothing was done (08001, or what the server says), or that nobody knows (08007, 40003).
+A role's password itself is sent only over TLS, which has verified the server.
 """
 
 from __future__ import annotations
 
+import base64
+import threading
 from collections.abc import Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass, field
+from functools import partial
 from ipaddress import ip_address
+from operator import is_
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any, Final
 
 import grpc
 
+from shardforge.client.flows import Flow, seconds_until
+from shardforge.client.scram import Exchange
 from shardforge.config import split_address
+from shardforge.config.private_secrets import is_private_secret
 from shardforge.config.values import is_loopback
 from shardforge.errors import DatabaseError, NetworkError, QueryError
-from shardforge.v1.details import DETAILS, error_of
+from shardforge.v1 import database_pb2 as pb
+from shardforge.v1.database_pb2_grpc import DatabaseServiceStub
+from shardforge.v1.details import CHALLENGE, DETAILS, error_of
 
-RpcError: TypeAlias = grpc.RpcError
+Metadata = tuple[tuple[str, str], ...]
 
+RENEWALS_MAX: Final = 3
+"""For one call. A second one is needed only if the connection breaks right after a login."""
 MESSAGE_BYTES_MAX = 80 * 1024 * 1024
 OPTIONS: Sequence[tuple[str, Any]] = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
@@ -33,6 +47,7 @@ OPTIONS: Sequence[tuple[str, Any]] = (
 )
 _CONNECT_TIMEOUT = "grpc.min_reconnect_backoff_ms", 2000
 """After so long, a silent machine is passed over for the next one."""
+_NEVER_SENT: Final = ("failed to connect", "DNS resolution failed", "errors resolving", "no children")
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,22 +78,6 @@ class Target:
         return f"ipv{version}:{self.address.replace(' ', '')}"
 
     @property
-    def routes(self) -> list[tuple[str, Sequence[tuple[str, Any]]]]:
-        """The address and the options of each channel. A channel expects one name in all certificates."""
-        if self.tls is False or "," not in self.address:
-            return [(self.grpc_target, OPTIONS)]
-        return [(one.strip(), (*OPTIONS, _CONNECT_TIMEOUT)) for one in self.address.split(",")]
-
-    @property
-    def credentials(self) -> grpc.ChannelCredentials | None:
-        """TLS; None: in the clear."""
-        if self.tls is False:
-            return None
-        roots = None if self.tls is True else Path(self.tls).read_bytes()
-        chain, key = (None, None) if self.certificate is None else (file.read_bytes() for file in self.certificate)
-        return grpc.ssl_channel_credentials(roots, key, chain)
-
-    @property
     def is_loopback(self) -> bool:
         """Whether all addresses are on loopback."""
         return all("/" not in one and is_loopback(split_address(one.strip())[0]) for one in self.address.split(","))
@@ -88,47 +87,140 @@ class Target:
         """Whether a server need not prove that it knows the password, because it cannot be a false one."""
         return self.tls is not False or self.is_loopback
 
+    @property
+    def sends_secret(self) -> bool:
+        """Whether the password is the secret of an embedded node or a test cluster, which asks for it in clear."""
+        return is_private_secret(self.password or "") and self.is_loopback
 
-class Failover:
-    """The attempts of one call. It goes to the next node only if it has not left this machine."""
 
-    def __init__(self, stubs: list[Any]) -> None:
-        """A node that cannot be reached moves to the end of `stubs`, so that later calls do not wait for it."""
-        self._stubs = stubs
-        self._untried = list(stubs)
-        self._failures: list[DatabaseError] = []
+class Channels:
+    """The channels of one client, which its first call makes. Any thread may use them."""
 
-    def next_stub(self) -> Any:
-        """The stub to try. Raises the last failure: here, since gRPC's error as its context would keep a connection."""
-        if not self._untried:
-            raise self._failures.pop()
-        return self._untried.pop(0)
+    def __init__(self, target: Target) -> None:
+        self._target = target
+        self._lock = threading.Lock()
+        self._routes: list[_Route] = []
+        self._is_closed = False
 
-    def failed(self, stub: Any, error: grpc.RpcError) -> None:
-        """Note that an attempt has failed."""
-        if is_unreachable(error):
-            self.pass_over(stub, error)
+    def call(self, method: str, request: object, deadline: float | None) -> Flow[Any]:
+        """Make a call at the first node that it reaches. One that it does not reach moves to the end of the list."""
+        *others, last = self._open()
+        for route in others:
+            try:
+                return (yield from route.call(method, request, deadline))
+            except NetworkError as error:
+                if error.sqlstate != "08001":
+                    raise
+                self._routes = sorted(self._routes, key=partial(is_, route))
+        return (yield from last.call(method, request, deadline))
+
+    def _open(self) -> list[_Route]:
+        """A channel expects one name in all certificates, so under TLS each address has its own."""
+        target = self._target
+        with self._lock:
+            if self._is_closed:
+                raise closed()
+            if not self._routes and target.tls is not False and "," in target.address:
+                self._routes = [_Route(target, one.strip(), _CONNECT_TIMEOUT) for one in target.address.split(",")]
+            elif not self._routes:
+                self._routes = [_Route(target, target.grpc_target)]
+            return self._routes
+
+    def close(self) -> None:
+        """End all connections. Calls that are under way fail."""
+        with self._lock:
+            self._is_closed = True
+        for route in self._routes:
+            route.channel.close()
+
+
+class _Route:
+    """A channel and its token. Concurrent calls may each log in, and all their tokens are valid."""
+
+    def __init__(self, target: Target, address: str, *options: tuple[str, Any]) -> None:
+        if target.tls is False:
+            self.channel = grpc.insecure_channel(address, (*OPTIONS, *options))
         else:
-            self.give_up(failure_of(error))
+            roots = None if target.tls is True else Path(target.tls).read_bytes()
+            chain, key = (file.read_bytes() for file in target.certificate) if target.certificate else (None, None)
+            tls = grpc.ssl_channel_credentials(roots, key, chain)
+            self.channel = grpc.secure_channel(address, tls, (*OPTIONS, *options))
+        self._target = target
+        self._stub = DatabaseServiceStub(self.channel)
+        self._without_login: Metadata = ()
+        if target.sends_secret:
+            self._without_login = _basic(f"{target.user}:{target.password}")
+        elif not target.password:  # as for libpq, an empty one is none
+            self._without_login = _basic(target.user)
+        self._metadata = self._without_login
 
-    def pass_over(self, stub: Any, error: grpc.RpcError) -> None:
-        """The call has not been sent to this node, so the next one may get it."""
-        self._failures.append(not_connected(error.details() or ""))
-        self._stubs[:] = sorted(self._stubs, key=lambda one: one is stub)  # one step for other threads
+    def call(self, method: str, request: object, deadline: float | None) -> Flow[Any]:
+        """Make a call, with the logins that it needs. A call that is refused for its token has done nothing."""
+        for _ in range(1 + RENEWALS_MAX):
+            metadata = self._metadata
+            try:
+                metadata = metadata or (yield from self._log_in(method, request, deadline))
+                return (yield from _answer(getattr(self._stub, method), request, deadline, metadata))
+            except grpc.RpcError as error:
+                failure = failure_of(error, is_login=not metadata)
+                if CHALLENGE not in dict(error.trailing_metadata() or ()):
+                    break
+                self._metadata = self._without_login
+        raise failure
 
-    def give_up(self, failure: DatabaseError) -> None:
-        """End the call with this error."""
-        self._failures.append(failure)
-        self._untried.clear()
+    def _log_in(self, method: str, request: object, deadline: float | None) -> Flow[Metadata]:
+        target, exchange = self._target, Exchange(self._target.password or "")
+        login = pb.LogInRequest(user=target.user, accepts_trust=target.accepts_trust, client_first=exchange.first)
+        if isinstance(request, pb.ExecuteQueryRequest | pb.ExecuteTransactionRequest):
+            login.database = request.database or target.user  # it selects the login rule
+        try:
+            answer = yield from _answer(self._stub.LogIn, login, deadline)
+        except grpc.RpcError as error:
+            if error.code() is not grpc.StatusCode.UNIMPLEMENTED or DETAILS in dict(error.trailing_metadata() or ()):
+                raise
+            return _for_release_0_6(target, method)
+        if not answer.token:
+            login.client_final, login.nonce = (yield partial(exchange.final, answer.server_first)), answer.nonce
+            answer = yield from _answer(self._stub.LogIn, login, deadline)
+        if login.client_final or not login.accepts_trust:
+            exchange.verify(answer.server_final)
+        metadata = self._metadata = (("authorization", f"Bearer {answer.token}"),)
+        return metadata
 
-    def repeat(self, stub: Any) -> None:
-        """The node has done nothing, and gets the next attempt too."""
-        self._untried.insert(0, stub)
+
+def _for_release_0_6(target: Target, method: str) -> Metadata:
+    """The credentials for a node that has no LogIn, during an upgrade. Raises NetworkError 28000."""
+    if target.tls is not False:
+        return _basic(f"{target.user}:{target.password}")
+    if method in ("GetClusterStatus", "GetMetrics"):  # it answers these for anybody
+        return _basic(target.user)
+    hint = "Use TLS, a node that has been upgraded to 0.7.0, or the client or command of the node's release."
+    raise NetworkError("the server takes the password only in clear", "28000", hint=hint)
 
 
-def server_error_of(error: grpc.RpcError) -> DatabaseError | None:
-    """The error that a node has answered with; None if the call has failed in another way."""
-    return next((error_of(value) for name, value in error.trailing_metadata() or () if name == DETAILS), None)
+def _basic(credentials: str) -> Metadata:
+    return (("authorization", "Basic " + base64.b64encode(credentials.encode()).decode()),)
+
+
+def _answer(method: Any, request: object, deadline: float | None, metadata: Metadata = ()) -> Flow[Any]:
+    """The answer to one RPC, which is cancelled if the flow is closed. Raises grpc.RpcError."""
+    try:
+        call = method.future(request, timeout=seconds_until(deadline), metadata=metadata)
+    except ValueError:  # another thread or task has closed the channel
+        raise closed() from None
+    ended: Future[object] = Future()
+    ended.set_running_or_notify_cancel()
+    call.add_done_callback(ended.set_result)
+    try:
+        yield ended
+    finally:
+        call.cancel()
+    return call.result()
+
+
+def closed() -> NetworkError:
+    """The error of a call after `close`."""
+    return NetworkError("the client is closed", "08003")
 
 
 def not_connected(reason: str) -> NetworkError:
@@ -142,37 +234,16 @@ def unanswered(reason: str) -> NetworkError:
     return NetworkError(f"no answer came: {reason}", "08007", hint=hint)
 
 
-def failure_of(error: grpc.RpcError) -> DatabaseError:
-    """The exception for a call that failed."""
+def failure_of(error: grpc.RpcError, *, is_login: bool) -> DatabaseError:
+    """The exception for an RPC that has failed. After a failed login, the call itself has not been sent."""
     code, details = error.code(), error.details() or ""
-    if (ours := server_error_of(error)) is not None:
-        return ours
-    if is_unreachable(error):
-        return not_connected(details)
-    if is_unanswered(error):
-        return unanswered(details)
+    if (ours := dict(error.trailing_metadata() or ()).get(DETAILS)) and (found := error_of(ours)):
+        return found
+    if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
+        is_unsent = is_login or (code is grpc.StatusCode.UNAVAILABLE and details.startswith(_NEVER_SENT))
+        return not_connected(details) if is_unsent else unanswered(details)
     if code is grpc.StatusCode.CANCELLED:
         return QueryError("the call was cancelled", "57014")
     if code is grpc.StatusCode.RESOURCE_EXHAUSTED:
         return QueryError(details, "54000")
     return NetworkError(f"{code.name}: {details}", "08P01")
-
-
-def is_unanswered(error: grpc.RpcError) -> bool:
-    """Whether the connection has failed, or the deadline has passed."""
-    lost = error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
-    return lost and server_error_of(error) is None
-
-
-def is_unknown_method(error: grpc.RpcError) -> bool:
-    """Whether the server lacks the method that was called."""
-    return error.code() is grpc.StatusCode.UNIMPLEMENTED and server_error_of(error) is None
-
-
-def is_unreachable(error: grpc.RpcError) -> bool:
-    """Whether a call has not left this machine, so that another node may get it."""
-    return error.code() is grpc.StatusCode.UNAVAILABLE and _never_sent(error.details() or "")
-
-
-def _never_sent(details: str) -> bool:
-    return details.startswith(("failed to connect", "DNS resolution failed", "errors resolving", "no children"))

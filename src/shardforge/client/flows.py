@@ -7,14 +7,34 @@ from __future__ import annotations
 
 import asyncio
 import select
+import time
 from collections.abc import Callable, Generator
+from concurrent.futures import Future
+from random import SystemRandom
 from typing import Any, TypeAlias, TypeVar
+
+from shardforge.unpatched import perf_counter, sleep
 
 T = TypeVar("T")
 
-Wait: TypeAlias = tuple[int, bool, float | None] | Callable[[], Any]
-"""A function that may block, or a socket, whether to write too, and a time limit. The answer is whether it is ready."""
+Wait: TypeAlias = tuple[int, bool, float | None] | float | Future[Any] | Callable[[], Any]
+"""The arguments of `is_ready`, seconds, a future, or a function that may block. The flow is sent the result."""
 Flow: TypeAlias = Generator[Wait, Any, T]
+
+
+def deadline_in(seconds: float | None) -> float | None:
+    """The time at which a timeout passes."""
+    return None if seconds is None else perf_counter() + seconds
+
+
+def seconds_until(deadline: float | None) -> float | None:
+    """The time that is left, within what poll(2) takes."""
+    return None if deadline is None else min(max(deadline - perf_counter(), 0.0), 2e6)
+
+
+def back_off(failures: int, seconds_max: float) -> Flow[None]:
+    """Pause for a random time, whose limit doubles with each failure."""
+    yield SystemRandom().uniform(0, max(min(2 ** min(failures, 20) / 1000, seconds_max), 0.0))
 
 
 def is_ready(socket: int, writes: bool, seconds: float | None) -> bool:
@@ -26,11 +46,16 @@ def is_ready(socket: int, writes: bool, seconds: float | None) -> bool:
 
 def run(flow: Flow[T]) -> T:
     """The result of a flow."""
-    answer = None
+    answer: Any = None
     try:
         while True:
             wait = flow.send(answer)
-            answer = is_ready(*wait) if isinstance(wait, tuple) else wait()
+            if isinstance(wait, tuple):
+                answer = is_ready(*wait)
+            elif isinstance(wait, float):
+                time.sleep(wait)
+            else:
+                answer = wait.result() if isinstance(wait, Future) else wait()
     except StopIteration as end:
         result: T = end.value
         return result
@@ -40,11 +65,16 @@ def run(flow: Flow[T]) -> T:
 
 async def run_async(flow: Flow[T]) -> T:
     """The result of a flow. A cancellation closes it."""
-    answer = None
+    answer: Any = None
     try:
         while True:
             wait = flow.send(answer)
-            answer = await (_ready(*wait) if isinstance(wait, tuple) else asyncio.to_thread(wait))
+            if isinstance(wait, tuple):
+                answer = await _ready(*wait)
+            elif isinstance(wait, float):
+                await sleep(wait)
+            else:
+                answer = await (asyncio.wrap_future(wait) if isinstance(wait, Future) else asyncio.to_thread(wait))
     except StopIteration as end:
         result: T = end.value
         return result

@@ -11,6 +11,7 @@ import re
 import socket
 import ssl
 import threading
+import weakref
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -22,29 +23,32 @@ from psycopg.conninfo import make_conninfo
 from psycopg.pq.abc import PGconn, PGresult
 
 from shardforge import errors
-from shardforge.client.calls import Target, not_connected, unanswered
-from shardforge.client.flows import Flow, is_ready
+from shardforge.client.calls import Target, closed, not_connected, unanswered
+from shardforge.client.flows import Flow, back_off, is_ready, seconds_until
 from shardforge.client.values import Values
-from shardforge.config import libpq, split_address
+from shardforge.config import split_address
 from shardforge.encoding import kept
 from shardforge.errors import DatabaseError, NetworkError, QueryError, Reaction
 from shardforge.rpc.refusals import decode_error
-from shardforge.unpatched import perf_counter
+from shardforge.unpatched import Socket, perf_counter
 
 T = TypeVar("T")
 
 CALLS_MAX: Final = 32
 """How many calls of a client run at once, and how many idle connections it keeps."""
 LOGINS_MAX: Final = 3
-"""How often a call logs in again because the node has ended its session before it."""
+"""How often a call logs in again because the node has ended a new session before it."""
 SILENCE_SECONDS: Final = 2.0
 """After so long, a silent machine is passed over."""
+LOGIN_SECONDS: Final = 60.0
+"""The time that a silent machine gets when no other one serves."""
+PAUSE_SECONDS_MAX: Final = 1.0
+"""Between the logins of a call that meets a connection limit."""
 IDLE_SECONDS: Final = 1.0
 """A connection that was idle for longer is tested first. Its machine may have vanished without closing it."""
 _FIELDS: Final = {"detail": "D", "hint": "H", "context": "W", "schema": "s", "table": "t", "column": "c"}
 _FIELDS.update(datatype="d", constraint="n")
 _COPYING: Final = (pq.ExecStatus.COPY_IN, pq.ExecStatus.COPY_OUT)
-_HANDSHAKE: Final = (pq.ConnStatus.STARTED, pq.ConnStatus.MADE, pq.ConnStatus.SSL_STARTUP)
 
 
 class Link:
@@ -108,7 +112,7 @@ class Link:
 
     def try_command(self, command: bytes) -> Flow[bool]:
         """Run a command that belongs to no call, and return whether it has succeeded soon."""
-        self.deadline = _sooner(self.deadline)
+        self.deadline = _sooner(self.deadline, SILENCE_SECONDS)
         with suppress(psycopg.OperationalError, DatabaseError):
             self.connection.send_query(command)
             yield from self.answers()
@@ -130,6 +134,11 @@ class Link:
         is_idle = connection.transaction_status == pq.TransactionStatus.IDLE and not connection.pipeline_status
         return is_idle and connection.parameter_status(reusable) == b"on"
 
+    def hang_up(self) -> None:
+        """Make the node cancel the call. Closing the socket would not, while a forked process has a copy of it."""
+        with suppress(OSError, psycopg.Error), Socket(fileno=os.dup(self.connection.socket)) as copy:
+            copy.shutdown(socket.SHUT_RDWR)
+
 
 class Pool:
     """The connections of one client. Any thread may use it. The client limits the number of its calls."""
@@ -138,10 +147,14 @@ class Pool:
         self._target = target
         self._addresses = [one.strip() for one in target.address.split(",")]
         self._is_closed = False
+        self._last_used = 0.0
         self.forget()
+        _POOLS.add(self)
 
     def forget(self) -> None:
         """Begin without connections, as after a fork. psycopg does not end those of another process."""
+        self.threads = threading.Semaphore(CALLS_MAX)
+        """The blocking client's limit. A forked process lacks the threads that hold it."""
         self._lock = threading.Lock()
         self._idle: list[Link] = []
         self._busy: set[Link] = set()
@@ -149,22 +162,21 @@ class Pool:
     def call(self, work: Callable[[Link], Flow[T]], settings: Mapping[str, str], deadline: float | None) -> Flow[T]:
         """Do work in a session with these settings. Closing its connection rolls it back. Raises DatabaseError."""
         options = "".join(f" -c {_escaped(name)}={_escaped(value)}" for name, value in settings.items())
-        reused = yield from self._take(options, deadline)
         logins_left = LOGINS_MAX
         while True:
-            link = reused or (yield from self._open(options, deadline))
+            link = yield from self._get(options, deadline)
             link.deadline, link.is_unsent, is_reusable = deadline, False, False
             link.notices.clear()
             try:
                 with self._lock:
                     if self._is_closed:
-                        raise NetworkError("the client is closed", "08003")
+                        raise closed()
                     self._busy.add(link)
                 try:
                     result = yield from work(link)
                 except DatabaseError:
                     if link.is_unsent and logins_left:
-                        reused, logins_left = None, logins_left - 1
+                        logins_left -= link.idle_since == 0
                         continue
                     is_reusable = yield from link.clean_up()
                     raise
@@ -175,9 +187,26 @@ class Pool:
             finally:
                 self._give_back(link, is_reusable)
 
+    def _get(self, options: str, deadline: float | None) -> Flow[Link]:
+        """An idle or a new connection. At a connection limit, it waits as long as other calls of this client run."""
+        refusals = 0
+        while True:
+            began = perf_counter()
+            try:
+                return (yield from self._take(options, deadline)) or (yield from self._open(options, deadline))
+            except NetworkError as error:
+                if error.sqlstate != "53300":
+                    raise
+                refusals += 1
+                yield from back_off(refusals + 5, _sooner(deadline, PAUSE_SECONDS_MAX) - perf_counter())
+                if seconds_until(deadline) == 0 or not (self._busy or self._last_used > began):
+                    raise
+
     def _take(self, options: str, deadline: float | None) -> Flow[Link | None]:
         """The connection with these options that was used last, if it is alive."""
         with self._lock:
+            if self._is_closed:
+                raise closed()
             link = next((one for one in reversed(self._idle) if one.options == options), None)
             if link is None:
                 return None
@@ -192,10 +221,12 @@ class Pool:
         return link if is_alive else None
 
     def _give_back(self, link: Link, is_reusable: bool) -> None:
-        link.idle_since = perf_counter()
+        link.idle_since = self._last_used = perf_counter()
         with self._lock:
             self._busy.discard(link)
             if not is_reusable or self._is_closed:
+                if link.connection.transaction_status == pq.TransactionStatus.ACTIVE:
+                    link.hang_up()
                 link.connection.finish()
                 return
             self._idle.append(link)
@@ -204,15 +235,24 @@ class Pool:
 
     def _open(self, options: str, deadline: float | None) -> Flow[Link]:
         """Log in at the first address that serves. One that does not moves to the end of the list."""
-        *others, last = self._addresses
-        for address in others:
+        first_seconds = SILENCE_SECONDS if len(self._addresses) > 1 else LOGIN_SECONDS
+        attempts = [(address, first_seconds) for address in self._addresses]
+        while attempts:
+            address, seconds = attempts.pop(0)
             try:
-                return (yield from _log_in(self._target, address, options, deadline, has_others=True))
+                return (yield from _log_in(self._target, address, options, _sooner(deadline, seconds)))
+            except TimeoutError:
+                failure: DatabaseError = not_connected(f"{address} does not answer")
+                if seconds < LOGIN_SECONDS:
+                    attempts.append((address, LOGIN_SECONDS))
             except DatabaseError as error:
                 if error.reaction is not Reaction.TRY_AGAIN:
                     raise
-                self._addresses = sorted(self._addresses, key=address.__eq__)
-        return (yield from _log_in(self._target, last, options, deadline, has_others=False))
+                failure = error
+            self._addresses = sorted(self._addresses, key=address.__eq__)
+            if seconds_until(deadline) == 0:
+                break
+        raise failure
 
     def close(self) -> None:
         """End all connections. Calls that are under way fail."""
@@ -221,22 +261,33 @@ class Pool:
             while self._idle:
                 self._idle.pop().connection.finish()
             for link in self._busy:
-                with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(link.connection.socket)) as copy:
-                    copy.shutdown(socket.SHUT_RDWR)
+                link.hang_up()
 
 
-def _log_in(target: Target, address: str, options: str, deadline: float | None, *, has_others: bool) -> Flow[Link]:
+_POOLS: Final[weakref.WeakSet[Pool]] = weakref.WeakSet()
+
+
+def _after_fork() -> None:
+    for pool in _POOLS:
+        pool.forget()
+
+
+os.register_at_fork(after_in_child=_after_fork)
+
+
+def _log_in(target: Target, address: str, options: str, deadline: float) -> Flow[Link]:
     connection: PGconn = yield partial(pq.PGconn.connect_start, _conninfo(target, address, options))  # asks DNS
-    handshake = _sooner(deadline) if has_others else deadline
     state = pq.PollingStatus.FAILED if connection.status == pq.ConnStatus.BAD else pq.PollingStatus.WRITING
     try:
         while state in (pq.PollingStatus.READING, pq.PollingStatus.WRITING):
-            seconds = seconds_until(handshake if connection.status in _HANDSHAKE else deadline)
-            if not (yield connection.socket, state == pq.PollingStatus.WRITING, seconds):
-                raise not_connected(f"{address} does not answer")
+            if not (yield connection.socket, state == pq.PollingStatus.WRITING, seconds_until(deadline)):
+                raise TimeoutError
             state = pq.PollingStatus(connection.connect_poll())
         if state == pq.PollingStatus.FAILED:
             raise _refusal(connection)
+        if connection.parameter_status(kept.REUSABLE.encode()) is None:  # it may have dropped the call's settings too
+            hint = "Connect to a node of 0.7.0 or later, directly or through a TCP proxy, but not through a pooler."
+            raise NetworkError(f"the server at {address} does not serve the Python API", "08004", hint=hint)
     except BaseException:
         connection.finish()
         raise
@@ -254,22 +305,23 @@ def _conninfo(target: Target, address: str, options: str) -> bytes:
     missing = os.path.join(os.devnull, "none")  # noqa: PTH118
     given = {
         one.keyword.decode(): (one.compiled or b"").decode()
-        for one in pq.Conninfo.parse(b"")
-        if one.envvar and one.envvar.decode() in os.environ and one.compiled
+        for one in pq.Conninfo.get_defaults()
+        if one.val not in (None, one.compiled) and one.keyword != b"service"
     }
-    given |= {"host": host, "hostaddr": "", "port": str(port), "dbname": target.database or target.user}
+    given |= {name: "3.0" for name in given if name in ("min_protocol_version", "max_protocol_version")}
+    given |= {"host": host, "port": str(port), "dbname": target.database or target.user}
     given |= {"user": target.user, "password": target.password or "", "passfile": missing, "sslmode": "disable"}
     given |= {"options": f"-c {kept.OPTION}={keep} -c DateStyle=ISO{options} -c client_encoding=UTF8"}
     given |= {"keepalives_idle": "20", "keepalives_interval": "5", "keepalives_count": "2", "sslcertmode": "disable"}
-    given |= {"gssencmode": "disable", "sslrootcert": "", "sslcrl": missing, "tcp_user_timeout": "60000"}
+    given |= {"gssencmode": "disable", "sslcrl": missing, "keepalives": "1", "tcp_user_timeout": "60000"}
     if target.tls is not False:
         system = ssl.get_default_verify_paths().cafile or "system"  # the OpenSSL in psycopg's wheels has other paths
         given |= {"sslmode": "verify-full", "sslrootcert": system if target.tls is True else str(target.tls)}
     if target.certificate is not None:
         given |= {"sslcertmode": "allow", "sslcert": str(target.certificate[0]), "sslkey": str(target.certificate[1])}
-    given |= (
-        {"require_auth": "scram-sha-256"} if keep == kept.PROVE else libpq.restriction("", is_foreign=False, **given)
-    )
+    # libpq would send the password to any server that asks for it.
+    methods = "!md5" if target.sends_secret else "!password,!md5"
+    given["require_auth"] = "scram-sha-256" if keep == kept.PROVE else methods
     return encoded(make_conninfo(**given))
 
 
@@ -292,13 +344,8 @@ def encoded(text: str) -> bytes:
     raise QueryError('invalid byte sequence for encoding "UTF8"', "22021")
 
 
-def seconds_until(deadline: float | None) -> float | None:
-    """The time that is left, within what poll(2) takes."""
-    return None if deadline is None else min(max(deadline - perf_counter(), 0.0), 2e6)
-
-
-def _sooner(deadline: float | None) -> float:
-    return min(perf_counter() + SILENCE_SECONDS, deadline or float("inf"))
+def _sooner(deadline: float | None, seconds: float) -> float:
+    return min(perf_counter() + seconds, deadline or float("inf"))
 
 
 def _escaped(word: str) -> str:

@@ -1,6 +1,6 @@
 """The client's side of SCRAM-SHA-256 (RFC 5802).
 
-It is our own because scramp refuses passwords and names that PostgreSQL accepts, and cannot reuse derived keys.
+It is our own because scramp refuses passwords that PostgreSQL accepts.
 """
 
 from __future__ import annotations
@@ -8,11 +8,10 @@ from __future__ import annotations
 import hmac
 import re
 import secrets
-import threading
 from base64 import b64decode, b64encode
 from typing import Final
 
-from shardforge.encoding.scram import Keys, keys_of
+from shardforge.encoding.scram import keys_of
 from shardforge.errors import NetworkError
 
 ITERATIONS_MIN: Final = 4096
@@ -24,26 +23,10 @@ _CHALLENGE: Final = re.compile(
 )
 
 
-class Password:
-    """A password that remembers its last keys, so that renewals and concurrent logins derive them once."""
-
-    def __init__(self, text: str) -> None:
-        self._text = text
-        self._lock = threading.Lock()
-        self._derived: dict[tuple[bytes, int], Keys] = {}
-
-    def keys(self, salt: bytes, iterations: int) -> Keys:
-        """The keys for a salt. This may block."""
-        with self._lock:
-            if (salt, iterations) not in self._derived:
-                self._derived = {(salt, iterations): keys_of(self._text, salt, iterations)}
-            return self._derived[salt, iterations]
-
-
 class Exchange:
     """One proof of a password. As in libpq, its messages do not name the user."""
 
-    def __init__(self, password: Password) -> None:
+    def __init__(self, password: str) -> None:
         self._password = password
         self._nonce = secrets.token_urlsafe(18).encode()
         self._server_final: bytes | None = None
@@ -53,14 +36,14 @@ class Exchange:
         """The proof for the server's first message. This may block. Raises NetworkError 28000."""
         match = _CHALLENGE.fullmatch(challenge)
         if match is None or not match[1].startswith(self._nonce):
-            raise unproven("Its SCRAM challenge is invalid.")
+            raise _unproven("Its SCRAM challenge is invalid.")
         if not ITERATIONS_MIN <= (iterations := int(match[3])) <= ITERATIONS_MAX:
             raise NetworkError(
                 f"the server asks for {iterations} SCRAM iterations, not {ITERATIONS_MIN} to {ITERATIONS_MAX}",
                 "28000",
                 hint="Check the address, or set the role's password again.",
             )
-        keys = self._password.keys(b64decode(match[2]), iterations)
+        keys = keys_of(self._password, b64decode(match[2]), iterations)
         answer = b"c=" + b64encode(_HEADER) + b",r=" + match[1]
         messages = b",".join((self.first.removeprefix(_HEADER), challenge, answer))
         self._server_final = b"v=" + b64encode(hmac.digest(keys.server, messages, "sha256"))
@@ -70,11 +53,10 @@ class Exchange:
     def verify(self, server_final: bytes) -> None:
         """Raise NetworkError 28000 unless the server has the password's verifier."""
         if self._server_final is None or not hmac.compare_digest(server_final, self._server_final):
-            raise unproven("Its SCRAM signature is wrong or missing.")
+            raise _unproven("Its SCRAM signature is wrong or missing.")
 
 
-def unproven(detail: str) -> NetworkError:
-    """The error for a server that may be a false one."""
+def _unproven(detail: str) -> NetworkError:
     return NetworkError(
         "the server has not proved that it knows the password", "28000", detail=detail, hint="Check the address."
     )

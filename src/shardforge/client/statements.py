@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
-from random import SystemRandom
 from typing import Any, Final
 
 from psycopg.pq.abc import PGresult
 
-from shardforge.client.flows import Flow
+from shardforge.client.flows import Flow, back_off
 from shardforge.client.pool import Link, Pool, encoded
 from shardforge.encoding.kept import COMMITTED_BEFORE, NEVER_STORED, OWN, TYPE_MARK
 from shardforge.errors import DatabaseError, QueryError, Reaction
@@ -94,7 +92,7 @@ def transaction(
         settings = {**settings, "default_transaction_read_only": "on"}
     elif key and _LEVEL in map(str.lower, settings):
         settings = {**settings, _LEVEL: "strong"}
-    attempt = 0
+    statements, attempt = list(statements), 0  # a retry would find an iterator empty, and commit nothing
     while True:
         try:
             return (yield from pool.call(partial(_attempt, opening, statements, attempt), settings, deadline))
@@ -103,7 +101,7 @@ def transaction(
                 raise
         attempt += 1
         # Without a pause, the loser of a conflict starts behind the winner's next transaction each time.
-        yield partial(time.sleep, SystemRandom().uniform(0, min(2**attempt / 1000, PAUSE_SECONDS_MAX)))
+        yield from back_off(attempt, PAUSE_SECONDS_MAX)
 
 
 def _attempt(opening: list[str], statements: Sequence[Statement], retries: int, link: Link) -> Flow[TransactionResult]:

@@ -271,13 +271,24 @@ class Sessions:
         try:
             return await self._log_in(instance, role, attempt, given, secret, idle)
         except NetworkError as error:
-            spare = [client for session, client in self.clients.items() if session.is_spare]
-            if error.sqlstate != "53300" or not spare:
+            if error.sqlstate != "53300" or not (spare := self._spare_for(instance, attempt)):
                 raise
         for client in spare:
             client.terminate(shutdown_error())
         await asyncio.wait([client.closed for client in spare])
         return await self._log_in(instance, role, attempt, given, secret, idle)
+
+    def _spare_for(self, instance: Instance, attempt: Attempt) -> list[Client]:
+        """The idle connections that count against one of this login's limits."""
+        role, database = instance.catalog.role_named(attempt.user), instance.catalog.database_named(attempt.database)
+        is_full = self._is_full()
+        by_role = attempt.user if role is not None and role.connection_limit >= 0 else None
+        by_database = attempt.database if database is not None and database.connection_limit >= 0 else None
+        return [
+            client
+            for session, client in self.clients.items()
+            if session.is_spare and (is_full or session.user == by_role or session.database == by_database)
+        ]
 
     async def _log_in(
         self,
@@ -387,12 +398,15 @@ class Sessions:
     def _sessions_of(self, user: str) -> int:
         return sum(one.user_of(session) == user for one in self.instances for session in one.sessions.values())
 
+    def _is_full(self) -> bool:
+        elsewhere = 0 if self._siblings is None else self._siblings.other_sessions()
+        return elsewhere + sum([len(one.sessions) for one in self.instances]) >= self.config.sql.max_connections
+
     def _check_room(self, role: Role) -> None:
         """Raises 53300 at max_connections. A few superusers get in beyond it, so that they can end other sessions."""
-        limits = self.config.sql
-        elsewhere = 0 if self._siblings is None else self._siblings.other_sessions()
-        if elsewhere + sum([len(one.sessions) for one in self.instances]) < limits.max_connections:
+        if not self._is_full():
             return
+        limits = self.config.sql
         sessions = [session for one in self.instances for session in one.sessions.values()]
         superusers = sum(session.settings.show("is_superuser") == "on" for session in sessions)
         if not role.superuser or superusers >= min(limits.superuser_reserved_connections, limits.max_connections):

@@ -1,6 +1,7 @@
 """What a call says, and leaves behind, when its connection or its time ends."""
 
 import asyncio
+import os
 import socket
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace
@@ -76,6 +77,17 @@ async def test_a_call_that_is_ended_is_rolled_back(node, method, end):
         assert (await client.execute("SELECT n FROM t FOR UPDATE")).rows == [(0,)]
 
 
+async def test_a_timeout_rolls_back_although_a_forked_process_holds_the_socket(node):
+    async with connect_async(node.advertised) as client, connect_async(node.advertised) as other:
+        async with row_locked(node, client):
+            await other.execute("SELECT 1")
+            inherited = os.dup(other._pool._idle[0].connection.socket)
+            with socket.socket(fileno=inherited):
+                assert (await failure(other.execute("UPDATE t SET n = 5", timeout=0.2))).sqlstate == "08007"
+                await until(lambda: not waiting(node))
+        assert (await client.execute("SELECT n FROM t FOR UPDATE")).rows == [(0,)]
+
+
 @pytest.mark.parametrize("is_noticed", [True, False])
 async def test_a_session_that_the_node_has_ended_is_replaced(node, monkeypatch, is_noticed):
     async with connect_async(node.advertised) as client:
@@ -117,6 +129,55 @@ async def test_the_first_address_that_answers_is_used():
                 assert (await failure(client.execute("SELECT 1"))).sqlstate == "08001"
 
 
+async def test_a_frozen_node_is_passed_over(node, monkeypatch):
+    """Its kernel still accepts connections."""
+    monkeypatch.setattr(pool, "SILENCE_SECONDS", 0.1)
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        async with connect_async(f"127.0.0.1:{frozen.getsockname()[1]},{node.advertised}") as client:
+            assert (await client.execute("SELECT 1", timeout=10)).rows == [(1,)]
+
+
+async def test_a_slow_node_gets_more_time_if_no_other_serves(node, monkeypatch):
+    monkeypatch.setattr(pool, "SILENCE_SECONDS", 0)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        async with connect_async(f"{node.advertised},127.0.0.1:{closed.getsockname()[1]}") as client:
+            assert (await client.execute("SELECT 1")).rows == [(1,)]
+
+
+async def test_a_server_that_ignores_the_options_of_the_login_gets_no_statement():
+    """A pooler may drop them, and with them the call's settings."""
+    heard = asyncio.Future()
+
+    async def serve(reader, writer):
+        await reader.readexactly(int.from_bytes(await reader.readexactly(4)) - 4)
+        writer.write(b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I")
+        heard.set_result(await reader.read(1 << 16))
+
+    async with listening(serve) as address, connect_async(address) as client:
+        error = await failure(client.execute("DELETE FROM t", settings={"search_path": "tenant"}))
+        assert (error.sqlstate, b"DELETE" in await heard) == ("08004", False)
+
+
+async def test_calls_beyond_max_connections_wait_for_the_connections_of_their_client():
+    config = replace(MEMORY, sql=replace(MEMORY.sql, max_connections=8))
+    async with running_node(config) as node, connect_async(node.advertised) as client:
+        await client.execute("CREATE TABLE t (id int PRIMARY KEY)")
+        calls = [client.execute("INSERT INTO t VALUES ($1)", [key]) for key in range(50)]
+        calls += [client.transaction([("INSERT INTO t VALUES ($1)", [key])]) for key in range(50, 100)]
+        done = await asyncio.gather(*calls, return_exceptions=True)
+        assert [error for error in done if isinstance(error, Exception)] == []
+        assert (await client.execute("SELECT count(*) FROM t")).rows == [(100,)]
+
+
+async def test_a_closed_client_opens_no_connection(node):
+    async with connect_async(node.advertised) as client:
+        pass
+    for call in (client.execute("SELECT 1"), client.status()):
+        assert (await failure(call)).sqlstate == "08003"
+    assert node.telemetry.connections_total == 0
+
+
 async def test_an_operation_at_a_name_that_does_not_resolve_was_not_sent():
     class Resolver(asyncio.DatagramProtocol):
         def datagram_received(self, query, asker):
@@ -133,6 +194,7 @@ async def test_an_operation_at_a_name_that_does_not_resolve_was_not_sent():
 async def test_a_false_server_gets_neither_the_password_nor_the_statement(monkeypatch, request_code, is_loopback):
     """It asks for the password in clear, or for MD5, or lets the client in without a proof."""
     monkeypatch.setattr(Target, "is_loopback", is_loopback)
+    monkeypatch.setenv("PGREQUIREAUTH", "password,md5")  # meant for another server
     heard = asyncio.Future()
 
     async def serve(reader, writer):

@@ -69,6 +69,22 @@ def test_a_seed_ends_with_its_call(database):
     assert draws[0] != draws[1]
 
 
+@pytest.mark.parametrize("rest", [[("INSERT INTO t (n) VALUES (length($1))", ["\u00e4"])], ["SELECT chr(228)"]])
+def test_a_call_cannot_change_the_encoding_of_its_values(database, rest):
+    with fails_with("0A000"):
+        database.transaction(["SET client_encoding = 'LATIN1'", *rest])
+    assert outcome(database, "SELECT set_config('client_encoding', 'LATIN1', true), chr(228)") == "0A000"
+    assert outcome(database, "SELECT chr(228), count(*) FROM t") == [("\u00e4", 0)]
+
+
+def test_libpq_s_environment_is_not_read(database, monkeypatch, tmp_path):
+    (tmp_path / "services").write_text("[other]\ntarget_session_attrs=standby\nchannel_binding=require\n")
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    monkeypatch.setenv("PGSERVICE", "other")
+    monkeypatch.setenv("PGREQUIREAUTH", "gss")
+    assert outcome(database, "SELECT 1") == [(1,)]
+
+
 def test_a_failed_call_leaves_no_lock(node, database):
     with fails_with("22012"):
         database.transaction(["SELECT pg_advisory_lock(2)", "INSERT INTO t (n) VALUES (1)", "SELECT 1 / 0"])
@@ -126,6 +142,14 @@ def test_an_idle_connection_gives_way(node):
         assert [outcome(client, "SELECT 1") for client in (one, two, one)] == [[(1,)]] * 3
         node.execute("DROP DATABASE shop")
         assert outcome(one, "SELECT 1") == "3D000"
+
+
+def test_a_refused_login_ends_no_connection_that_would_not_make_room(node, database):
+    node.execute("CREATE USER eve CONNECTION LIMIT 0")
+    pid = outcome(database, PID)
+    with connect(node.dsn, user="eve") as eve:
+        assert outcome(eve, "SELECT 1") == "53300"
+    assert outcome(database, PID) == pid
 
 
 def test_errors_and_notices_have_their_classes_and_fields(database):
@@ -188,7 +212,7 @@ def test_a_conflict_is_retried(database):
     statements = ["INSERT INTO t (n) VALUES (1)", conflict, "SHOW transaction_isolation"]
     with fails_with("40001"):
         database.transaction(statements, retries=1)
-    done = database.transaction(statements, retries=5, isolation="serializable")
+    done = database.transaction(iter(statements), retries=5, isolation="serializable")
     assert (done.retries, done.results[2].rows, outcome(database, "SELECT n FROM t")) == (
         2,
         [("serializable",)],

@@ -154,9 +154,9 @@ async def call(path, caller):
 
 
 async def log_in(caller):
-    from shardforge.client.scram import Exchange, Password
+    from shardforge.client.scram import Exchange
 
-    exchange = Exchange(Password(caller.password or "a guess"))
+    exchange = Exchange(caller.password or "a guess")
     request = pb.LogInRequest(user=caller.user, accepts_trust=True, client_first=exchange.first)
     async with channel_of(caller) as channel:
         step = channel.unary_unary(f"{SERVICE}LogIn", pb.LogInRequest.SerializeToString, pb.LogInResponse.FromString)

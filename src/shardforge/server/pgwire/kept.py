@@ -22,6 +22,7 @@ from shardforge.sql.catalog.passwords import usable_verifier
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.session import Session
 from shardforge.sql.session.transaction.commit_key import is_failed_repetition
+from shardforge.sql.types.encodings import UTF8
 
 if TYPE_CHECKING:
     from shardforge.server.sessions import Sessions
@@ -41,8 +42,11 @@ class Kept:
         self._settings_version = -1
         self._has_own_settings = False
         """As of `_settings_version`."""
-        self._is_retired = self._is_reported_reusable = False
+        self._is_retired = False
+        self._is_reported_reusable: bool | None = None
+        """The login reports it in any case, because the client refuses a server that does not."""
         self._result_bytes = 0
+        self._is_in_call = False
 
     def _version(self) -> tuple[object, ...]:
         """Changes whenever `_basis_of_login` may, but for the passing of time."""
@@ -61,7 +65,7 @@ class Kept:
     def begin(self) -> None:
         """A Parse has come. Raises 57P01 if it begins a call that needs a new login."""
         session, sessions = self._session, self._sessions
-        if not session.is_spare:
+        if self._is_in_call:
             return
         instance = session.instance
         if not instance.is_stale and instance.catalog.has_pending_ddl():
@@ -74,10 +78,11 @@ class Kept:
             self._is_retired = True
             raise TransactionError("the kept connection needs a new login", "57P01")
         session.is_spare = False
-        self._result_bytes = 0
+        self._is_in_call, self._result_bytes = True, 0
 
     def check(self, text: str, prepared: Prepared) -> None:
         """Raises 0A000 for a statement that would outlast its call, or that needs more than one answer."""
+        self._check_encoding()
         if text.startswith(OWN):
             return
         if prepared.kind == "transactionstmt":
@@ -88,6 +93,7 @@ class Kept:
 
     def count(self, size: int) -> None:
         """Rows of this size are about to be sent. Raises 54000 if the call's results are too large."""
+        self._check_encoding()
         self._result_bytes += size
         if self._result_bytes > RESULT_BYTES_MAX:
             raise QueryError(
@@ -96,6 +102,11 @@ class Kept:
                 detail="The statement was not carried out.",
                 hint="Ask for fewer rows, or use `query` or a PostgreSQL driver, which have no limit.",
             )
+
+    def _check_encoding(self) -> None:
+        """The client has encoded all parameters of the call before it could learn of a change."""
+        if self._session.settings.client_encoding != UTF8:
+            raise unsupported("a client_encoding other than UTF8 in a call")
 
     async def check_repetition(self, error: DatabaseError) -> None:
         """Raises 01S00 if a failed statement was carried out before, and 22023 if its key is another transaction's."""
@@ -111,14 +122,15 @@ class Kept:
         family = next(one for one in type(error).__mro__ if DatabaseError in (one, one.__base__))
         fields = [
             (FAMILY_FIELD, family.__name__),
-            (UNSENT_FIELD, "on" if session.is_spare and error.sqlstate[:2] == "57" else ""),
+            (UNSENT_FIELD, "on" if not self._is_in_call and error.sqlstate[:2] == "57" else ""),
         ]
         return backend.error_response(error, severity=severity, more=fields)
 
     def end(self) -> bytes:
         """End the call. Returns the ParameterStatus for the client, if it needs one."""
         session = self._session
-        session.is_spare = True
+        session.is_spare |= self._is_in_call  # a new connection is not spare: its first call is on the way
+        self._is_in_call = False
         session.forget_call()
         is_reusable = not (self._has_leftovers() or self._is_retired or self._is_cut_off())
         if is_reusable == self._is_reported_reusable:

@@ -10,9 +10,9 @@ import aiohttp
 import grpc
 import pytest
 
-from shardforge.client import connect, connect_async, logins
-from shardforge.client.calls import Target
-from shardforge.client.scram import Exchange, Password
+from shardforge.client import connect, connect_async
+from shardforge.client.calls import RENEWALS_MAX, Target
+from shardforge.client.scram import Exchange
 from shardforge.server import cleartext
 from shardforge.server.failed_logins import FailedLogins
 from shardforge.server.grpc import login, service
@@ -64,7 +64,7 @@ async def refusal(call):
 
 
 async def proof_for(stub):
-    exchange = Exchange(Password(PASSWORD))
+    exchange = Exchange(PASSWORD)
     request = pb.LogInRequest(user="ann", client_first=exchange.first)
     challenge = await stub.LogIn(request)
     request.client_final, request.nonce = exchange.final(challenge.server_first), challenge.nonce
@@ -117,8 +117,11 @@ async def test_a_token_is_renewed_unnoticed_after_its_time_and_on_a_new_connecti
         late = node.sessions.clock.monotonic_ns() + int(login.TOKEN_SECONDS * 1e9)
         connection.signer._clock = type("Late", (), {"monotonic_ns": lambda _: late})()
         assert (await draw(padding=1 << 20), len(proofs), len(throttled)) == (3, 2, 1)
+        states, (route,) = [], client._channels._routes
+        route.channel.subscribe(states.append)
         connection.pipe.abort()
-        await until(lambda: client._channels[0].get_state() is not grpc.ChannelConnectivity.READY)
+        await until(lambda: grpc.ChannelConnectivity.IDLE in states)
+        route.channel.unsubscribe(states.append)
         assert sorted(await asyncio.gather(*[draw() for _ in range(5)])) == [4, 5, 6, 7, 8]
         assert node.telemetry.logins_failed_total == 0
 
@@ -320,4 +323,4 @@ async def test_a_client_gives_up_if_its_tokens_are_never_valid(monkeypatch):
     proofs = counted(monkeypatch, Authenticator, "_judge")
     async with guarded() as (node, _), ann_at(node.advertised) as client:
         assert (await failure(ask(client))).message == "the login has expired"
-    assert len(proofs) == 1 + logins.RENEWALS_MAX
+    assert len(proofs) == 1 + RENEWALS_MAX
