@@ -236,7 +236,7 @@ async def _transaction(
             raise StatementFailed(error, number) from error
         results += delimited(_RESULT, collector.finish(tag))
     else:
-        await run.commit(shows_rows=False)
+        await run.commit(withholds_rows=True)
     rest = pb.ExecuteTransactionResponse(notices=run.notices(), committed_before=run.repeats)
     return [] if run.repeats else results, rest
 

@@ -53,7 +53,6 @@ class Run:
         self._kept = kept
         self._session = kept.session
         self._call = call
-        self._returns_rows = False
         self.failure: DatabaseError | None = None
         """The error that a statement failed with, before it was cancelled too."""
 
@@ -85,7 +84,7 @@ class Run:
             self.failure = None
             tag = await self.statement(sql, values, sink, own=True)
             if self._session.has_implicit_transaction:
-                await self.commit(shows_rows=self._returns_rows)
+                await self.commit()
             return tag
 
         try:
@@ -126,7 +125,6 @@ class Run:
 
     async def _send(self, outcome: Outcome, sink: Sink) -> str:
         """Give the rows to the sink, and return the command tag."""
-        self._returns_rows = outcome.columns is not None
         if outcome.columns is None:
             return outcome.complete(0)
         shape, count = self._kept.shapes.of(outcome.columns), 0
@@ -141,12 +139,13 @@ class Run:
         tag = outcome.complete(count)
         return f"SELECT {count}" if tag == "SELECT" else tag
 
-    async def commit(self, *, shows_rows: bool) -> None:
+    async def commit(self, *, withholds_rows: bool = False) -> None:
         """Commit. Raises DatabaseError, and CancelledError only if nothing was committed.
 
-        `shows_rows`: the client gets the rows even if the commit key turns out to be a repeated one.
+        `withholds_rows`: the client gets no rows if the commit key turns out to be a repeated one.
         """
-        self._session.has_shown_writes = shows_rows
+        if withholds_rows:
+            self._session.has_shown_writes = False
         await self._guarded("COMMIT", self._session.commit, interruptible=False)
 
     def notices(self) -> list[pb.Notice]:
