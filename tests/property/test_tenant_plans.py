@@ -281,7 +281,7 @@ async def test_a_much_larger_tenant_has_its_own_plan_and_few_copies_are_kept(ses
 def test_each_field_of_a_statement_is_known_to_its_copies():
     """A new field must be bound in `tenant_plans._prepared`, or must keep a statement from being offered."""
     own = "statement columns executable dependencies locks needs"
-    same = "kind parameter_types declared_types parameter_domains cell_readers reads part tally"
+    same = "kind parameter_types declared_types parameter_domains cell_readers reads part tally calls_see_writes"
     of_one_use = "by_sql constants origin miss gathered known_route is_chosen chosen_for"
     never_offered = "variables steps later_free outline"
     assert {one.name for one in fields(Prepared)} == set(f"{own} {same} {of_one_use} {never_offered}".split())
