@@ -156,7 +156,8 @@ class _Route:
 
     def call(self, method: str, request: object, deadline: float | None) -> Flow[Any]:
         """Make a call, with the logins that it needs. A call that is refused for its token has done nothing."""
-        for _ in range(1 + RENEWALS_MAX):
+        renewals = 0
+        while True:
             metadata = self._metadata
             try:
                 metadata = metadata or (yield from self._log_in(method, request, deadline))
@@ -164,9 +165,11 @@ class _Route:
             except grpc.RpcError as error:
                 failure = failure_of(error, is_login=not metadata)
                 if CHALLENGE not in dict(error.trailing_metadata() or ()):
-                    break
-                self._metadata = self._without_login
-        raise failure
+                    raise failure from None
+            self._metadata = self._without_login
+            renewals += 1
+            if renewals > RENEWALS_MAX:
+                raise failure
 
     def _log_in(self, method: str, request: object, deadline: float | None) -> Flow[Metadata]:
         target, exchange = self._target, Exchange(self._target.password or "")

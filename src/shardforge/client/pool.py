@@ -237,7 +237,7 @@ class Pool:
         """Log in at the first address that serves. One that does not moves to the end of the list."""
         first_seconds = SILENCE_SECONDS if len(self._addresses) > 1 else LOGIN_SECONDS
         attempts = [(address, first_seconds) for address in self._addresses]
-        while attempts:
+        while True:
             address, seconds = attempts.pop(0)
             try:
                 return (yield from _log_in(self._target, address, options, _sooner(deadline, seconds)))
@@ -250,9 +250,8 @@ class Pool:
                     raise
                 failure = error
             self._addresses = sorted(self._addresses, key=address.__eq__)
-            if seconds_until(deadline) == 0:
-                break
-        raise failure
+            if not attempts or seconds_until(deadline) == 0:
+                raise failure
 
     def close(self) -> None:
         """End all connections. Calls that are under way fail."""

@@ -20,7 +20,7 @@ from shardforge.storage.rows.rowblocks import BlockWriter
 from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.versions import NEWEST
 
-SETTINGS = Settings("Europe/Berlin", "ISO, DMY", "postgres", 1, "hex", "UTF8", None, 0, 15, NEWEST, {})
+SETTINGS = Settings("Europe/Berlin", "ISO, DMY", "postgres", 1, "hex", "UTF8", None, 0, 15, NEWEST, False, {})
 TEXT, CSV = CopyFormat(), CopyFormat(csv=True, delimiter=",", null="")
 
 TRIES = 100
