@@ -1,7 +1,8 @@
 # Two commands matter: `make run` starts a node, `make test` proves the project. Both set up what they need.
 # `make help` lists the others.
 # CONTRIBUTING.md says which tests run on which build. BUILD=plain or BUILD=compiled chooses one for all other targets.
-PYTHON  ?= $(shell python3 scripts/fastest_python.py || echo python3)
+VERSION := $(shell cat .python-version)
+PYTHON  ?= $(shell python$(VERSION) scripts/fastest_python.py 2> /dev/null || echo python3)
 PLAIN   := .venv
 FAST    := .venv-compiled
 DOCS    := .venv-docs
@@ -12,8 +13,7 @@ PIP     := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 UV      := $(BIN)/uv pip install --quiet
 # uv takes a fifth of pip's time. It does not read pip's settings, so pip steps in where only a mirror can be reached.
 install  = $(UV) --python $(PLAIN) $(2) --require-hashes -r $(1) || $(PIP) --require-hashes -r $(1)
-LOCK    := $(BIN)/pip-compile --quiet --generate-hashes --allow-unsafe --strip-extras --no-header \
-  --no-emit-index-url --no-emit-find-links --no-emit-trusted-host
+LOCK    := $(BIN)/uv pip compile --quiet --python $(PLAIN) --generate-hashes --no-header
 RUNS    := $(if $(filter plain,$(BUILD)),$(PLAIN),$(FAST))
 TESTED  := $(if $(filter compiled,$(BUILD)),$(FAST),$(PLAIN))
 CORES   := $(shell getconf _NPROCESSORS_ONLN)
@@ -47,8 +47,9 @@ setup: $(READY)  ## the virtual environment with everything pinned, and the pack
 # What a node and its build need. The tests need twice as much.
 $(PLAIN)/.runs: requirements-run.lock pyproject.toml
 	@echo "Installing the libraries into $(PLAIN)."
-	@$(PYTHON) -c 'import sys; sys.exit("Python 3.11 to 3.14 is needed") if not (3, 11) <= sys.version_info < (3, 15) else None'
-	@test -x $(BIN)/pip || $(PYTHON) -m venv --clear $(PLAIN)  # pip comes last, so this also mends an interrupted one
+	@$(PYTHON) --version | grep -qF ' $(VERSION).' || \
+	  { echo 'Python $(VERSION) is needed. Put python$(VERSION) on the PATH, as `uv python install $(VERSION)` does.' >&2; exit 1; }
+	@test -x $(BIN)/pip$(VERSION) || $(PYTHON) -m venv --clear $(PLAIN)  # pip comes last, so this also replaces an interrupted one
 	@sed -n '/^uv==/,/# via/p' requirements-run.lock > $(PLAIN)/uv.lock
 	@$(PIP) --require-hashes -r $(PLAIN)/uv.lock
 	@$(call install,requirements-run.lock,--compile-bytecode)  # or a late import would keep the event loop

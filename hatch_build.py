@@ -145,7 +145,7 @@ def source_of(module: str) -> Path:
     return SOURCE.joinpath(*module.split(".")).with_suffix(".py")
 
 
-MYPYC: Final = "mypy==2.4.1"
+MYPYC: Final = "mypy==2.5.0"
 """The release whose C is tested here. With another one a module may be refused, and the build would be plain."""
 
 FLAGS: Final = ("-O1", "-g0", "-w", "-fPIC", "-fwrapv", "-DNDEBUG", "-fvisibility=hidden")
@@ -179,7 +179,7 @@ class CompiledBuildHook(BuildHookInterface[Any]):
 
     def dependencies(self) -> list[str]:
         """What a build in an environment of its own needs besides Hatch; nothing where nothing can be compiled."""
-        return [] if why_no_compiler() else [MYPYC, "setuptools>=68", "msgspec>=0.20"]
+        return [] if why_no_compiler() else [MYPYC, "setuptools>=84.2.1", "msgspec>=0.23.0"]
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Compile, and tell Hatch what to pack. An editable build runs from the source."""

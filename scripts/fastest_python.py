@@ -31,7 +31,7 @@ def is_fast(python: str) -> bool:
 
 def fastest() -> str:
     """This interpreter, unless it is slow and a fast one is on the PATH."""
-    others = [str(Path(folder, "python3")) for folder in os.get_exec_path()]
+    others = [str(Path(folder, "python{}.{}".format(*sys.version_info))) for folder in os.get_exec_path()]
     return next(filter(is_fast, [sys.executable, *others]), sys.executable)
 
 

@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-import sys
+from compression import zstd
 from typing import Final
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 LEVEL: Final = 1
 """Level 3 takes twice the time and saves nothing on rows."""
