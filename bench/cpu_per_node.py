@@ -21,7 +21,7 @@ import time
 from collections.abc import Coroutine, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import uvloop
 
@@ -33,7 +33,6 @@ from shardforge.node import Node
 from shardforge.node.environment import Environment
 from shardforge.sql.session.session import Session
 
-T = TypeVar("T")
 ACCOUNTS = 20_000
 PATIENCE_MS = 180_000
 """No election in between, however slowly callgrind runs."""
@@ -60,11 +59,11 @@ class Member:
         self._thread.start()
         self.do(self.node.start())
 
-    def do(self, work: Coroutine[Any, Any, T]) -> T:
+    def do[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Have something done on the node's thread."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
-    def begin(self, work: Coroutine[Any, Any, T]) -> Any:
+    def begin[T](self, work: Coroutine[Any, Any, T]) -> Any:
         """The same without waiting for it."""
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 

@@ -57,7 +57,7 @@ Figures = Mapping[str, object]
 def _output(*command: str | Path) -> str:
     try:
         return subprocess.check_output(command, cwd=ROOT, text=True, timeout=STOP_SECONDS_MAX).strip()
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return "unknown"
 
 

@@ -101,7 +101,7 @@ class Running:
         for pid in (*children_of(self.process.pid), self.process.pid):
             try:
                 yield Path(f"/proc/{pid}/{name}").read_text(encoding="ascii")
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 continue  # it ended just now
 
     def restart(self, how: int) -> None:

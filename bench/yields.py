@@ -16,7 +16,7 @@ from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
 from time import thread_time
-from typing import Any, TypeVar
+from typing import Any
 
 from bench.options import Options, parse
 from shardforge.config import Config
@@ -32,7 +32,6 @@ from shardforge.sql.types import registry as types
 from shardforge.storage.rows import valuecodec
 from shardforge.telemetry.counters import COMPILED
 
-T = TypeVar("T")
 Case = tuple[str, Callable[[], Callable[[], Any]]]
 """A name, and what prepares the call."""
 
@@ -132,7 +131,7 @@ class Stopwatch(Scheduler):
             self._ends = float("inf")
             raise GivenUpError
 
-    def on_thread(self, function: Callable[..., T], *args: Any) -> T:
+    def on_thread[T](self, function: Callable[..., T], *args: Any) -> T:
         """See `yielding.on_thread`."""
         self.yield_point()
         yielding.use(None)

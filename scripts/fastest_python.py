@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 # It ends with an error unless the interpreter can make a virtual environment and compile extensions.
@@ -31,7 +32,7 @@ def is_fast(python: str) -> bool:
 
 def fastest() -> str:
     """This interpreter, unless it is slow and a fast one is on the PATH."""
-    others = [str(Path(folder, "python{}.{}".format(*sys.version_info))) for folder in os.get_exec_path()]
+    others = [str(Path(folder, f"python{sysconfig.get_python_version()}")) for folder in os.get_exec_path()]
     return next(filter(is_fast, [sys.executable, *others]), sys.executable)
 
 

@@ -6,12 +6,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from enum import Enum
 from functools import partial
-from typing import TypeVar
 
 from shardforge.backup.place import Place
 from shardforge.errors import StorageError
-
-T = TypeVar("T")
 
 
 class Fault(Enum):
@@ -46,7 +43,7 @@ class FaultyPlace:
         while self._late:
             await self._late.pop(0)()
 
-    async def _call(self, what: str, call: Callable[[], Awaitable[T]], *, changes: bool = False) -> T:
+    async def _call[T](self, what: str, call: Callable[[], Awaitable[T]], *, changes: bool = False) -> T:
         self._spared -= 1
         if self._fault is None or self._spared >= 0:
             return await call()

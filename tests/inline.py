@@ -3,17 +3,14 @@
 import asyncio
 import os
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from shardforge.ports import Synced, sync_each
-
-T = TypeVar("T")
 
 
 class Inline:
     """Makes each call in the loop itself, in its next turn, as if on an idle thread."""
 
-    async def run(self, call: Callable[[], T]) -> T:
+    async def run[T](self, call: Callable[[], T]) -> T:
         await asyncio.sleep(0)
         return call()
 

@@ -33,7 +33,7 @@ def changed_files(commit: str) -> frozenset[str] | None:
     for question in (("diff", "--name-only", "--relative", commit), ("ls-files", "--others", "--exclude-standard")):
         try:
             found += subprocess.check_output(("git", *question), cwd=ROOT, text=True).splitlines()
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             return None
     return frozenset(found)
 

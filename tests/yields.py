@@ -7,12 +7,11 @@ import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from shardforge.scheduler import slices, yielding
 from shardforge.scheduler.slices import Scheduler
 
-T = TypeVar("T")
 _SOURCE = str(Path(yielding.__file__).parents[1])
 
 
@@ -32,7 +31,7 @@ class Counting(Unsliced):
     def yield_point(self) -> None:
         self.yields += 1
 
-    def on_thread(self, function: Callable[..., T], *args: Any) -> T:
+    def on_thread[T](self, function: Callable[..., T], *args: Any) -> T:
         self.threads += 1
         return function(*args)
 
@@ -55,7 +54,7 @@ class _Lines(Unsliced):
         self.yield_point()
         return False
 
-    def on_thread(self, function: Callable[..., T], *args: Any) -> T:
+    def on_thread[T](self, function: Callable[..., T], *args: Any) -> T:
         sys.settrace(None)
         try:
             return function(*args)

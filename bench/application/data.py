@@ -8,10 +8,8 @@ from collections import Counter, defaultdict, namedtuple
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from random import Random
-from typing import Any, Generic, TypeVar
+from typing import Any
 from uuid import UUID
-
-T = TypeVar("T")
 
 NEW_YEAR = datetime(2025, 1, 1, tzinfo=UTC)
 YEAR = timedelta(days=365)
@@ -32,7 +30,7 @@ Ticket = namedtuple(
 Booking = namedtuple("Booking", "id room_id person_id starts_at ends_at status price")
 
 
-class Zipf(Generic[T]):
+class Zipf[T]:
     """Draws the n-th item with a weight of 1 / n."""
 
     def __init__(self, random: Random, items: Sequence[T]) -> None:

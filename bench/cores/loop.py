@@ -12,13 +12,11 @@ from dataclasses import dataclass, replace
 from heapq import heappop, heappush
 from itertools import count
 from time import thread_time
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from bench.cores.prices import KERNEL, WORK
 from shardforge.scheduler import yielding
 from shardforge.scheduler.slices import Scheduler
-
-T = TypeVar("T")
 
 WAIT_SECONDS_MAX = 120
 EPOCH_US = 1_800_000_000_000_000
@@ -113,7 +111,7 @@ class Core(asyncio.AbstractEventLoop):
 
     # ---- running ---------------------------------------------------------------------------------
 
-    def complete(self, work: Coroutine[Any, Any, T]) -> T:
+    def complete[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run all cores until this one has done the work."""
         task = self.create_task(work)
         self.world.run_until(task.done)
@@ -221,12 +219,12 @@ class Core(asyncio.AbstractEventLoop):
         self._owed += WORK["futures"]
         return asyncio.Future(loop=self)
 
-    def create_task(self, coroutine: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
+    def create_task[T](self, coroutine: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
         self.world.counts["tasks"] += 1
         self._owed += WORK["tasks"]
         return asyncio.Task(coroutine, loop=self, **options)
 
-    def run_in_executor(self, _executor: object, call: Callable[..., T], *args: Any) -> asyncio.Future[T]:
+    def run_in_executor[T](self, _executor: object, call: Callable[..., T], *args: Any) -> asyncio.Future[T]:
         self._pay("hand-off")
         made: asyncio.Future[T] = asyncio.Future(loop=self)
         try:
@@ -273,7 +271,7 @@ class Core(asyncio.AbstractEventLoop):
 
     sleep = staticmethod(asyncio.sleep)
 
-    async def run(self, call: Callable[[], T]) -> T:
+    async def run[T](self, call: Callable[[], T]) -> T:
         return await self.run_in_executor(None, call)
 
     def sync_files(self, descriptors: Sequence[int], done: Callable[[dict[int, OSError]], None]) -> None:
@@ -286,7 +284,7 @@ class Core(asyncio.AbstractEventLoop):
         """Do nothing: there are no threads to end."""
 
 
-def _settle(future: asyncio.Future[T], value: T) -> None:
+def _settle[T](future: asyncio.Future[T], value: T) -> None:
     if not future.done():
         future.set_result(value)
 

@@ -7,11 +7,10 @@ shard's business; items, which never change, are spread. PostgreSQL has no such 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TypeAlias
 
 import asyncpg
 
-Connection: TypeAlias = asyncpg.Connection
+type Connection = asyncpg.Connection
 
 
 @dataclass(frozen=True)

@@ -4,7 +4,7 @@ A *node* is one running server. A *shard* is a half-open span of the key space w
 a *replica* is a shard's copy on a node. No other words (range, region, tablet) name these.
 """
 
-from typing import Final, NewType, TypeAlias
+from typing import Final, NewType
 
 NodeId = NewType("NodeId", int)
 """A node of the cluster; 1 or more, never reused."""
@@ -21,7 +21,7 @@ TxnId = NewType("TxnId", int)
 Timestamp = NewType("Timestamp", int)
 """A point in commit order, allocated from the oracle; 1 or more. 0 is before everything."""
 
-Bounds: TypeAlias = tuple[bytes, bytes]
+type Bounds = tuple[bytes, bytes]
 """The first key of a span, and the key at which it ends."""
 
 META_SHARD = ShardId(0)

@@ -18,17 +18,16 @@ from __future__ import annotations
 
 import os
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 VARIABLE: Final = "TEST_SHARDFORGE_LIMITS"
 """It does not begin with `SHARDFORGE_`, because every release takes such a variable for a key of its configuration."""
 CHOICE: Final = os.environ.get(VARIABLE, "")
 
-_Number = TypeVar("_Number", int, float)
 _shrunk: Final[dict[str, float]] = {}
 
 
-def declare(module: str, name: str, usual: _Number, *, small: _Number) -> _Number:
+def declare[Number: (int, float)](module: str, name: str, usual: Number, *, small: Number) -> Number:
     """Declare a limit, and return the value that it has in this process."""
     full_name = f"{module.removeprefix('shardforge.')}.{name}"
     if not CHOICE or not is_small(full_name, CHOICE):

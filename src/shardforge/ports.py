@@ -9,11 +9,9 @@ from __future__ import annotations
 from asyncio import Future, gather, get_running_loop
 from collections.abc import Awaitable, Callable, Sequence
 from errno import ECANCELED
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from shardforge.ids import NodeId
-
-T = TypeVar("T")
 
 
 class Clock(Protocol):
@@ -47,7 +45,7 @@ Synced = Callable[[dict[int, OSError]], None]
 class Blocking(Protocol):
     """Runs calls that block (fdatasync, long scans, checkpoints) away from the event loop."""
 
-    async def run(self, call: Callable[[], T]) -> T:
+    async def run[T](self, call: Callable[[], T]) -> T:
         """The result of `call()`, made on a thread; raises what it raises."""
         ...
 

@@ -10,7 +10,7 @@ Invariant: no gate allows a version before the data directories of all members r
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
 
@@ -34,7 +34,7 @@ OLDEST: Final = min(ClusterVersion)
 """The version of the previous release. Nodes of this release work in no cluster that has an older one."""
 NEWEST: Final = max(ClusterVersion)
 
-Age: TypeAlias = tuple[int, int]
+type Age = tuple[int, int]
 """The place of an address book among those of all controllers. The larger, the newer."""
 
 

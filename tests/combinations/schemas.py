@@ -10,9 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from random import Random
-from typing import TypeVar
 
-T = TypeVar("T")
 COLUMNS = ("id", "k", "r", "v")
 ANY_CASE = "CREATE COLLATION any_case (provider = icu, locale = 'und-u-ks-level2', deterministic = false)"
 NAMES = ("ann", "bob", "cy", "dee", "eve", "fay", "gus")
@@ -34,7 +32,7 @@ class Dice(Random):
     def maybe(self, percent: int, text: str) -> str:
         return text if self.chance(percent) else ""
 
-    def some(self, items: Sequence[T], most: int) -> list[T]:
+    def some[T](self, items: Sequence[T], most: int) -> list[T]:
         """At least one of the items, in any order."""
         return self.sample(items, self.randint(1, min(most, len(items))))
 

@@ -7,7 +7,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import psycopg
 
@@ -21,14 +21,13 @@ RETRY_SECONDS = 0.02
 INSIST_SECONDS_MAX = 120.0
 
 Connection = psycopg.Connection[tuple[Any, ...]]
-T = TypeVar("T")
 
 
 def _state_of(error: psycopg.Error) -> str:
     return error.sqlstate or ("no answer" if isinstance(error, psycopg.OperationalError) else repr(error))
 
 
-def insist(cluster: ClusterProcesses, work: Callable[[Connection], T]) -> T:
+def insist[T](cluster: ClusterProcesses, work: Callable[[Connection], T]) -> T:
     """What `work` comes to, over another connection whenever a client is to try again. It must bear repetition."""
     deadline = time.monotonic() + INSIST_SECONDS_MAX
     while True:

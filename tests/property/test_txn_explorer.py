@@ -516,6 +516,6 @@ def test_the_explorer_catches(mutant, level, monkeypatch):
     for seed in range(60):
         try:
             explore(seed, level)
-        except (AssertionError, RuntimeError, DatabaseError):
+        except AssertionError, RuntimeError, DatabaseError:
             return
     pytest.fail("60 seeds found nothing wrong")

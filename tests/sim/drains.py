@@ -31,7 +31,7 @@ async def drain(drained: list[int], faults: Faults, node: SimNode, seconds: floa
             try:
                 async with asyncio.timeout(PATIENCE_SECONDS):
                     await serving.controller.drain(node.id)
-            except (DatabaseError, TimeoutError):
+            except DatabaseError, TimeoutError:
                 return
             drained.append(node.id)
     await asyncio.sleep(2 * seconds)
@@ -47,7 +47,7 @@ async def take_back(nodes: list[SimNode]) -> bool:
             try:
                 async with asyncio.timeout(PATIENCE_SECONDS), controller._changing:
                     await controller._put(*(replace(member, state=ACTIVE) for member in leaving))
-            except (DatabaseError, TimeoutError):
+            except DatabaseError, TimeoutError:
                 return False
             return True
     return False

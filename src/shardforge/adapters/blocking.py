@@ -12,13 +12,11 @@ import asyncio
 import threading
 from collections.abc import Callable, Sequence
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from shardforge.adapters.datasync import LoopDatasync
 from shardforge.ports import Synced, sync_each
 from shardforge.storage.files import FULL_SYNC, sync_data
-
-T = TypeVar("T")
 
 # Loop, future and call; None ends a thread.
 _Job = tuple[asyncio.AbstractEventLoop, "asyncio.Future[Any]", Callable[[], Any]]
@@ -38,7 +36,7 @@ class ThreadBlocking:
         self._loop: asyncio.AbstractEventLoop | None = None
         """The loop that `_loop_datasync` is of."""
 
-    async def run(self, call: Callable[[], T]) -> T:
+    async def run[T](self, call: Callable[[], T]) -> T:
         """The result of `call()`, made on a thread."""
         assert not self._closed, "the pool is closed"
         if self._outstanding >= len(self._threads) < self._size:

@@ -83,7 +83,7 @@ class LoopDatasync:
             pointer = ctypes.pythonapi.PyCapsule_GetPointer
             pointer.restype, pointer.argtypes = ctypes.c_void_p, [ctypes.py_object, ctypes.c_char_p]
             found = cls(ctypes.PyDLL(uv.__file__), loop, pointer(capsule, None))
-        except (ImportError, AttributeError, TypeError, OSError):
+        except ImportError, AttributeError, TypeError, OSError:
             return None
         return found if found._is_known() else None
 

@@ -15,7 +15,7 @@ def allow_many_files() -> int:
     while soft != resource.RLIM_INFINITY and wanted > soft:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-        except (ValueError, OSError):  # macOS has a limit of its own below the hard one
+        except ValueError, OSError:  # macOS has a limit of its own below the hard one
             wanted //= 2
         else:
             return wanted

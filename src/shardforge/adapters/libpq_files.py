@@ -39,7 +39,7 @@ class LibpqFiles:
         try:
             with Path(path).open("rb") as file:
                 status, content = os.fstat(file.fileno()), file.read(FILE_BYTES_MAX)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return f"{os.devnull}/{name}"
         except OSError:  # libpq decides whether it needs the file
             return ""

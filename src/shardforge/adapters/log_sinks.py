@@ -117,7 +117,7 @@ class StreamSink:
         """Write in pieces that a pipe does not interleave, and that end with a line. Raises OSError."""
         try:
             descriptor = self._stream.fileno()  # a blocked write would hold the stream's lock at exit
-        except (OSError, ValueError, AttributeError):  # a program has put an object in its place, or has closed it
+        except OSError, ValueError, AttributeError:  # a program has put an object in its place, or has closed it
             with suppress(ValueError, AttributeError):
                 self._stream.write(data.decode())
             return

@@ -172,7 +172,7 @@ class MachineCollector(Collector):
             with closing(HTTPConnection(self._host, port, timeout=SCRAPE_SECONDS)) as connection:
                 connection.request("GET", "/metrics")
                 return list(text_string_to_metric_families(connection.getresponse().read().decode()))
-        except (OSError, HTTPException, ValueError):
+        except OSError, HTTPException, ValueError:
             return []
 
 

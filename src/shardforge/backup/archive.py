@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -48,13 +48,11 @@ _READ_AT_ONCE: Final = limits.declare(__name__, "_READ_AT_ONCE", 16, small=2)
 
 log = logging.getLogger("shardforge.backup")
 
-S = TypeVar("S")
-
 
 class Run(Protocol):
     """Runs a function on a thread, as `asyncio.to_thread` does."""
 
-    def __call__(self, call: Callable[[], S], /) -> Awaitable[S]:
+    def __call__[S](self, call: Callable[[], S], /) -> Awaitable[S]:
         """The call's result."""
         ...
 
@@ -388,7 +386,7 @@ class Archive:
         put = self.place.put_new if once else self.place.put
         await put(name, self.codec.seal_document(documents.encoded(document), name))
 
-    async def document(self, name: str, kind: type[S]) -> S | str | None:
+    async def document[S](self, name: str, kind: type[S]) -> S | str | None:
         """The document, or why it cannot be read; None if there is none."""
         return await documents.read(self.place, self.codec, name, kind)
 

@@ -25,7 +25,7 @@ from shardforge.backup.blocks import Block
 from shardforge.sql.bulk.restored_pages import Marks, unpacked, unpacked_size
 from shardforge.storage import mvcc
 
-Source = AsyncGenerator[tuple[Block, bytes], None]
+Source = AsyncGenerator[tuple[Block, bytes]]
 """The blocks of one backup in the order of their keys, each with its compressed bytes."""
 Page = list[list[memoryview]]
 
@@ -40,7 +40,7 @@ _decode_pair: Final = msgspec.msgpack.Decoder(tuple[bytes, msgspec.Raw]).decode
 
 async def pages_of(
     sources: Sequence[Source], run: Run, behind: bytes, page_bytes: int
-) -> AsyncGenerator[tuple[Page, bytes], None]:
+) -> AsyncGenerator[tuple[Page, bytes]]:
     """Yield the pages with the keys after `behind`, each with its last key. The versions of a key stay together.
 
     Pages double up to `page_bytes`, so a restore soon has a position.

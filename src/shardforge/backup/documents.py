@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -13,15 +13,13 @@ from shardforge.errors import StorageError
 _UNREADABLE: Final = ("XX001", "42501")
 """Errors that concern one object, such as a damaged or an archived one. Others may concern the whole place."""
 
-S = TypeVar("S")
-
 
 def encoded(document: msgspec.Struct) -> bytes:
     """A document before it is encrypted."""
     return msgspec.json.format(msgspec.json.encode(document))
 
 
-def decoded(data: bytes, kind: type[S], name: str) -> S:
+def decoded[S](data: bytes, kind: type[S], name: str) -> S:
     """The reverse of `encoded`. Raises StorageError XX001."""
     try:
         return msgspec.json.decode(data, type=kind)
@@ -29,7 +27,7 @@ def decoded(data: bytes, kind: type[S], name: str) -> S:
         raise damaged(name) from error
 
 
-async def read(place: Place, codec: Codec, name: str, kind: type[S]) -> S | str | None:
+async def read[S](place: Place, codec: Codec, name: str, kind: type[S]) -> S | str | None:
     """The document, or why it cannot be read; None if there is none."""
     try:
         stored = await place.get(name)

@@ -63,7 +63,7 @@ async def unlock(place: Place, file: KeyFile | None, *, create: bool) -> tuple[H
     raise QueryError("the key file is not the one of these backups", "28P01", hint=hint)
 
 
-async def _headers(place: Place, file: KeyFile | None, *, create: bool) -> AsyncGenerator[Header, None]:
+async def _headers(place: Place, file: KeyFile | None, *, create: bool) -> AsyncGenerator[Header]:
     """The header, and then its copies. Raises unless one of them can be read or made."""
     if (found := await read_header(place)) is not None:
         yield found

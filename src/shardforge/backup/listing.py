@@ -6,13 +6,11 @@ Several listings of one process may be under way at once. For each folder, the o
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from shardforge.backup.layout import is_of_a_backup, level_of
 
 _END: Final = "\U0010ffff"
-
-T = TypeVar("T")
 
 
 class Stray(NamedTuple):
@@ -68,7 +66,7 @@ class Scope(NamedTuple):
         return self.first <= folder <= self.last
 
 
-class Listing(Generic[T]):
+class Listing[T]:
     """The latest knowledge of each folder."""
 
     def __init__(self) -> None:

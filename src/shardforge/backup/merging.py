@@ -228,7 +228,7 @@ async def _write_files(
     await store(writer, b"")
 
 
-async def _versions(archive: Archive, backup: Backup) -> AsyncGenerator[Pairs, None]:
+async def _versions(archive: Archive, backup: Backup) -> AsyncGenerator[Pairs]:
     """Yield the blocks of a part. One that is damaged, archived or incomplete is noted as unmergeable."""
     try:
         for file in backup.files:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import obstore
 from obstore.exceptions import AlreadyExistsError, InvalidPathError
@@ -45,8 +45,6 @@ _SMALL_BYTES: Final = 256 << 10
 """An object up to this size is sent like any other request."""
 _BEFORE_OUR_NAMES: Final = "0"
 """Listings start here, behind keys such as `folder//x` and `folder/../x`, at which obstore fails."""
-
-T = TypeVar("T")
 
 
 class NoPlaceError(QueryError):
@@ -111,7 +109,7 @@ class StoredPlace:
                     raise NoPlaceError(f"there is no folder {self._folder}")
                 create_folder(self._folder, exist_ok=True)
 
-    async def _on_thread(self, doing: str, call: Callable[[], T]) -> T:
+    async def _on_thread[T](self, doing: str, call: Callable[[], T]) -> T:
         return await on_place_thread(failures(doing, self._provider)(call))
 
     async def put(self, name: str, data: bytes) -> None:
@@ -149,7 +147,7 @@ class StoredPlace:
             if self._folder is not None:
                 return (self._folder / name).read_bytes()
             return bytes(obstore.get(self._store, name).bytes())
-        except (FileNotFoundError, IsADirectoryError):
+        except FileNotFoundError, IsADirectoryError:
             return None
 
     async def part(self, name: str, start: int, length: int) -> bytes:

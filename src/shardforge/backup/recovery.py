@@ -172,7 +172,7 @@ def _name(archive: Archive, state: State, wanted: Selection) -> str:
     return hashlib.sha256(_encode(what)).hexdigest()[:24]
 
 
-async def _pages(state: State, landing: Landing) -> AsyncGenerator[tuple[bytes, int, bytes], None]:
+async def _pages(state: State, landing: Landing) -> AsyncGenerator[tuple[bytes, int, bytes]]:
     """Yield each page in MessagePack, the number of its rows if that is known, and its last key."""
     spans = [(start, end) for start, end in landing.spans]
     if landing.takes_blocks:

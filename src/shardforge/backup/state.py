@@ -15,7 +15,6 @@ from bisect import bisect_left, bisect_right
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager
 from datetime import datetime
-from typing import TypeVar
 
 from shardforge.backup.archive import Archive, Backup, chain, moments, timeline_of
 from shardforge.backup.blocks import Block, Pairs
@@ -28,7 +27,6 @@ from shardforge.sql.bulk.restored_pages import Blocks
 from shardforge.storage import mvcc
 from shardforge.txn.feeds.history import PAIRS_A_TURN
 
-T = TypeVar("T")
 Rows = list[tuple[bytes, bytes]]
 Versions = dict[bytes, bytes | None]
 """Rows by their keys, in order; None: it is deleted."""
@@ -76,9 +74,9 @@ class _Reading(ABC):
         self._runs = self._new_runs()
         return True
 
-    async def _lasting(
-        self, read: Callable[[bytes], AsyncGenerator[tuple[T, bytes], None]], behind: bytes
-    ) -> AsyncGenerator[tuple[T, bytes], None]:
+    async def _lasting[T](
+        self, read: Callable[[bytes], AsyncGenerator[tuple[T, bytes]]], behind: bytes
+    ) -> AsyncGenerator[tuple[T, bytes]]:
         """The parts that `read` yields behind a key, each with its last key. After a merge it is called again."""
         while True:
             try:
@@ -91,18 +89,16 @@ class _Reading(ABC):
             else:
                 return
 
-    async def versions(self, spans: Sequence[Bounds], behind: bytes = b"") -> AsyncGenerator[Versions, None]:
+    async def versions(self, spans: Sequence[Bounds], behind: bytes = b"") -> AsyncGenerator[Versions]:
         """The keys in these spans, which are in order and apart; only those after `behind`."""
         async with aclosing(self._lasting(lambda key: _merged(self._runs, _left(spans, key)), behind)) as parts:
             async for part, _ in parts:
                 yield part
 
-    def blocks(
-        self, spans: Sequence[Bounds], behind: bytes, page_bytes: int
-    ) -> AsyncGenerator[tuple[Blocks, bytes], None]:
+    def blocks(self, spans: Sequence[Bounds], behind: bytes, page_bytes: int) -> AsyncGenerator[tuple[Blocks, bytes]]:
         """The rows as pages of about that size, each with its last key. They may have rows outside the spans."""
 
-        async def read(key: bytes) -> AsyncGenerator[tuple[Blocks, bytes], None]:
+        async def read(key: bytes) -> AsyncGenerator[tuple[Blocks, bytes]]:
             wanted = [await run.wanted(_left(spans, key)) for run in self._runs]
             sources = [run.packed(blocks) for run, blocks in zip(self._runs, wanted, strict=True)]
             outlook = Outlook([block for _, block in wanted[0]])
@@ -122,10 +118,10 @@ class Changes(_Reading):
     def _needed(self, usable: Sequence[Backup], last: Backup) -> Sequence[Backup]:
         return [last] if tells_changes(last, max(self._after, self.backups[0].after)) else []
 
-    async def written(self, span: Bounds) -> AsyncGenerator[Rows, None]:
+    async def written(self, span: Bounds) -> AsyncGenerator[Rows]:
         """Every row that was written in a span, also those that were replaced. After a merge some may come twice."""
 
-        async def read(_: bytes) -> AsyncGenerator[tuple[Rows, bytes], None]:
+        async def read(_: bytes) -> AsyncGenerator[tuple[Rows, bytes]]:
             async with aclosing(self._runs[0].pairs([span], with_replaced=True)) as blocks:
                 async for pairs in blocks:
                     first, end = (bisect_left(pairs, (edge,)) for edge in mvcc.history_span(*span))
@@ -207,7 +203,7 @@ class State(_Reading):
         """The share of the data for `rows` that has been read."""
         return sum(run.done_bytes for run in self._runs) / (sum(run.wanted_bytes for run in self._runs) or 1)
 
-    async def rows(self, spans: Sequence[Bounds], behind: bytes = b"") -> AsyncGenerator[Rows, None]:
+    async def rows(self, spans: Sequence[Bounds], behind: bytes = b"") -> AsyncGenerator[Rows]:
         """(key, value) of the rows in these spans, which are in order and apart; only keys after `behind`."""
         async with aclosing(self.versions(spans, behind)) as parts:
             async for part in parts:
@@ -218,7 +214,7 @@ def _left(spans: Sequence[Bounds], behind: bytes) -> list[Bounds]:
     return [(max(start, behind + b"\x00") if behind else start, end) for start, end in spans if end > behind]
 
 
-async def _merged(runs: Sequence[_Run], spans: Sequence[Bounds]) -> AsyncGenerator[tuple[Versions, bytes], None]:
+async def _merged(runs: Sequence[_Run], spans: Sequence[Bounds]) -> AsyncGenerator[tuple[Versions, bytes]]:
     """What the newest of some backups says of each key in the spans, in parts, each with its last key."""
     fronts = [_Front(run.read(spans)) for run in runs]
     try:
@@ -247,7 +243,7 @@ async def _merged(runs: Sequence[_Run], spans: Sequence[Bounds]) -> AsyncGenerat
 class _Front:
     """The rows of one backup's block that were read and not handed out. Later blocks have later keys."""
 
-    def __init__(self, reader: AsyncGenerator[Versions, None]) -> None:
+    def __init__(self, reader: AsyncGenerator[Versions]) -> None:
         self.reader = reader
         self._rows: Versions = {}
         self._keys: list[bytes] = []
@@ -326,9 +322,9 @@ class _Run:
         self.wanted_bytes, self.done_bytes = sum(block.length for _, block in wanted), 0
         return wanted
 
-    async def _fetched(
+    async def _fetched[T](
         self, wanted: Sequence[tuple[str, Block]], fetch: Callable[[str, Block], Awaitable[T]]
-    ) -> AsyncGenerator[tuple[Block, T], None]:
+    ) -> AsyncGenerator[tuple[Block, T]]:
         """Yield each block with its contents, while the next ones are fetched."""
         coming: list[asyncio.Future[T]] = []
         try:
@@ -350,14 +346,14 @@ class _Run:
             async for found in blocks:
                 yield found
 
-    async def pairs(self, spans: Sequence[Bounds], *, with_replaced: bool = False) -> AsyncGenerator[Pairs, None]:
+    async def pairs(self, spans: Sequence[Bounds], *, with_replaced: bool = False) -> AsyncGenerator[Pairs]:
         """Yield the versions of the blocks that `wanted` names."""
         wanted = await self.wanted(spans, with_replaced=with_replaced)
         async with aclosing(self._fetched(wanted, self._archive.pairs)) as blocks:
             async for _, pairs in blocks:
                 yield pairs
 
-    async def read(self, spans: Sequence[Bounds]) -> AsyncGenerator[Versions, None]:
+    async def read(self, spans: Sequence[Bounds]) -> AsyncGenerator[Versions]:
         """Yield the newest versions of each block's keys in the spans; None means that the row is deleted."""
         done = b""
         async with aclosing(self.pairs(spans)) as blocks:

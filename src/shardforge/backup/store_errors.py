@@ -62,7 +62,7 @@ def failures(doing: str, provider: str) -> Iterator[None]:
     """Raise StorageError for whatever goes wrong. obstore's panics are not even an `Exception`."""
     try:
         yield
-    except (QueryError, KeyboardInterrupt, SystemExit):
+    except QueryError, KeyboardInterrupt, SystemExit:
         raise
     except BaseException as error:
         raise _failure(doing, provider, error) from error

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from functools import partial
 from itertools import product
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -43,8 +43,6 @@ from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.pgdata import EXTENSION_OIDS, extension_of
 from shardforge.sql.stored.expressions import are_alike
 from shardforge.sql.stored.references import Kind, MissingError, Reference, references, rewritten
-
-S = TypeVar("S", bound=Struct)
 
 _SYSTEM_DOMAINS: Final = frozenset(domain.id for domain in INFORMATION_DOMAINS)
 _NO_NAMESAKE: Final = -4
@@ -251,7 +249,7 @@ class Surroundings:
                     return new.id if oid == old.id else new.constraint_oid or None
         return None
 
-    def _as_living(self, found: S) -> S:
+    def _as_living[S: Struct](self, found: S) -> S:
         """An object or a part of one, with the oids of the namesakes of what it uses."""
 
         def new_oid(reference: Reference) -> int:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from shardforge.storage.side_files import DaemonPool
 
@@ -16,12 +16,11 @@ THREADS_MAX: Final = 32
 EXIT_SECONDS: Final = 2.0
 """A process waits so long for the calls under way. One that returned amid the interpreter's end could abort it."""
 
-T = TypeVar("T")
 
 _threads = DaemonPool("place", THREADS_MAX)
 atexit.register(_threads.linger, EXIT_SECONDS)
 
 
-async def on_place_thread(call: Callable[[], T]) -> T:
+async def on_place_thread[T](call: Callable[[], T]) -> T:
     """The result of a call that touches a place. It goes on when the caller is cancelled."""
     return await asyncio.wrap_future(_threads.submit(call))

@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from itertools import groupby
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from rich.console import Console
@@ -46,8 +46,6 @@ EXIT_UNCHECKED = 3
 RUN_OUTAGE_SECONDS = 600.0
 """The cluster cannot tell a `backup run` that was ended from one that fails, so it waits less than for its own."""
 
-T = TypeVar("T")
-
 
 def _client(remote: Remote) -> AsyncClient:
     from shardforge.client import AsyncClient  # loads gRPC
@@ -71,7 +69,7 @@ def moment_in(text: str) -> datetime:
         raise typer.BadParameter(f"\"{text}\" is no moment such as '2026-12-18 14:03:07'") from None
 
 
-def _run(work: Coroutine[Any, Any, T]) -> T:
+def _run[T](work: Coroutine[Any, Any, T]) -> T:
     """The work's result. Its warnings, such as those about damaged backups, go to stderr."""
     log, shown = logging.getLogger("shardforge.backup"), logging.StreamHandler()
     shown.setFormatter(logging.Formatter("shardforge: %(message)s"))
@@ -91,7 +89,7 @@ async def _archive(destination: str, key_file: Path | None, *, create: bool = Fa
     return await Archive.open(StoredPlace(destination, create=create), key_file, create=create)
 
 
-async def _with_progress(what: str, work: Callable[[Callable[[int, int], None]], Awaitable[T]]) -> T:
+async def _with_progress[T](what: str, work: Callable[[Callable[[int, int], None]], Awaitable[T]]) -> T:
     """Show a bar on a terminal while something works."""
     console = Console(stderr=True)
     columns = (TextColumn(what), BarColumn(), DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn())

@@ -199,7 +199,7 @@ def rotate_key(remote: Remote) -> None:
         while gone := members - (members := _active_members(remote)):
             typer.echo(f"node {min(gone)} was taken out meanwhile and may know the new key: rotating again", err=True)
             _await_rotation(remote, _ask_rotation(remote, 0)[0])
-    except (KeyboardInterrupt, DatabaseError):
+    except KeyboardInterrupt, DatabaseError:
         typer.echo("The key may still change, but nobody is known to be locked out. Run this command again.", err=True)
         raise
     typer.echo("The cluster has a new key. `shardforge cluster key` prints it: replace the key files of new nodes.")

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 import msgspec
 
@@ -117,17 +117,14 @@ class NodeProcess:
             self.ended(None)
 
 
-_Node = TypeVar("_Node", bound=NodeProcess)
-
-
-class ProcessCluster(Generic[_Node]):
+class ProcessCluster[Node: NodeProcess]:
     """Nodes by their numbers, which count from 1. The end of a `with` block kills those that still run."""
 
-    def __init__(self, make: Callable[[int], _Node]) -> None:
+    def __init__(self, make: Callable[[int], Node]) -> None:
         """`make` returns the node of a number, which is not started yet."""
-        self.nodes: dict[int, _Node] = {}
+        self.nodes: dict[int, Node] = {}
         self.patience_seconds = 60.0
-        self.started: list[_Node] = []
+        self.started: list[Node] = []
         """Those that are no longer members too."""
         self._make = make
         self._numbers = itertools.count(1)
@@ -138,7 +135,7 @@ class ProcessCluster(Generic[_Node]):
     def __exit__(self, *_: object) -> None:
         self.kill()
 
-    def add(self, *arguments: str) -> _Node:
+    def add(self, *arguments: str) -> Node:
         """Start one more node, which joins the others."""
         number = next(self._numbers)
         node = self._make(number)
@@ -156,7 +153,7 @@ class ProcessCluster(Generic[_Node]):
         self.settle()
 
     @property
-    def running(self) -> list[_Node]:
+    def running(self) -> list[Node]:
         return [node for node in self.nodes.values() if node.process is not None]
 
     def status(self) -> Status:

@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from functools import partial, wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -25,7 +25,6 @@ from shardforge.ids import NodeId
 if TYPE_CHECKING:
     from shardforge.client.calls import Target
 
-T = TypeVar("T")
 
 DEFAULT_HOST = "127.0.0.1:5432"
 DEFAULT_USER = "shardforge"
@@ -185,11 +184,11 @@ def _key_in(settings: Config) -> str:
 
     try:
         return DataDirectory.key_in(Path(settings.cluster.data_directory))[0]
-    except (PermissionError, DatabaseError):  # a password may do instead
+    except PermissionError, DatabaseError:  # a password may do instead
         return ""
 
 
-def with_remote(command: Callable[..., T]) -> Callable[..., T]:
+def with_remote[T](command: Callable[..., T]) -> Callable[..., T]:
     """Give a command the options of `remote_of` in place of its parameter `remote`."""
     shared = inspect.signature(remote_of, eval_str=True).parameters
     own = [one for one in inspect.signature(command, eval_str=True).parameters.values() if one.name != "remote"]

@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from shardforge.client.addresses import target_of
 from shardforge.client.calls import Channels, Target, not_connected
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from shardforge.backup.archive import Backup
     from shardforge.backup.recovery import Restored
 
-T = TypeVar("T")
 _BUSY = "all connections of the client were busy until the timeout"
 
 __all__ = [
@@ -84,7 +83,7 @@ class Client:
         self._async = AsyncClient(target)  # it runs the operations of many calls
         self._pool, self._channels = self._async._pool, self._async._channels
 
-    def _in_turn(self, flow: Flow[T], deadline: float | None) -> T:
+    def _in_turn[T](self, flow: Flow[T], deadline: float | None) -> T:
         if not self._pool.threads.acquire(timeout=seconds_until(deadline)):
             raise not_connected(_BUSY)
         try:
@@ -92,7 +91,7 @@ class Client:
         finally:
             self._pool.threads.release()
 
-    def _call_sql(self, settings: Mapping[str, str] | None, work: Callable[[Link], Flow[T]]) -> T:
+    def _call_sql[T](self, settings: Mapping[str, str] | None, work: Callable[[Link], Flow[T]]) -> T:
         return self._in_turn(self._pool.call(work, settings or {}, None), None)
 
     def execute(
@@ -210,7 +209,7 @@ class AsyncClient:
         self._pool, self._channels = Pool(target), Channels(target)
         self._turns = asyncio.Semaphore(CALLS_MAX)
 
-    async def _in_turn(self, flow: Flow[T], deadline: float | None) -> T:
+    async def _in_turn[T](self, flow: Flow[T], deadline: float | None) -> T:
         try:
             async with asyncio.timeout(seconds_until(deadline)):
                 await self._turns.acquire()
@@ -320,7 +319,7 @@ class AsyncClient:
         await self.close()
 
 
-def _awaited(work: Coroutine[Any, Any, T]) -> T:
+def _awaited[T](work: Coroutine[Any, Any, T]) -> T:
     """Run an operation of many calls on its own thread, because the caller's may have an event loop."""
     with ThreadPoolExecutor(1, "shardforge-client") as thread:
         return thread.submit(asyncio.run, work).result()

@@ -83,7 +83,7 @@ def _options(text: str) -> dict[str, str]:
     url = _URL.match(text)
     try:
         parsed = conninfo_to_dict(f"postgresql://{text[url.end() :].rstrip()}" if url else text)
-    except (ProgrammingError, UnicodeError):
+    except ProgrammingError, UnicodeError:
         raise _invalid("invalid connection string") from None
     options = {name: str(value) for name, value in parsed.items() if value}
     if others := sorted(options.keys() - _APPLIED - _IGNORED):

@@ -11,15 +11,13 @@ import time
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from random import SystemRandom
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from shardforge.unpatched import perf_counter, sleep
 
-T = TypeVar("T")
-
-Wait: TypeAlias = tuple[int, bool, float | None] | float | Future[Any] | Callable[[], Any]
+type Wait = tuple[int, bool, float | None] | float | Future[Any] | Callable[[], Any]
 """The arguments of `is_ready`, seconds, a future, or a function that may block. The flow is sent the result."""
-Flow: TypeAlias = Generator[Wait, Any, T]
+type Flow[T] = Generator[Wait, Any, T]
 
 
 def deadline_in(seconds: float | None) -> float | None:
@@ -44,7 +42,7 @@ def is_ready(socket: int, writes: bool, seconds: float | None) -> bool:
     return bool(poll.poll(None if seconds is None else seconds * 1000))
 
 
-def run(flow: Flow[T]) -> T:
+def run[T](flow: Flow[T]) -> T:
     """The result of a flow."""
     answer: Any = None
     try:
@@ -63,7 +61,7 @@ def run(flow: Flow[T]) -> T:
         flow.close()
 
 
-async def run_async(flow: Flow[T]) -> T:
+async def run_async[T](flow: Flow[T]) -> T:
     """The result of a flow. A cancellation closes it."""
     answer: Any = None
     try:

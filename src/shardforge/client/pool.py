@@ -15,7 +15,7 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import psycopg
 from psycopg import pq
@@ -31,8 +31,6 @@ from shardforge.encoding import kept
 from shardforge.errors import DatabaseError, NetworkError, QueryError, Reaction
 from shardforge.rpc.refusals import decode_error
 from shardforge.unpatched import Socket, perf_counter
-
-T = TypeVar("T")
 
 CALLS_MAX: Final = 32
 """How many calls of a client run at once, and how many idle connections it keeps."""
@@ -159,7 +157,7 @@ class Pool:
         self._idle: list[Link] = []
         self._busy: set[Link] = set()
 
-    def call(self, work: Callable[[Link], Flow[T]], settings: Mapping[str, str], deadline: float | None) -> Flow[T]:
+    def call[T](self, work: Callable[[Link], Flow[T]], settings: Mapping[str, str], deadline: float | None) -> Flow[T]:
         """Do work in a session with these settings. Closing its connection rolls it back. Raises DatabaseError."""
         options = "".join(f" -c {_escaped(name)}={_escaped(value)}" for name, value in settings.items())
         logins_left = LOGINS_MAX

@@ -101,7 +101,7 @@ class Values:
             return dumper.dump(value), oid, pq.Format.TEXT
         except (psycopg.DataError, ValueError) as error:
             raise QueryError(f"invalid parameter: {error}", "22021") from None
-        except (psycopg.ProgrammingError, TypeError):
+        except psycopg.ProgrammingError, TypeError:
             hint = "Give it as text, with a cast in the statement: $1::type."
             message = f"this {type(value).__name__} cannot be a parameter"
             raise QueryError(message, "42804", hint=hint) from None

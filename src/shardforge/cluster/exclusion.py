@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import islice
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge.cluster.links import Connectivity, Link
 from shardforge.ids import NodeId
@@ -18,7 +18,7 @@ from shardforge.ids import NodeId
 CHOICES_MAX: Final = 128
 """Each further cut may double the choices. Those that keep the nodes which serve are tried first."""
 
-Nodes: TypeAlias = frozenset[NodeId]
+type Nodes = frozenset[NodeId]
 
 
 def excluded_nodes(

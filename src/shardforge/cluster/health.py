@@ -8,7 +8,7 @@ PURE: the caller tells the time.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from shardforge.ids import NodeId, ShardId
 
@@ -19,7 +19,7 @@ QUARANTINED = "quarantined"
 DAMAGED = "damaged"
 """The first words of these problems."""
 
-Problems: TypeAlias = dict[ShardId, dict[NodeId, str]]
+type Problems = dict[ShardId, dict[NodeId, str]]
 """The replicas' problems in words, by shard and node."""
 
 

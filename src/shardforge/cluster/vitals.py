@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Mapping
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -26,7 +26,7 @@ MS_A_READ_BYTE: Final = 10 / 4096
 SILENT_ROUNDS: Final = 3
 """After this many rounds without an answer, the round trips of a link tell nothing any more."""
 
-Weights: TypeAlias = Mapping[NodeId, int]
+type Weights = Mapping[NodeId, int]
 """How much each node counts towards a majority. All machines weigh the same, and observers are missing."""
 
 

@@ -135,7 +135,7 @@ def with_value(config: Config, source: str, section: str, name: str, value: Any)
         checked = metadata["check"](value)
     except RuleError as error:
         raise ConfigError(f"{source}: {section}.{name}: {error}") from None
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         shown = "" if name in _NEVER_SHOWN else f" = {value!r}"
         raise ConfigError(f"{source}: {section}.{name}{shown}: expected {metadata['expected']}") from None
     return replace(config, **{section: replace(part, **{name: checked})})

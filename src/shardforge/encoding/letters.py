@@ -15,11 +15,11 @@ from array import array
 from collections.abc import Iterable
 from functools import cache
 from importlib.resources import files
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge.scheduler import sliced
 
-Ranges: TypeAlias = tuple[tuple[int, int], ...]
+type Ranges = tuple[tuple[int, int], ...]
 """A set of characters: the first and last code point of each run, in order."""
 
 BLANKS: Final = " \t\n\r\v\f"

@@ -6,7 +6,7 @@ import re
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from shardforge.importer.choices import Choices, FileError, counted, shown
 from shardforge.importer.forms import is_value
@@ -18,8 +18,8 @@ _TITLES_MAX: Final = 20
 _COMPARED_ROWS: Final = 20
 _TOTAL: Final = re.compile(r"(grand )?totals?|sum|summe|gesamt(summe|ergebnis)?|totale|totaal", re.IGNORECASE).fullmatch
 
-Cells: TypeAlias = list[str | None]
-Row: TypeAlias = tuple[int, Cells]
+type Cells = list[str | None]
+type Row = tuple[int, Cells]
 """The line where a row ends, and its cells."""
 
 

@@ -7,7 +7,7 @@ from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from hashlib import blake2b
 from itertools import islice
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import psycopg
 
@@ -16,7 +16,7 @@ from shardforge.migration.servers import Connection, Say
 from shardforge.migration.tables import Table
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal
 
-Values: TypeAlias = Mapping[str, str | None]
+type Values = Mapping[str, str | None]
 """The texts of a row, by the names of their columns."""
 
 SAY_SECONDS: Final = 5.0
@@ -41,7 +41,7 @@ class Digest:
     hashes: int = 0
 
 
-Differences: TypeAlias = dict[str, tuple[Digest, Digest]]
+type Differences = dict[str, tuple[Digest, Digest]]
 """The digests of some tables at the source and here."""
 
 

@@ -5,14 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Collection
 from fnmatch import fnmatchcase
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.migration.servers import Server
 from shardforge.migration.tables import RELATIONS, with_descendants
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
-
-T = TypeVar("T")
 
 _PARTS: Final = """
     SELECT inhparent, inhrelid FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid WHERE relispartition
@@ -58,7 +56,7 @@ class Selection(NamedTuple):
         oids = with_descendants((oid for oid, name in names.items() if name in self.relations), server.rows(_PARTS))
         return Selection(self.schemas, self.relations | {names[oid] for oid in oids & names.keys()})
 
-    def others(self, relations: dict[str, T]) -> dict[str, T]:
+    def others[T](self, relations: dict[str, T]) -> dict[str, T]:
         """The relations that are not selected."""
         prefixes = tuple(f"{schema}." for schema in self.schemas)
         return {

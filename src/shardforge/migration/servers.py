@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
@@ -15,8 +15,8 @@ from shardforge.errors import DatabaseError, NetworkError, QueryError
 from shardforge.sql.catalog.quoting import quote_literal
 from shardforge.sql.catalog.replication.connections import UNHINDERED
 
-Say: TypeAlias = Callable[[str], None]
-Connection: TypeAlias = psycopg.Connection[Any]
+type Say = Callable[[str], None]
+type Connection = psycopg.Connection[Any]
 SOURCE: Final = "the source"
 
 PATIENCE_SECONDS: Final = 120.0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge.node.incarnation import Incarnation
 from shardforge.sql.catalog.replication.descriptors import Subscription
@@ -16,7 +16,7 @@ _NAMES: Final = {
     "subscription": ("subscription_enabled", "subscription_errors_total", "subscription_lag_seconds"),
 }
 
-Sample: TypeAlias = tuple[tuple[str, str], dict[str, float]]
+type Sample = tuple[tuple[str, str], dict[str, float]]
 """The database and the name of a slot or a subscription, and its values."""
 
 

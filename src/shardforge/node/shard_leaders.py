@@ -16,7 +16,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.ports import Blocking
 from shardforge.raft.confchange import ConfChange
 from shardforge.raft.messages import ConfState
-from shardforge.rpc.calls import NOTHING, A, Calls, Method, R
+from shardforge.rpc.calls import NOTHING, Calls, Method
 from shardforge.scheduler.waiting import Signal, settle
 from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.shard.leader.leader import Leader
@@ -106,7 +106,7 @@ class ShardLeaders:
         """
         return await self._calls.to(leader, SPARE, (shard, node))
 
-    async def ask(self, leader: NodeId, method: Method[A, R], argument: A) -> R:
+    async def ask[A, R](self, leader: NodeId, method: Method[A, R], argument: A) -> R:
         """Ask for a step of a split or merge. After an error it is not known whether the step was taken."""
         return await self._calls.to(leader, method, argument)
 

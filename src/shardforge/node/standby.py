@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from shardforge.sql.session.instance import Instance
     from shardforge.storage.newest_cache import Entry
 
-T = TypeVar("T")
 
 FOLLOW: Final = Method("standby.follow", tuple[str, str, float], NOTHING)
 PROMOTE: Final = Method("standby.promote", tuple[int, bool, bool], tuple[int, str])
@@ -62,7 +61,7 @@ class StandbyOperations:
         to_us, now, force = asked
         return await self._carry_out(lambda roles: roles.promote(to_us, now=now, force=force))
 
-    async def _carry_out(self, change: Callable[[Roles], Awaitable[T]]) -> T:
+    async def _carry_out[T](self, change: Callable[[Roles], Awaitable[T]]) -> T:
         """Take a change to its end although the caller leaves. Raises: 57P03 if the incarnation ends first."""
         instance = self._instance()
         if instance is None:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from typing import Any, Generic, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 import msgspec
 
@@ -23,15 +23,12 @@ from shardforge.ids import NodeId
 from shardforge.ports import CALL_SECONDS, Network
 from shardforge.versions import OLDEST, ClusterVersion
 
-A = TypeVar("A")
-R = TypeVar("R")
-
 NOTHING = type(None)
 PATIENT_SECONDS = 24 * 3600.0
 """The limit of a call whose work grows with a shard, and has a limit of its own. A lost connection ends it sooner."""
 
 
-class Method(NamedTuple, Generic[A, R]):
+class Method[A, R](NamedTuple):
     """A call that a node answers. Bytes travel as they are, everything else as MessagePack."""
 
     name: str
@@ -54,10 +51,10 @@ class Caller(ABC):
         self._handlers: dict[str, Callable[..., Awaitable[Any]]] = {}
 
     @abstractmethod
-    async def to(self, node: NodeId, method: Method[A, R], argument: A) -> R:
+    async def to[A, R](self, node: NodeId, method: Method[A, R], argument: A) -> R:
         """Call a node once, and return its answer. Raises DatabaseError."""
 
-    async def to_controller(self, method: Method[A, R], argument: A) -> R:
+    async def to_controller[A, R](self, method: Method[A, R], argument: A) -> R:
         """Call the controller. Raises its refusal, and ConsensusError 57P03 when there is none."""
 
         async def attempt() -> R:
@@ -69,22 +66,22 @@ class Caller(ABC):
         return await self._attempts(attempt)
 
     @abstractmethod
-    async def _attempts(self, attempt: Callable[[], Awaitable[R]]) -> R:
+    async def _attempts[R](self, attempt: Callable[[], Awaitable[R]]) -> R:
         """Try to reach the controller as often as this caller's methods allow."""
 
 
 class Calls(Caller):
     """The calls that one node makes and answers. It need not be on the roster."""
 
-    def answer(self, method: Method[A, R], handler: Callable[[A], Awaitable[R]]) -> None:
+    def answer[A, R](self, method: Method[A, R], handler: Callable[[A], Awaitable[R]]) -> None:
         """Let `handler` answer a method on every node."""
         self._take(method, handler, handler)
 
-    def serve(self, method: Method[A, R], handler: Callable[[A], Awaitable[R]]) -> None:
+    def serve[A, R](self, method: Method[A, R], handler: Callable[[A], Awaitable[R]]) -> None:
         """Let `handler` answer a method on the controller."""
         self._take(method, handler, lambda argument: self.to_controller(method, argument))
 
-    def _take(
+    def _take[A, R](
         self, method: Method[A, R], here: Callable[[A], Awaitable[R]], asked: Callable[[A], Awaitable[R]]
     ) -> None:
         async def answer(_sender: NodeId, body: bytes) -> bytes:
@@ -93,7 +90,7 @@ class Calls(Caller):
         self._handlers[method.name] = here
         self._network.serve(method.name, answer)
 
-    async def to(self, node: NodeId, method: Method[A, R], argument: A) -> R:
+    async def to[A, R](self, node: NodeId, method: Method[A, R], argument: A) -> R:
         """Call a node once, and return its answer. Raises DatabaseError."""
         if node == self._node:
             if method.name not in self._handlers:
@@ -102,7 +99,7 @@ class Calls(Caller):
         answer = await self._network.call(node, method.name, packed(argument), method.seconds)
         return unpacked(answer, method.gives)
 
-    async def _attempts(self, attempt: Callable[[], Awaitable[R]]) -> R:
+    async def _attempts[R](self, attempt: Callable[[], Awaitable[R]]) -> R:
         return await attempt()  # an operator's order, such as a split, must not be carried out twice
 
 
@@ -114,7 +111,7 @@ def pack(value: object) -> bytes:
     return _encoder.encode(value)
 
 
-def unpack(data: bytes, kind: type[A]) -> A:
+def unpack[A](data: bytes, kind: type[A]) -> A:
     """A body or answer as a message. Raises NetworkError 08P01."""
     try:
         return msgspec.msgpack.decode(data, type=kind)
@@ -129,7 +126,7 @@ def packed(value: object) -> bytes:
     return b"" if value is None else pack(value)
 
 
-def unpacked(data: bytes, kind: type[A]) -> A:
+def unpacked[A](data: bytes, kind: type[A]) -> A:
     """An argument or a result from its bytes. Raises NetworkError 08P01."""
     if kind is NOTHING:
         return cast("A", None)

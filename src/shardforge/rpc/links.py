@@ -10,7 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from shardforge.errors import ConsensusError
 from shardforge.rpc.calls import Method
@@ -19,14 +19,12 @@ from shardforge.rpc.retry import Backoff, any_error, retry
 from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.scheduler.yielding import yield_now
 
-M = TypeVar("M")
-
 BATCH_SECONDS: Final = 0.5
 """A batch is sent again if it has no answer after so long."""
 BACKOFF: Final = Backoff(0.01, 0.2)
 
 
-class _Link(Generic[M]):
+class _Link[M]:
     def __init__(self) -> None:
         self.batches: deque[tuple[list[M], asyncio.Future[None]]] = deque()
         self.filling = False
@@ -41,7 +39,7 @@ class _Link(Generic[M]):
             self.batches.popleft()[1].set_result(None)
 
 
-class Links(Generic[M]):
+class Links[M]:
     """The links of one process to all processes of the roster, itself included."""
 
     def __init__(

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from shardforge.ports import Clock
-from shardforge.rpc.calls import A, Method, R
+from shardforge.rpc.calls import Method
 from shardforge.rpc.processes import Process
 from shardforge.rpc.retry import Backoff, any_error, retry
 from shardforge.scheduler.waiting import Tasks
@@ -50,14 +50,14 @@ class PeerGroup:
         for listener in self.on_death:
             listener(incarnation)
 
-    async def ask(self, method: Method[A, R], argument: A) -> dict[int, R]:
+    async def ask[A, R](self, method: Method[A, R], argument: A) -> dict[int, R]:
         """The answer of each other process that lives. An unlisted one does not serve yet."""
         return await self.membership.calls.everywhere(method, argument, self.others)
 
-    async def tell(self, method: Method[A, None], argument: A) -> None:
+    async def tell[A](self, method: Method[A, None], argument: A) -> None:
         """Return when each other process has obeyed or is dead, whatever fails meanwhile."""
         await self.persist(lambda: self.ask(method, argument))
 
-    async def persist(self, work: Callable[[], Awaitable[R]]) -> R:
+    async def persist[R](self, work: Callable[[], Awaitable[R]]) -> R:
         """Repeat work until it succeeds. This is for `tasks`, which end with the membership."""
         return await retry(work, _BACKOFF, self.clock, when=any_error("work on shared state is repeated"))

@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol, cast
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import NodeId
 from shardforge.ports import Clock, Network
-from shardforge.rpc.calls import A, Caller, Method, R, packed, unpacked
+from shardforge.rpc.calls import Caller, Method, packed, unpacked
 from shardforge.rpc.retry import Backoff, is_unanswered, retry
 from shardforge.scheduler.waiting import Tasks
 from shardforge.versions import VersionGate
@@ -91,7 +91,7 @@ class ProcessCalls(Caller):
         self.unanswered: Counter[NodeId] = Counter()
         """How often `gather` has left each node out. By this a view can tell that it is partial."""
 
-    def answer(self, method: Method[A, R], handler: Callable[[int, A], Awaitable[R]]) -> None:
+    def answer[A, R](self, method: Method[A, R], handler: Callable[[int, A], Awaitable[R]]) -> None:
         """Let a handler answer a method. It gets the caller's incarnation, and has to bear late copies."""
         self._handlers[method.name] = handler
         self._network.serve(method.name, partial(self._on_call, method))
@@ -102,7 +102,7 @@ class ProcessCalls(Caller):
             raise ConsensusError("one of the two processes has ended")
         return packed(await self._handlers[method.name](sender, unpacked(body[_HEAD.size :], method.takes)))
 
-    async def to(self, node: NodeId | None, method: Method[A, R], argument: A, meant: int = _WHICHEVER) -> R:
+    async def to[A, R](self, node: NodeId | None, method: Method[A, R], argument: A, meant: int = _WHICHEVER) -> R:
         """Call a node's process once. Raises what its handler raises, NetworkError, and 57P03 if it is not there."""
         process = self._process
         process.check()
@@ -125,11 +125,11 @@ class ProcessCalls(Caller):
         if meant not in self._process.roster and not sent.done():
             sent.set_exception(NetworkError("the process that was asked has gone", "08006"))
 
-    async def to_process(self, incarnation: int, method: Method[A, R], argument: A) -> R:
+    async def to_process[A, R](self, incarnation: int, method: Method[A, R], argument: A) -> R:
         """Call one incarnation once, wherever the roster has it. Raises as `to` does."""
         return await self.to(self._process.roster.get(incarnation), method, argument, incarnation)
 
-    async def _attempts(self, attempt: Callable[[], Awaitable[R]]) -> R:
+    async def _attempts[R](self, attempt: Callable[[], Awaitable[R]]) -> R:
         return await retry(attempt, CONTROLLER_BACKOFF, self._clock, when=self._controller_may_answer)
 
     def _controller_may_answer(self, error: DatabaseError) -> bool:
@@ -138,7 +138,7 @@ class ProcessCalls(Caller):
         self._process.check_in_touch()
         return True
 
-    def are_understood(self, method: Method[A, R]) -> bool:
+    def are_understood[A, R](self, method: Method[A, R]) -> bool:
         """Whether every process knows a method. During an upgrade some may not."""
         return self._gate.allows(method.since)
 
@@ -147,7 +147,7 @@ class ProcessCalls(Caller):
     def _others(self) -> list[int]:
         return [one for one in self._process.roster if one != self._process.incarnation]
 
-    async def gather(self, method: Method[A, R], argument: A) -> dict[int, R]:
+    async def gather[A, R](self, method: Method[A, R], argument: A) -> dict[int, R]:
         """Call them once, and return the results of those that answer; none while some may not know the method."""
         others = self._others() if self.are_understood(method) else []
         nodes = {one: self._process.roster[one] for one in others}
@@ -158,7 +158,9 @@ class ProcessCalls(Caller):
         self.unanswered.update([node for one, node in nodes.items() if one not in found])
         return found
 
-    async def everywhere(self, method: Method[A, R], argument: A, only: Collection[int] | None = None) -> dict[int, R]:
+    async def everywhere[A, R](
+        self, method: Method[A, R], argument: A, only: Collection[int] | None = None
+    ) -> dict[int, R]:
         """Call them until each has answered or is dead (rule R7). Raises a handler's refusal, and 57P01.
 
         Unless `only` some are meant, the roster is read again at the end, until nobody is new.
@@ -186,7 +188,7 @@ class ProcessCalls(Caller):
         self._process.check()
         return False
 
-    async def _insist(self, incarnation: int, method: Method[A, R], argument: A, found: dict[int, R]) -> None:
+    async def _insist[A, R](self, incarnation: int, method: Method[A, R], argument: A, found: dict[int, R]) -> None:
         async def attempt() -> None:
             if incarnation in self._process.roster:
                 found[incarnation] = await self.to_process(incarnation, method, argument)

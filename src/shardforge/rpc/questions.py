@@ -7,11 +7,11 @@ cluster is in trouble.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Coroutine
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from shardforge.errors import ConsensusError, NetworkError
 from shardforge.ids import NodeId, node_of_session
-from shardforge.rpc.calls import A, Method, R
+from shardforge.rpc.calls import Method
 from shardforge.rpc.processes import Process
 from shardforge.scheduler.yielding import preemptible
 from shardforge.versions import OLDEST, ClusterVersion
@@ -33,10 +33,7 @@ class Respondent(Protocol):
         ...
 
 
-S = TypeVar("S", bound=Respondent)
-
-
-class Question(Generic[S, A, R]):
+class Question[S: Respondent, A, R]:
     """A method with the function by which each instance answers it."""
 
     def __init__(
@@ -97,6 +94,6 @@ class Question(Generic[S, A, R]):
             return None
         try:
             answer = await membership.calls.to_process(incarnation, self.method, argument)
-        except (NetworkError, ConsensusError):
+        except NetworkError, ConsensusError:
             return None
         return answer

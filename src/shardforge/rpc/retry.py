@@ -6,13 +6,11 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from math import inf
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from shardforge import unpatched
 from shardforge.errors import DatabaseError, NetworkError, Reaction
 from shardforge.ports import Clock
-
-T = TypeVar("T")
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -48,7 +46,7 @@ def any_error(meaning: str) -> Callable[[DatabaseError], bool]:
     return logged
 
 
-async def retry(
+async def retry[T](
     work: Callable[[], Awaitable[T]],
     backoff: Backoff,
     clock: Clock | None = None,

@@ -6,11 +6,9 @@ Time slices share the processor equally. That suits statements, but nobody waits
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from shardforge.ports import Clock
-
-T = TypeVar("T")
 
 REST_FACTOR: Final = 4
 """Beside clients, the work rests four times as long as it has run."""
@@ -20,7 +18,7 @@ RECENT_NS: Final = 200_000_000
 """For this long after a statement, more are expected."""
 
 
-class Background(Generic[T]):
+class Background[T]:
     """Awaits some work, which gets a fifth of the time for as long as the count of `statements` keeps rising."""
 
     def __init__(self, work: Awaitable[T], clock: Clock, statements: Callable[[], int]) -> None:

@@ -16,11 +16,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import total_ordering
 from heapq import merge
 from itertools import chain, islice, repeat
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final, overload
 
 from shardforge.scheduler.yielding import each, free_later, yield_point
-
-T = TypeVar("T")
 
 CHUNK: Final = 512
 """This many items go by between two yields."""
@@ -34,7 +32,7 @@ come to all of them together: 70 ms for a million keys."""
 
 
 @total_ordering
-class Chunks(Sequence[T]):
+class Chunks[T](Sequence[T]):
     """More than SHORT items. Every chunk but the last is full."""
 
     __slots__ = ("_chunks", "_count", "_hash")
@@ -112,7 +110,7 @@ class Chunks(Sequence[T]):
         return repr(tuple(self))
 
 
-class Pile(list[T]):
+class Pile[T](list[T]):
     """A list that may get very long. However its use ends, its items are freed little by little."""
 
     __slots__ = ()
@@ -121,21 +119,21 @@ class Pile(list[T]):
         free_later(self)
 
 
-def _yielding_between(chunks: Iterable[tuple[T, ...]]) -> Iterator[tuple[T, ...]]:
+def _yielding_between[T](chunks: Iterable[tuple[T, ...]]) -> Iterator[tuple[T, ...]]:
     for chunk in chunks:
         yield chunk
         yield_point()
 
 
-def _cut(items: Sequence[T]) -> Iterator[tuple[T, ...]]:
+def _cut[T](items: Sequence[T]) -> Iterator[tuple[T, ...]]:
     return (tuple(items[at : at + CHUNK]) for at in range(0, len(items), CHUNK))
 
 
-def _of_chunks(chunks: list[tuple[T, ...]]) -> Chunks[T]:
+def _of_chunks[T](chunks: list[tuple[T, ...]]) -> Chunks[T]:
     return Chunks(chunks, ())
 
 
-def frozen(items: Iterable[T]) -> Sequence[T]:
+def frozen[T](items: Iterable[T]) -> Sequence[T]:
     """`tuple(items)`."""
     if (type(items) is tuple and len(items) <= SHORT) or type(items) is Chunks:
         return items
@@ -144,12 +142,12 @@ def frozen(items: Iterable[T]) -> Sequence[T]:
     return first if len(first) <= SHORT else Chunks([], chain(first, left))
 
 
-def in_a_row(first: Sequence[T], *others: Sequence[T]) -> Sequence[T]:
+def in_a_row[T](first: Sequence[T], *others: Sequence[T]) -> Sequence[T]:
     """The sum of tuples."""
     return first.followed_by(chain(*others)) if isinstance(first, Chunks) else frozen(chain(first, *others))
 
 
-def repeated(item: T, count: int) -> Sequence[T]:
+def repeated[T](item: T, count: int) -> Sequence[T]:
     """`(item,) * count`."""
     if count <= SHORT:
         return (item,) * count

@@ -8,14 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from shardforge.errors import DatabaseError
 
-T = TypeVar("T")
 
-
-async def followed_by(work: Awaitable[T], end: Callable[[], Awaitable[object]]) -> T:
+async def followed_by[T](work: Awaitable[T], end: Callable[[], Awaitable[object]]) -> T:
     """Await `work` and then `end`, whether `work` returns or raises."""
     try:
         return await work
@@ -23,16 +20,16 @@ async def followed_by(work: Awaitable[T], end: Callable[[], Awaitable[object]]) 
         await end()
 
 
-async def undone_by(work: Awaitable[T], undo: Callable[[], Awaitable[object]]) -> T:
+async def undone_by[T](work: Awaitable[T], undo: Callable[[], Awaitable[object]]) -> T:
     """Await `work`; after a DatabaseError or cancellation, but no other exception, await `undo` and raise again."""
     try:
         return await work
-    except (DatabaseError, asyncio.CancelledError):
+    except DatabaseError, asyncio.CancelledError:
         await undo()
         raise
 
 
-async def outlast(work: asyncio.Future[T]) -> None:
+async def outlast[T](work: asyncio.Future[T]) -> None:
     """Return when work has ended, however often the caller is cancelled meanwhile. It then raises the cancellation.
 
     This is for work that must not be left half done, such as a thread that uses what the caller is about to close.

@@ -12,14 +12,11 @@ from collections.abc import Collection, Iterable, Iterator, MutableMapping
 from itertools import chain, islice
 from math import log2
 from sys import getsizeof
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge import limits
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import ROWS, each, free_later, yield_point
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 80_000, small=8)
 """The most keys of one dictionary. It would be resized at 87,382."""
@@ -32,7 +29,7 @@ OWNERS: Final = bytes(int(PARTS * log2(1 + slot / SLOTS)) for slot in range(SLOT
 """The part of each slot. The last part has twice as many slots as the first, so they are full one after another."""
 
 
-class Divided(MutableMapping[K, V]):
+class Divided[K, V](MutableMapping[K, V]):
     """Dictionaries among which keys are divided by their hashes."""
 
     __slots__ = ("parts",)
@@ -69,7 +66,7 @@ class Divided(MutableMapping[K, V]):
         return chain.from_iterable(map(each, self.parts))
 
 
-def roomy(table: MutableMapping[K, V]) -> MutableMapping[K, V]:
+def roomy[K, V](table: MutableMapping[K, V]) -> MutableMapping[K, V]:
     """The table, or one with the same items in another order, so that some thousand keys can be added quickly."""
     return Divided(table.items()) if type(table) is dict and len(table) > KEYS_MAX else table
 
@@ -79,7 +76,7 @@ def table_for(count: int) -> MutableMapping[Any, Any]:
     return {} if count <= KEYS_MAX else Divided(())
 
 
-def distinct(keys: Collection[K]) -> list[K]:
+def distinct[K](keys: Collection[K]) -> list[K]:
     """`list(dict.fromkeys(keys))`."""
     if len(keys) <= ROWS:
         return list(dict.fromkeys(keys))
@@ -92,7 +89,7 @@ def distinct(keys: Collection[K]) -> list[K]:
     return found
 
 
-def key_set(keys: Iterable[K]) -> MutableMapping[K, None]:
+def key_set[K](keys: Iterable[K]) -> MutableMapping[K, None]:
     """`set(keys)`, yielding now and then."""
     left = iter(keys)
     found: MutableMapping[K, None] = dict.fromkeys(islice(left, ROWS))

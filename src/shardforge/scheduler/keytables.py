@@ -8,12 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from itertools import chain
-from typing import Any, Final, Generic, TypeVar, final
+from typing import Any, Final, final
 
 from shardforge import limits
 from shardforge.scheduler.hashtables import OWNERS, SLOTS, Divided
-
-V = TypeVar("V")
 
 KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 40_000, small=8)
 """The most keys of the first dictionary. It would be resized at 43,691."""
@@ -25,7 +23,7 @@ def _owner(key: object) -> int:
 
 
 @final
-class KeyTable(Generic[V]):
+class KeyTable[V]:
     """Values by key. They keep the order in which they came, unless there have been more than KEYS_MAX."""
 
     __slots__ = ("_divided", "_first", "_further", "_parts")

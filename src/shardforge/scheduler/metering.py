@@ -16,15 +16,13 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Generator
 from time import perf_counter
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from shardforge import unpatched
 from shardforge.errors import QueryError
 from shardforge.scheduler.budget import LEAST_PART, STEP_BYTES, WAIT_SECONDS, Budget
 from shardforge.scheduler.heap import trim
 from shardforge.scheduler.yielding import may_wait, takes_long, wait_here
-
-T = TypeVar("T")
 
 SAMPLE_SECONDS: Final = 0.001
 """While the process has less than half its limit, its memory is read only after a statement has run this long."""
@@ -90,7 +88,7 @@ class Meter:
             self._least = self.budget.measured_room = sys.maxsize
 
 
-class _Metered(Generic[T]):
+class _Metered[T]:
     """Steps a statement. Between two steps it may hold the statement up, or refuse it."""
 
     size = 0
@@ -208,12 +206,12 @@ def measured_room() -> int | None:
     return budget.limit - budget.limit // MARGIN_PART - meter.resident() - meter.promised
 
 
-def metered(statement: Awaitable[T]) -> Awaitable[T]:
+def metered[T](statement: Awaitable[T]) -> Awaitable[T]:
     """The statement, which raises QueryError 53200 if it outgrows the memory of the process."""
     return statement if _meter is None else _Metered(statement, _meter)
 
 
-async def spared(cleanup: Awaitable[T]) -> T:
+async def spared[T](cleanup: Awaitable[T]) -> T:
     """Await a part of the running statement that is never refused, because a handler would find it half done."""
     statement = None if _meter is None else _meter.running
     if statement is None or statement.is_spared:

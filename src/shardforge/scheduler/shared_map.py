@@ -10,18 +10,14 @@ from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from itertools import chain, compress
 from math import inf
 from operator import is_not
-from typing import Any, Final, TypeAlias, TypeVar, overload
-
-K = TypeVar("K")
-V = TypeVar("V")
-T = TypeVar("T")
+from typing import Any, Final, overload
 
 _GRIDS: Final = ((64, 1, 1), (700, 1, 23), (4_000, 11, 13), (30_000, 29, 31), (200_000, 59, 61), (inf, 127, 131))
 """For up to so many entries: the rows and columns. They are different primes, so one hash picks both evenly."""
 _FEW_MEMBERS: Final = 16
 
 
-class SharedMap(MutableMapping[K, V]):
+class SharedMap[K, V](MutableMapping[K, V]):
     """A map that is listed in the order of its keys. No value is None.
 
     Only the code that has made a copy edits it, before anybody else gets to see it.
@@ -55,7 +51,7 @@ class SharedMap(MutableMapping[K, V]):
     @overload
     def get(self, key: K, /) -> V | None: ...
     @overload
-    def get(self, key: K, /, default: V | T) -> V | T: ...
+    def get[T](self, key: K, /, default: V | T) -> V | T: ...
     def get(self, key: K, /, default: Any = None) -> Any:
         """The value of a key, or else the default."""
         code = hash(key)
@@ -148,23 +144,23 @@ class SharedMap(MutableMapping[K, V]):
         self._grid, self._room, self._rows, self._columns, self._own = grid, room, rows, columns, None
 
 
-def _differing(ours: list[T], theirs: list[T]) -> Iterator[tuple[T, T]]:
+def _differing[T](ours: list[T], theirs: list[T]) -> Iterator[tuple[T, T]]:
     return compress(zip(ours, theirs, strict=True), map(is_not, ours, theirs))
 
 
-def _changed(old: dict[K, V], new: dict[K, V]) -> list[K]:
+def _changed[K, V](old: dict[K, V], new: dict[K, V]) -> list[K]:
     """No Python code runs for an entry here."""
     return [*compress(new, map(is_not, new.values(), map(old.get, new))), *(old.keys() - new.keys())]
 
 
-def shared(entries: Mapping[K, V]) -> SharedMap[K, V]:
+def shared[K, V](entries: Mapping[K, V]) -> SharedMap[K, V]:
     """The map itself, or else a SharedMap of its entries. A stand-in that notes reads sees all of them being read."""
     return entries if type(entries) is SharedMap else SharedMap(entries)
 
 
 # ---- sets of oids by a key -----------------------------------------------------------------------
 
-Members: TypeAlias = SharedMap[Any, "tuple[int, ...] | SharedMap[int, bool]"]
+type Members = SharedMap[Any, tuple[int, ...] | SharedMap[int, bool]]
 """Sets of oids by a key. Most sets are small, and are tuples. A large one shares its memory with its earlier states."""
 
 

@@ -18,14 +18,12 @@ from itertools import accumulate, cycle
 from math import inf
 from random import Random
 from threading import get_ident
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from greenlet import getcurrent
 
 from shardforge.scheduler.freeing import FREED_AT_ONCE, freed_rows, freed_trees, untrack
 from shardforge.scheduler.stacks import Stack
-
-T = TypeVar("T")
 
 SLICE_SECONDS: Final = 0.002
 """Long work runs so long at once. The others have as long after it, if they need that."""
@@ -172,7 +170,7 @@ class Scheduler:
         self._rests_until = 0.0
         self._slices = 0
 
-    def preemptible(self, coroutine: Coroutine[Any, Any, T]) -> _Preemptible:
+    def preemptible[T](self, coroutine: Coroutine[Any, Any, T]) -> _Preemptible:
         """Wrap a coroutine, so that its synchronous work runs on a stack of its own and may stop there."""
         return _Preemptible(coroutine, self)
 
@@ -220,7 +218,7 @@ class Scheduler:
         if self._queue:
             asyncio.get_running_loop().call_soon(self._give_slice)
 
-    def run_or_decline(self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
+    def run_or_decline[T](self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
         """Call a function that must not stop. Where it would yield or wait, DeclinedError is raised instead."""
         before, running, ends = self._declines, self.running, self.ends
         self._declines, self.running = True, None
@@ -238,7 +236,7 @@ class Scheduler:
         if stack is not None and self.watch is not None:
             self.watch()
 
-    def run_to_end(self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
+    def run_to_end[T](self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
         """Call a function inside `run_or_decline` that has effects, and so must not be declined any more."""
         before, self._declines = self._declines, False
         try:
@@ -258,7 +256,7 @@ class Scheduler:
             else:
                 self.takes_long()
 
-    def on_thread(self, function: Callable[..., T], *args: Any) -> T:
+    def on_thread[T](self, function: Callable[..., T], *args: Any) -> T:
         """Call a function on a thread while the others run. It runs here if the work cannot stop, or is simulated."""
         if self._pause is not None or not self.is_on_stack():
             self.takes_long()
@@ -273,7 +271,7 @@ class Scheduler:
         if self._declines and self.running is None and get_ident() == self._loop_thread:
             raise DeclinedError
 
-    def unbroken(self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
+    def unbroken[T](self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
         """Call a function in which no yield point stops."""
         if get_ident() != self._loop_thread:
             return function(*args)
@@ -284,7 +282,7 @@ class Scheduler:
         finally:
             self._back_on(running, ends)
 
-    def wait_here(self, work: Awaitable[T]) -> T:
+    def wait_here[T](self, work: Awaitable[T]) -> T:
         """Run asynchronous work to its end from synchronous code, and stop the stack wherever that work waits."""
         steps: Any = work.__await__()
         failure: BaseException | None = None

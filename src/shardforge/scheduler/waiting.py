@@ -9,16 +9,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Coroutine, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from shardforge.errors import DatabaseError
-
-T = TypeVar("T")
 
 log = logging.getLogger("shardforge.jobs")
 
 
-def settle(future: asyncio.Future[T], value: T) -> None:
+def settle[T](future: asyncio.Future[T], value: T) -> None:
     """Give a future its result, unless its waiter has gone."""
     if not future.done():
         future.set_result(value)
@@ -82,14 +80,14 @@ class Signal:
                 timer.cancel()
 
 
-def spawn(work: Awaitable[T], name: str | None = None) -> asyncio.Task[T]:
+def spawn[T](work: Awaitable[T], name: str | None = None) -> asyncio.Task[T]:
     """Begin a task that the caller owns: it keeps the task, and awaits or cancels it before it ends itself."""
     task = asyncio.get_running_loop().create_task(work if isinstance(work, Coroutine) else _awaited(work), name=name)
     task.add_done_callback(_report_unless_io)
     return task
 
 
-async def _awaited(work: Awaitable[T]) -> T:
+async def _awaited[T](work: Awaitable[T]) -> T:
     return await work
 
 
@@ -119,7 +117,7 @@ class Tasks:
     def __len__(self) -> int:
         return len(self._running)
 
-    def spawn(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
         """Begin work."""
         task = asyncio.get_running_loop().create_task(work, name=name)
         self._running[task] = None

@@ -15,13 +15,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from itertools import chain, islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge import unpatched
 from shardforge.scheduler.slices import DeclinedError as DeclinedError
 from shardforge.scheduler.slices import Scheduler, counted_clock
-
-T = TypeVar("T")
 
 ROWS: Final = 64
 """A loop over rows yields after this many: seldom enough to cost nothing, often enough for slow expressions."""
@@ -48,17 +46,17 @@ def _current() -> Scheduler:
     return found
 
 
-def preemptible(coroutine: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+def preemptible[T](coroutine: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
     """The coroutine, in which synchronous work may yield and wait."""
     return _current().preemptible(coroutine)
 
 
-def run_preemptible(function: Callable[..., T], *args: Any) -> Coroutine[Any, Any, T]:
+def run_preemptible[T](function: Callable[..., T], *args: Any) -> Coroutine[Any, Any, T]:
     """`function(*args)`, which may yield and wait."""
     return _current().preemptible(_called(function, args))
 
 
-async def _called(function: Callable[..., T], args: tuple[Any, ...]) -> T:
+async def _called[T](function: Callable[..., T], args: tuple[Any, ...]) -> T:
     return function(*args)
 
 
@@ -72,7 +70,7 @@ def yield_now(*, queued: bool = False) -> Awaitable[None]:
     return _current().next_slice() if queued else unpatched.sleep(0)
 
 
-def wait_here(work: Awaitable[T]) -> T:
+def wait_here[T](work: Awaitable[T]) -> T:
     """The result of asynchronous work, amid an expression. Raises: what the work raises; as `yield_point`."""
     return _current().wait_here(work)
 
@@ -82,7 +80,7 @@ def may_wait() -> bool:
     return _current().is_on_stack()
 
 
-def on_thread(function: Callable[..., T], *args: Any) -> T:
+def on_thread[T](function: Callable[..., T], *args: Any) -> T:
     """`function(*args)`, which lets the interpreter go, while the others run. Raises: as `yield_point`."""
     return _current().on_thread(function, *args)
 
@@ -92,12 +90,12 @@ def due() -> bool:
     return _current().due()
 
 
-def run_or_decline(function: Callable[..., T], *args: Any) -> T:
+def run_or_decline[T](function: Callable[..., T], *args: Any) -> T:
     """`function(*args)`, amid which nobody else runs. Raises: DeclinedError when it takes long or has to wait."""
     return _current().run_or_decline(function, args)
 
 
-def run_to_end(function: Callable[..., T], *args: Any) -> T:
+def run_to_end[T](function: Callable[..., T], *args: Any) -> T:
     """`function(*args)` inside `run_or_decline`, for work that cannot be declined any more once it has begun."""
     return _current().run_to_end(function, args)
 
@@ -107,12 +105,12 @@ def takes_long() -> None:
     _current().takes_long()
 
 
-def unbroken(function: Callable[..., T], *args: Any) -> T:
+def unbroken[T](function: Callable[..., T], *args: Any) -> T:
     """`function(*args)`, in which nothing yields: its caller relies on that. Raises: DeclinedError."""
     return _current().unbroken(function, args)
 
 
-def each(rows: Collection[T]) -> Iterable[T]:
+def each[T](rows: Collection[T]) -> Iterable[T]:
     """The rows with yield points between them, for code that takes them one by one: `tuple(each(rows))`."""
     return rows if len(rows) <= ROWS else _Yielding(rows)
 
@@ -131,18 +129,18 @@ class _Yielding:
         return chain.from_iterable(_portions(iter(self._rows)))
 
 
-def _portions(rows: Iterator[T]) -> Iterator[list[T]]:
+def _portions[T](rows: Iterator[T]) -> Iterator[list[T]]:
     while some := list(islice(rows, ROWS)):
         yield some
         yield_point()
 
 
-def parts(rows: Sequence[T]) -> Iterable[Sequence[T]]:
+def parts[T](rows: Sequence[T]) -> Iterable[Sequence[T]]:
     """Rows in small portions, with a yield point after each: `[f(row) for part in parts(rows) for row in part]`."""
     return (rows,) if len(rows) <= ROWS else _parts(rows)
 
 
-def _parts(rows: Sequence[T]) -> Iterable[Sequence[T]]:
+def _parts[T](rows: Sequence[T]) -> Iterable[Sequence[T]]:
     for start in range(0, len(rows), ROWS):
         yield rows[start : start + ROWS]
         yield_point()

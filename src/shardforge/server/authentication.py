@@ -16,7 +16,7 @@ import logging
 import secrets
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from shardforge.config import SecurityConfig
 from shardforge.config.login_rules import CERTIFICATE, PASSWORD, REJECT, TRUST, Login, Rule, rule_for
@@ -32,8 +32,6 @@ from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.session.cluster.system_settings import lacks_rules, read_settings
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.process import Origin
-
-T = TypeVar("T")
 
 SUPERUSER: Final = "shardforge"
 REMEMBERED_MAX: Final = 1000
@@ -183,7 +181,7 @@ class Logins:
         if not self.is_secret(password):
             await self.judged(attempt, partial(_require, False, attempt.user), ticket)
 
-    async def judged(self, attempt: Attempt, judge: Callable[[], T], ticket: Ticket = NO_TICKET) -> T:
+    async def judged[T](self, attempt: Attempt, judge: Callable[[], T], ticket: Ticket = NO_TICKET) -> T:
         """The outcome of a proof, which raises 28P01 if it is wrong. After failures it has to wait for its turn.
 
         A right proof waits too, or a guesser could give up on every attempt that is not answered at once. No attempt is

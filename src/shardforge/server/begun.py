@@ -9,7 +9,7 @@ from typing import Any
 class _Park:
     """The value that a flow yields to wait for `resume` rather than for a future."""
 
-    def __await__(self) -> Generator[_Park, None, None]:
+    def __await__(self) -> Generator[_Park]:
         yield self
 
 

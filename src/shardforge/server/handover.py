@@ -91,7 +91,7 @@ class Links:
     def _read(self, link: socket.socket) -> None:
         try:
             said = link.recv(READ_BYTES)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError:
             said = b""
@@ -153,7 +153,7 @@ class Intake:
         for _ in range(AT_ONCE_MAX):
             try:
                 said, descriptors, _, _ = socket.recv_fds(self._link, 1, 1)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 return
             except OSError:
                 said, descriptors = b"", []

@@ -242,7 +242,7 @@ class Listener:
         for _ in range(BACKLOG):
             try:
                 sock = unpatched.accept(listening)
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError as error:
                 if error.errno not in _EXHAUSTED:
@@ -309,7 +309,7 @@ class Listener:
     def _look(self, sock: _Socket) -> None:
         try:
             said = sock.recv(GREETING_BYTES, socket.MSG_PEEK)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError:
             said = b""

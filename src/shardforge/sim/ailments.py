@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from shardforge.sim.cluster import SimNode
 from shardforge.sim.world import World
 
-T = TypeVar("T")
-
-Ailment: TypeAlias = Callable[[World, SimNode, float, float], Awaitable[None]]
+type Ailment = Callable[[World, SimNode, float, float], Awaitable[None]]
 """It lets a node suffer for the given seconds. The last argument says how badly, from 0 to 1."""
 
 CRAWL_SECONDS: Final = (0.3, 1.5)
@@ -29,7 +27,7 @@ def _between(bounds: tuple[float, float], severity: float) -> float:
     return bounds[0] + severity * (bounds[1] - bounds[0])
 
 
-async def _keep(setting: dict[T, float], key: T, value: float, seconds: float) -> None:
+async def _keep[T](setting: dict[T, float], key: T, value: float, seconds: float) -> None:
     setting[key] = value
     try:
         await asyncio.sleep(seconds)

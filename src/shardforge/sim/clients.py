@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from random import Random
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from shardforge.errors import DatabaseError, NetworkError
 from shardforge.rpc.calls import Method
@@ -18,9 +18,6 @@ from shardforge.sim.driver import Driver
 from shardforge.sim.world import World
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.session.session import Session
-
-A = TypeVar("A")
-T = TypeVar("T")
 
 TIMEOUT_SECONDS = 3.0
 COMMAND_SECONDS = 8.0
@@ -39,7 +36,7 @@ REFUSED = {"40001", "40P01", "25006", "57P01", "57P03", "55P03", "57014", "72000
 UNKNOWN = {"40003", "08006", "08007"}
 
 
-class Answer(Generic[T]):
+class Answer[T]:
     """The outcome of an attempt: "ok" with a value, "refused" (it had no effect) or "unknown"."""
 
     def __init__(self, outcome: str, value: T | None = None) -> None:
@@ -103,7 +100,7 @@ class Client:
         """The next place in the order of events."""
         return next(self._ranks)
 
-    async def attempt(
+    async def attempt[T](
         self, work: Callable[[Session], Awaitable[T]], *, standby: bool = False, seconds: float = TIMEOUT_SECONDS
     ) -> Answer[T]:
         """Run `work` in a session of its own on a node that serves; `standby`: on one that answers only stale reads."""
@@ -111,7 +108,7 @@ class Client:
         self.answers[answer.outcome] += 1
         return answer
 
-    async def _watched(self, work: Callable[[Session], Awaitable[T]], session: Session) -> T:
+    async def _watched[T](self, work: Callable[[Session], Awaitable[T]], session: Session) -> T:
         """READ COMMITTED may get 40001 only if a silent process has lost its locks, or a commit was aborted."""
         watched, excuses = _WatchedSession(session), self._excuses_a_while_ago()
         try:
@@ -132,7 +129,7 @@ class Client:
         stops = len(self._nodes[0].failures) if len(self._nodes) == 1 else 0  # no other replica takes a commit over
         return stops + sum(node.locks_lost for node in self._nodes)
 
-    async def _attempt(self, work: Callable[[Session], Awaitable[T]], standby: bool, seconds: float) -> Answer[T]:
+    async def _attempt[T](self, work: Callable[[Session], Awaitable[T]], standby: bool, seconds: float) -> Answer[T]:
         if self._wired and not standby and self.random.random() < self._wired:
             return await self._connected(work, seconds)
         node = await self._find(standby, seconds)
@@ -140,7 +137,7 @@ class Client:
             return Answer("refused")
         return await self._direct(node, node.standby if standby else node.instance, work, seconds)
 
-    async def _direct(
+    async def _direct[T](
         self, node: SimNode, instance: Instance | None, work: Callable[[Session], Awaitable[T]], seconds: float
     ) -> Answer[T]:
         async def run() -> T:
@@ -152,7 +149,7 @@ class Client:
 
         return await self._outcome(node.sessions.begin(run(), instance), seconds)
 
-    async def _connected(self, work: Callable[[Session], Awaitable[T]], seconds: float) -> Answer[T]:
+    async def _connected[T](self, work: Callable[[Session], Awaitable[T]], seconds: float) -> Answer[T]:
         """Run `work` over a connection to any node; over the last one, if that is still good."""
         await asyncio.sleep(self._world.delay())
         kept = self._kept.pop() if self._kept else None
@@ -172,7 +169,7 @@ class Client:
             driver.close()
         return answer
 
-    async def visit(self, work: Callable[[Session], Awaitable[T]], seconds: float, **login: str) -> Answer[T]:
+    async def visit[T](self, work: Callable[[Session], Awaitable[T]], seconds: float, **login: str) -> Answer[T]:
         """Run `work` over a new connection to any node, and close it. `login`: its further parameters."""
         await asyncio.sleep(self._world.delay())
         node = self.random.choice(self._nodes)
@@ -184,7 +181,7 @@ class Client:
         self.answers[answer.outcome] += 1
         return answer
 
-    async def _over(
+    async def _over[T](
         self, node: SimNode, driver: Driver, work: Callable[[Session], Awaitable[T]], seconds: float, **login: str
     ) -> Answer[T]:
         async def run() -> T:
@@ -195,7 +192,7 @@ class Client:
 
         return await self._outcome(asyncio.create_task(run()), seconds)
 
-    async def ask(self, work: Callable[[Instance], Coroutine[Any, Any, T]], seconds: float = TIMEOUT_SECONDS) -> T:
+    async def ask[T](self, work: Callable[[Instance], Coroutine[Any, Any, T]], seconds: float = TIMEOUT_SECONDS) -> T:
         """The result of `work` on a node that serves. Raises its errors, and NetworkError when no answer comes."""
         node = await self._find(False, seconds)
         if node is None or node.instance is None:
@@ -211,7 +208,7 @@ class Client:
             raise NetworkError("the connection was lost", "08006")
         return task.result()
 
-    async def command(self, method: Method[A, T], argument: A) -> T:
+    async def command[A, T](self, method: Method[A, T], argument: A) -> T:
         """Send an operator's command to any node. Raises DatabaseError."""
         answer = await self.random.choice(self._nodes).ask(method, argument, COMMAND_SECONDS)
         self.answers["ok"] += 1
@@ -225,7 +222,7 @@ class Client:
                 if node.serves:
                     parts.safety.why_not_caught_up(node.store.membership.incarnation)
 
-    async def insist(self, work: Callable[[Session], Awaitable[T]]) -> T:
+    async def insist[T](self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Repeat `work` until it succeeds, with more time in each attempt."""
         seconds = TIMEOUT_SECONDS
         while not (answer := await self.attempt(work, seconds=seconds)).ok:
@@ -234,7 +231,7 @@ class Client:
             await asyncio.sleep(CONNECT_SECONDS_MAX)
         return cast("T", answer.value)
 
-    async def read_at_follower(
+    async def read_at_follower[T](
         self, work: Callable[[Session], Awaitable[T]], level: str, *, seconds: float = TIMEOUT_SECONDS
     ) -> Answer[T]:
         """Run `work` in a session on some node that answers it as a follower; "refused" where the node cannot."""
@@ -256,7 +253,7 @@ class Client:
             self.answers["followed"] += 1
         return answer
 
-    async def _outcome(self, task: asyncio.Task[T], seconds: float) -> Answer[T]:
+    async def _outcome[T](self, task: asyncio.Task[T], seconds: float) -> Answer[T]:
         await asyncio.wait({task}, timeout=seconds * self.patience)
         if not task.done():
             task.cancel()

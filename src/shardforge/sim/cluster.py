@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from shardforge.backup.process import Process
 from shardforge.cluster.claims import Record
@@ -56,9 +56,6 @@ from shardforge.storage.layout import CLUSTER_FILE, DataDirectory
 from shardforge.txn.hosts import replica_options
 from shardforge.txn.store import Store
 from shardforge.versions import NEWEST, OLDEST, ClusterVersion, VersionState
-
-A = TypeVar("A")
-T = TypeVar("T")
 
 PORT = 5432
 OPERATOR = "operator"
@@ -382,11 +379,11 @@ class SimNode:
         """A new connection of a client, to a node that runs."""
         return Driver(self.node.server.connection(False), self._world.random)
 
-    def begin(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def begin[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a client's work on this node; it is cancelled when the node ceases to serve, or to live."""
         return self.sessions.begin(work, self.instance)
 
-    async def ask(self, method: Method[A, T], argument: A, seconds: float = 0.0) -> T:
+    async def ask[A, T](self, method: Method[A, T], argument: A, seconds: float = 0.0) -> T:
         """Send an operator's command over the network. Raises DatabaseError, which is 08006 if no answer comes."""
         network = self._world.networks.get(OPERATOR) or SimNetwork(self._world, OPERATOR)
         answer = await network.ask(self.address, method.name, packed(argument), seconds or method.seconds)

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from shardforge.storage.files import Measure, Status
 
@@ -27,10 +27,10 @@ SECTOR_BYTES: Final = 64
 LOSES_ALL: Final = 0.5
 """The share of crashes that keep nothing but what was synced."""
 
-Operation: TypeAlias = Literal["grow", "overwrite", "sync", "create", "rename", "remove", "sync_folder"]
-Fails: TypeAlias = Callable[[Operation], int | None]
+Operation = Literal["grow", "overwrite", "sync", "create", "rename", "remove", "sync_folder"]
+type Fails = Callable[[Operation], int | None]
 """It is asked before each change and each sync, and returns the errno of a failure."""
-_Write: TypeAlias = tuple[int, bytes | None]
+type _Write = tuple[int, bytes | None]
 """An offset, and the bytes from there on. None cuts the file there."""
 
 

@@ -7,13 +7,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from shardforge.scheduler.yielding import preemptible
 from shardforge.server.sessions import Sessions
 from shardforge.sql.session.instance import Instance
-
-T = TypeVar("T")
 
 
 class SimSessions:
@@ -24,7 +22,7 @@ class SimSessions:
         self._tasks: dict[asyncio.Task[Any], Instance | None] = {}
         connected.end_direct_work = self.cancel
 
-    def begin(self, work: Coroutine[Any, Any, T], instance: Instance | None) -> asyncio.Task[T]:
+    def begin[T](self, work: Coroutine[Any, Any, T], instance: Instance | None) -> asyncio.Task[T]:
         """Run work that ends with the sessions of an instance, or else with the node."""
         task = asyncio.create_task(preemptible(work))
         self._tasks[task] = instance

@@ -12,7 +12,7 @@ import random
 import zlib
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from shardforge.backup.archive import Archive
 from shardforge.cluster.key import ClusterKey
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from shardforge.sim.machines import SimMachine
     from shardforge.sim.network import Parcel, SimNetwork
 
-T = TypeVar("T")
 
 SLOWNESS = 100
 """How many times as long a slow disk takes."""
@@ -216,7 +215,7 @@ class SimBlocking:
         self._node = node
         self._files = files
 
-    async def run(self, call: Callable[[], T]) -> T:
+    async def run[T](self, call: Callable[[], T]) -> T:
         """Make the call. A crash before its moment means that it never happened."""
         world = self._world
         taken = world.weather.disk_seconds * (0.5 + world.random.random())

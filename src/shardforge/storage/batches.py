@@ -6,7 +6,7 @@ A commit's writes stay as the log has them. An engine makes each version's key a
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeAlias, final
+from typing import final
 
 from shardforge.ids import Timestamp
 from shardforge.storage import mvcc
@@ -32,7 +32,7 @@ class Versions:
         self.tombstone_suffix = mvcc.newest_suffix(timestamp) if deletes else b""
 
 
-Batch: TypeAlias = Sequence[Write | Versions]
+type Batch = Sequence[Write | Versions]
 
 
 def pairs_of(batch: Batch) -> list[Write]:

@@ -19,7 +19,7 @@ import struct
 from collections.abc import Sequence
 from contextlib import closing
 from itertools import islice
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -53,10 +53,10 @@ _NOTE: Final = _HEAD + b"\x00"
 _PAGE: Final = _HEAD + b"\x01"
 _END: Final = b"\xff"
 
-Stretch: TypeAlias = tuple[int, bytes, bytes]
+type Stretch = tuple[int, bytes, bytes]
 """The newest timestamp, the first key and the last key of versions that have come together, as a file's do."""
-_Note: TypeAlias = tuple[int, list[bytes], list[Bounds]]
-_Head: TypeAlias = tuple[int, int, list[int]]
+type _Note = tuple[int, list[bytes], list[Bounds]]
+type _Head = tuple[int, int, list[int]]
 """The floor, the number of pages that were ever written, and the newest timestamp in each slot."""
 
 _slot: Final = struct.Struct(">H").pack

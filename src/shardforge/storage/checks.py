@@ -7,9 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeAlias
 
-Check: TypeAlias = Callable[[int], tuple[int, bool]]
+type Check = Callable[[int], tuple[int, bool]]
 """Raises: DamageError, which whoever made the check remembers as well."""
 
 

@@ -18,13 +18,11 @@ from fnmatch import fnmatchcase
 from itertools import takewhile
 from pathlib import Path
 from secrets import token_hex
-from typing import BinaryIO, Final, NamedTuple, Protocol, TypeVar
+from typing import BinaryIO, Final, NamedTuple, Protocol
 
 from shardforge.errors import StorageError
 from shardforge.ports import Blocking
 from shardforge.storage.private_files import create_file, create_folder, open_private
-
-T = TypeVar("T")
 
 FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 """On macOS, fsync leaves the bytes in the drive's cache. This command of fcntl empties the cache too."""
@@ -279,7 +277,7 @@ def matching(files: Files, folder: Path, pattern: str) -> list[Path]:
     """The entries of a folder whose names match a shell's pattern; none if the folder is missing."""
     try:
         return [path for path in files.entries(folder) if fnmatchcase(path.name, pattern)]
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
 
 
@@ -321,7 +319,7 @@ def is_full(error: OSError) -> bool:
     return error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
-async def off_loop(blocking: Blocking, call: Callable[[], T], doing: str) -> T:
+async def off_loop[T](blocking: Blocking, call: Callable[[], T], doing: str) -> T:
     """The result of a call that uses the disk, made on a thread. Raises: its `failure`."""
     try:
         return await blocking.run(call)

@@ -9,14 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from shardforge.storage.damage import DamageError
 from shardforge.storage.files import OS_FILES, Files
 from shardforge.storage.layout import CLUSTER_FILE, ClusterIdentity, DataDirectory
 from shardforge.versions import NEWEST, OLDEST, VersionState
-
-T = TypeVar("T")
 
 _ALONE: Final = "Restore a backup into a new data directory: shardforge restore"
 _OF_SEVERAL: Final = (
@@ -55,7 +53,7 @@ def make_identity_anew(path: Path, cluster_name: str, node_id: int, files: Files
     return f"{damage.message}. So was its copy. Both were made anew from other files"
 
 
-def _read(read: Callable[[], T]) -> tuple[T | None, DamageError | None]:
+def _read[T](read: Callable[[], T]) -> tuple[T | None, DamageError | None]:
     try:
         return read(), None
     except DamageError as damage:

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from shardforge.storage.damage import DamageError
 
-Row: TypeAlias = tuple[bytes, bytes]
-Rows: TypeAlias = Callable[[bytes], Iterator[Row]]
+type Row = tuple[bytes, bytes]
+type Rows = Callable[[bytes], Iterator[Row]]
 """The rows from a key on."""
 
 EXTRA_BYTES = 4

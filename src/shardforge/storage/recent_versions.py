@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from shardforge.ids import Bounds
 from shardforge.storage.engine import Write
 from shardforge.storage.newest_cache import Entry
 
-Commits: TypeAlias = Sequence[tuple[int, Sequence[Write]]]
+type Commits = Sequence[tuple[int, Sequence[Write]]]
 """The timestamp and the writes of each commit of a batch."""
 
 

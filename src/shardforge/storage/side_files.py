@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from queue import SimpleQueue
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge.errors import StorageError
 
@@ -20,8 +20,6 @@ READ_SECONDS: Final = 4.0
 """It is below the timeout of a call between nodes, so pg_reload_conf() gets every node's answer."""
 THREADS_MAX: Final = 4
 CALLS_MAX: Final = 1000
-
-T = TypeVar("T")
 
 
 class DaemonPool:
@@ -44,7 +42,7 @@ class DaemonPool:
         """The calls that run or are queued."""
         return len(self._open)
 
-    def submit(self, call: Callable[[], T]) -> Future[T]:
+    def submit[T](self, call: Callable[[], T]) -> Future[T]:
         """Queue a call."""
         future: Future[T] = Future()
         with self._lock:
@@ -59,7 +57,7 @@ class DaemonPool:
         while True:
             self._run(*self._calls.get())  # a variable would keep the last file's bytes
 
-    def _run(self, call: Callable[[], T], future: Future[T]) -> None:
+    def _run[T](self, call: Callable[[], T], future: Future[T]) -> None:
         try:
             if future.set_running_or_notify_cancel():
                 future.set_result(call())
@@ -78,7 +76,7 @@ class DaemonPool:
 _pools: Final[dict[str, DaemonPool]] = {}
 
 
-async def read_side_file(subject: str, read: Callable[[], T]) -> T:
+async def read_side_file[T](subject: str, read: Callable[[], T]) -> T:
     """The result of `read()`, made on a thread. Raises: what it raises; StorageError 58030 for OSError or a hang."""
     future = asyncio.wrap_future(_submit(subject, read))
     try:
@@ -88,14 +86,14 @@ async def read_side_file(subject: str, read: Callable[[], T]) -> T:
         future.cancel()
 
 
-def read_side_file_now(subject: str, read: Callable[[], T]) -> T:
+def read_side_file_now[T](subject: str, read: Callable[[], T]) -> T:
     """`read_side_file` for a process without an event loop. It blocks for at most `READ_SECONDS`."""
     future = _submit(subject, read)
     wait({future}, READ_SECONDS)
     return _result(subject, future)
 
 
-def _submit(subject: str, read: Callable[[], T]) -> Future[T]:
+def _submit[T](subject: str, read: Callable[[], T]) -> Future[T]:
     if subject not in _pools:
         _pools[subject] = DaemonPool(subject, THREADS_MAX)
     if _pools[subject].backlog >= CALLS_MAX:
@@ -103,7 +101,7 @@ def _submit(subject: str, read: Callable[[], T]) -> Future[T]:
     return _pools[subject].submit(read)
 
 
-def _result(subject: str, future: Future[T] | asyncio.Future[T]) -> T:
+def _result[T](subject: str, future: Future[T] | asyncio.Future[T]) -> T:
     if not future.done():
         raise _hangs(subject)
     try:

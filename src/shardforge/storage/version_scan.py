@@ -9,7 +9,7 @@ Each read begins with a seek, so many scans may take turns on one iterator.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge import limits
 from shardforge.scheduler.yielding import unbroken, yield_point
@@ -30,7 +30,7 @@ LOOKED_MAX: Final = limits.declare(__name__, "LOOKED_MAX", 1024, small=8)
 PROBE_ROWS: Final = 2
 """A scan among other tables' rows reads this many after a seek. It doubles them until it meets a long run."""
 
-Onward: TypeAlias = Callable[[bytes, bool], bytes | None]
+type Onward = Callable[[bytes, bool], bytes | None]
 """None for a key that a scan wants. For any other key, a bound behind it before which no key is wanted.
 
 If the second argument says that the scan goes backwards, the bound is at most that key, and none from there on to it is

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 SERIES_MAX: Final = 200
 OTHER: Final = "other"
@@ -11,10 +11,8 @@ OTHER: Final = "other"
 _IDS: Final = frozenset(("shard", "node", "source", "target"))
 """Labels whose values are the cluster's own shards and nodes. Alerts need each of them."""
 
-Key = TypeVar("Key")
 
-
-def admitted(series: Collection[Key], key: Key, overflow: Key) -> Key:
+def admitted[Key](series: Collection[Key], key: Key, overflow: Key) -> Key:
     """The key under which a metric counts: its own if it has that series or room for it, and else `overflow`."""
     return key if key in series or len(series) < SERIES_MAX else overflow
 

@@ -17,7 +17,7 @@ from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 import uvloop
@@ -32,8 +32,6 @@ from shardforge.node import Environment, Founding, Node
 from shardforge.node.memory_disk import MemoryDisk
 from shardforge.testing.partitions import Cuts, CuttableNetwork
 from shardforge.testing.ports import Ports, listen
-
-T = TypeVar("T")
 
 READY_SECONDS = 30.0
 POLL_SECONDS = 0.01
@@ -58,7 +56,7 @@ class Cluster:
         self._thread = threading.Thread(target=self._loop.run_forever, name="cluster", daemon=True)
         self._thread.start()
 
-    def _do(self, work: Coroutine[Any, Any, T]) -> T:
+    def _do[T](self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(READY_SECONDS)
 
     # ---- where it is -----------------------------------------------------------------------------

@@ -24,7 +24,7 @@ KEYS_A_TURN = limits.declare(__name__, "KEYS_A_TURN", 1024, small=4)
 """Keys that are counted before others run."""
 
 
-async def chunks_of(scan: Scan, size: int) -> AsyncGenerator[Chunk, None]:
+async def chunks_of(scan: Scan, size: int) -> AsyncGenerator[Chunk]:
     """The chunks of a scan, which grow from about `size` rows on."""
     with closing(scan):
         while (chunk := await scan.next(size)) is not None:
@@ -32,7 +32,7 @@ async def chunks_of(scan: Scan, size: int) -> AsyncGenerator[Chunk, None]:
             size = min(4 * size, CHUNK_MAX)
 
 
-async def own_chunks(scan: Scan, owns: Callable[[bytes], bool]) -> AsyncGenerator[Chunk, None]:
+async def own_chunks(scan: Scan, owns: Callable[[bytes], bool]) -> AsyncGenerator[Chunk]:
     """The chunks of a scan without the keys of other tables, which own writes and older leaders still bring."""
     with closing(scan):
         while (chunk := await scan.next(CHUNK_MAX)) is not None:
@@ -42,7 +42,7 @@ async def own_chunks(scan: Scan, owns: Callable[[bytes], bool]) -> AsyncGenerato
 
 async def count_spans(
     view: Reader, coordinator: Coordinator, spans: Sequence[tuple[bytes, bytes]]
-) -> AsyncGenerator[int, None]:
+) -> AsyncGenerator[int]:
     """How many rows there are in the spans, portion by portion. Their bounds are prefixes of keys.
 
     Of shards that are read here, only keys are read.

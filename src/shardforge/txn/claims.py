@@ -11,7 +11,7 @@ Invariant: whoever holds a claim also holds its guard.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge import limits
 from shardforge.scheduler.yielding import each
@@ -33,7 +33,7 @@ CLAIMS_A_GUARD: Final = limits.declare(__name__, "CLAIMS_A_GUARD", 256, small=2)
 VALUE_BYTES_MAX: Final = 1024
 """A wildcard stands for a larger value."""
 
-Claim: TypeAlias = tuple[bytes, bytes]
+type Claim = tuple[bytes, bytes]
 """A guard, and the key of a claim under it."""
 
 

@@ -25,7 +25,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Sequence
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from shardforge import unpatched
 from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
@@ -54,7 +54,6 @@ if TYPE_CHECKING:
 
 ASK_AGAIN_SECONDS: Final = 0.2
 
-A = TypeVar("A", bound=Answer)
 
 _log = logging.getLogger("shardforge.txn")
 
@@ -68,7 +67,7 @@ def unknown_outcome() -> TransactionError:
     )
 
 
-async def ask_until_answered(
+async def ask_until_answered[A: Answer](
     client: ShardClient, key: bytes, call: Call[A], warn: Callable[[DatabaseError], None]
 ) -> A:
     """Ask the leader of `key` what became of a commit, and keep asking while the shard has no leader.
@@ -412,7 +411,7 @@ class CommitProcess:
             self._coordinator.snapshots.unpin(timestamp)
         self._conclude(Committed(timestamp) if found.versions[0][0] == timestamp else RETRY)
 
-    async def _ask_anchor(self, call: Call[A]) -> A:
+    async def _ask_anchor[A: Answer](self, call: Call[A]) -> A:
         return await ask_until_answered(self._coordinator.client, self._attempt.anchor, call, self._answer)
 
     # ---- the end ---------------------------------------------------------------------------------

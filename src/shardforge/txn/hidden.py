@@ -6,7 +6,7 @@ For each such key it keeps what the statement sees instead. That goes to a tempo
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, TypeAlias, final
+from typing import Final, final
 
 import msgspec
 
@@ -14,7 +14,7 @@ from shardforge.scheduler.keytables import KeyTable
 from shardforge.storage.spill import SpillSpace
 from shardforge.storage.spill_table import SpillTable
 
-Before: TypeAlias = tuple[bool | None, bytes | None]
+type Before = tuple[bool | None, bytes | None]
 """Whether a key had been written, and what. None: not in memory, but it may have been an intent."""
 
 _DECODER: Final = msgspec.msgpack.Decoder(tuple[bool | None, bytes | None])

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from shardforge.txn.coordinator import Coordinator, Isolation, Transaction
 
-T = TypeVar("T")
 
-
-async def transact(coordinator: Coordinator, work: Callable[[Transaction], Awaitable[T]]) -> T:
+async def transact[T](coordinator: Coordinator, work: Callable[[Transaction], Awaitable[T]]) -> T:
     """Run `work`, commit its writes, and return its result. Raises DatabaseError: nothing is written."""
     transaction = coordinator.begin(Isolation.READ_COMMITTED)
     try:

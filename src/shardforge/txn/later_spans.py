@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -24,7 +24,7 @@ from shardforge.txn.scan import CHUNK_MAX, Chunk
 SHARDS_MAX: Final = limits.declare(__name__, "SHARDS_MAX", 16, small=2)
 """This many shards are asked ahead, each for one page."""
 
-_Ended: TypeAlias = asyncio.Future[Scanned | DatabaseError]
+type _Ended = asyncio.Future[Scanned | DatabaseError]
 
 
 class LaterSpans:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -32,8 +32,6 @@ from shardforge.txn.shards.shardmap import ShardRow, descriptor_of, load_rows
 
 NOWHERE: Final = ShardDescriptor(META_SHARD, Span(b"", b""))
 """A shard of which nothing is known."""
-
-T = TypeVar("T")
 
 
 def make_metadata_anew(directory: DataDirectory, engines: Engines, node: NodeId) -> None:
@@ -98,7 +96,7 @@ def _applied(directory: DataDirectory, engines: Engines, folder: Path) -> int:
         return 0
 
 
-def _read(directory: DataDirectory, engines: Engines, folder: Path, read: Callable[[Engine], T]) -> T | None:
+def _read[T](directory: DataDirectory, engines: Engines, folder: Path, read: Callable[[Engine], T]) -> T | None:
     """Read from the engine in a folder; None: it cannot be opened."""
     if not directory.files.exists(folder):
         return None

@@ -31,7 +31,7 @@ def try_version(shard: Shard, key: bytes, timestamp: Timestamp) -> Entry | None:
         return None
     try:
         return reader.try_version(key, timestamp) if reader.knows(key, timestamp) else None
-    except (DamageError, LargeRowError):  # a call can wait for the repair, or read in slices
+    except DamageError, LargeRowError:  # a call can wait for the repair, or read in slices
         return None
 
 

@@ -6,7 +6,7 @@ As in PostgreSQL, a proposal holds none of its keys while it waits, and none aft
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from shardforge.shard.calls.locks import Wish
 from shardforge.shard.locks.locks import LockStrength
@@ -16,9 +16,9 @@ from shardforge.txn.rows import HeldLock, Locked, WaitPolicy
 if TYPE_CHECKING:
     from shardforge.txn.transaction import Transaction
 
-Proposal: TypeAlias = Mapping[bytes, Wish]
+type Proposal = Mapping[bytes, Wish]
 """The keys of a proposed row in the arbiter indexes."""
-Before: TypeAlias = Sequence[tuple[bytes, HeldLock | None]]
+type Before = Sequence[tuple[bytes, HeldLock | None]]
 """How a transaction held some keys before it proposed them."""
 
 

@@ -70,15 +70,15 @@ class Reader(ABC):
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False, limit: int | None = None
-    ) -> AsyncGenerator[Chunk, None]:
+    ) -> AsyncGenerator[Chunk]:
         """Chunks of (key, value) of [start, end) in key order, or against it; own writes included."""
         return chunks_of(self.open_scan([(start, end)], limit or UNLIMITED, reverse=reverse), CHUNK_MIN)
 
-    def scan_spans(self, spans: Sequence[Bounds], *, reverse: bool = False) -> AsyncGenerator[Chunk, None]:
+    def scan_spans(self, spans: Sequence[Bounds], *, reverse: bool = False) -> AsyncGenerator[Chunk]:
         """Chunks of (key, value) of one span after the other."""
         return chunks_of(self.open_scan(list(spans), reverse=reverse), CHUNK_MAX)
 
-    def scan_index(self, keys: IndexKeys, start: bytes = b"") -> AsyncGenerator[Chunk, None]:
+    def scan_index(self, keys: IndexKeys, start: bytes = b"") -> AsyncGenerator[Chunk]:
         """Chunks of all entries of an index, from a key on. The primary index has the rows.
 
         Among tables with a shard key, it seeks from tenant to tenant, and so reads hardly any row of the others.
@@ -87,6 +87,6 @@ class Reader(ABC):
         scan, owns = self.open_scan(spans, reverse=False, remote_filter=filter_of_owner(keys)), keys.owner()
         return chunks_of(scan, CHUNK_MIN) if owns is None else own_chunks(scan, owns)
 
-    def count(self, spans: Sequence[tuple[bytes, bytes]]) -> AsyncGenerator[int, None]:
+    def count(self, spans: Sequence[tuple[bytes, bytes]]) -> AsyncGenerator[int]:
         """How many rows there are in the spans, portion by portion; their bounds are prefixes of keys."""
         return count_spans(self, self.coordinator, spans)

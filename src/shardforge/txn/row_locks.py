@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from shardforge import limits
 from shardforge.errors import DatabaseError
@@ -57,9 +57,9 @@ VERSIONS_BYTES_MAX: Final = limits.declare(__name__, "VERSIONS_BYTES_MAX", 512 *
 """A transaction forgets the versions of its locked rows when they take more memory than this."""
 _VERSION_OVERHEAD: Final = 120
 
-Part: TypeAlias = tuple[Wish, list[bytes]]
-Returned: TypeAlias = list[tuple[bytes, LockStrength | None]]
-SpanKind: TypeAlias = tuple[LockStrength, bool]
+type Part = tuple[Wish, list[bytes]]
+type Returned = list[tuple[bytes, LockStrength | None]]
+type SpanKind = tuple[LockStrength, bool]
 """The first two fields of a `SpanLock`."""
 
 

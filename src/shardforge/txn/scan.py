@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge import limits
 from shardforge.ids import Bounds
@@ -11,7 +11,7 @@ from shardforge.ids import Bounds
 CHUNK_MAX: Final = limits.declare(__name__, "CHUNK_MAX", 1024, small=8)
 CHUNK_MIN: Final = max(2, CHUNK_MAX // 16)
 
-Chunk: TypeAlias = list[tuple[bytes, bytes]]
+type Chunk = list[tuple[bytes, bytes]]
 
 UNLIMITED: Final = 1 << 50
 HEADS_BYTES: Final = limits.declare(__name__, "HEADS_BYTES", 16 << 20, small=400)

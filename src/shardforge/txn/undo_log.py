@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, TypeAlias, final
+from typing import Final, final
 
 import msgspec
 
 from shardforge.scheduler.chunks import Pile
 from shardforge.storage.spill import Piece, SpillFile, SpillSpace
 
-Undo: TypeAlias = tuple[bytes, bool, bytes | None]
+type Undo = tuple[bytes, bool, bytes | None]
 """A key, whether the transaction had written it before, and what."""
 
 _DECODER: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bool, bytes | None]])

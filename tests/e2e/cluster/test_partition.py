@@ -48,7 +48,7 @@ def has_rows_in_its_past(server: ServerProcess) -> bool:
     with psycopg.connect(server.dsn, options="-c shardforge.consistency_level=eventual") as past:
         try:
             return past.execute("SELECT count(*) FROM kept").fetchone() != (0,)
-        except (psycopg.errors.UndefinedTable, psycopg.OperationalError):
+        except psycopg.errors.UndefinedTable, psycopg.OperationalError:
             return False
 
 

@@ -55,7 +55,7 @@ class Probe:
         try:
             connection.request("GET", self._spec["httpGet"]["path"])
             return connection.getresponse().status < http.HTTPStatus.BAD_REQUEST
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
         finally:
             connection.close()

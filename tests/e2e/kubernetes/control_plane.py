@@ -111,7 +111,7 @@ class ControlPlane:
         """Whether the API server serves."""
         try:
             self.ask("GET", "/readyz")
-        except (OSError, RefusedError):
+        except OSError, RefusedError:
             return False
         return True
 

@@ -151,7 +151,7 @@ def _repeated(connection: psycopg.Connection[Any], transaction: str) -> None:
     for _ in range(20):
         try:
             connection.execute(transaction.encode())
-        except (psycopg.errors.SerializationFailure, psycopg.errors.DeadlockDetected):
+        except psycopg.errors.SerializationFailure, psycopg.errors.DeadlockDetected:
             continue
         return
     raise AssertionError(f"it never commits: {transaction}")

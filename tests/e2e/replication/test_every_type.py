@@ -296,7 +296,7 @@ def test_a_file(origin, empty_twin, file_format):
                 with reader.cursor().copy(query) as copy:
                     data = b"".join(copy)
                 load(writer, name, data, f"FORMAT {file_format}")
-            except (psycopg.DataError, psycopg.NotSupportedError):
+            except psycopg.DataError, psycopg.NotSupportedError:
                 return False
             return True
 

@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property
 from statistics import median
-from typing import Any, TypeVar
+from typing import Any
 
 from shardforge import limits
 from tests.e2e.client import THINK_SECONDS, Client, Connection, insist
@@ -119,9 +119,6 @@ class Tasks:
             self._running.remove(future)
 
 
-W = TypeVar("W", bound=Workload)
-
-
 class Run:
     """A soak under way, and what its workloads share."""
 
@@ -137,7 +134,7 @@ class Run:
         self._told: list[Counter[str]] = []
         self._begun = time.monotonic()
 
-    def workload(self, kind: type[W]) -> W:
+    def workload[W: Workload](self, kind: type[W]) -> W:
         return next(one for one in self.workloads if isinstance(one, kind))
 
     def say(self, text: str) -> None:

@@ -76,7 +76,7 @@ class Process:
             return LOST
         try:
             return (yield from handler(leader, *args))
-        except (MovedError, GoneError):
+        except MovedError, GoneError:
             return LOST
         except RefusedError as refusal:
             return refusal

@@ -59,7 +59,7 @@ class World:
                 return False
             try:
                 pause = next(task)
-            except (StopIteration, MovedError, GoneError, RefusedError):
+            except StopIteration, MovedError, GoneError, RefusedError:
                 self.steps += 1
                 continue
             pause = chance() if pause is None else pause * (0.5 + chance())

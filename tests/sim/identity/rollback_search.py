@@ -57,7 +57,7 @@ async def attempt(node: SimNode, sql: str) -> list[tuple] | None:
             async with asyncio.timeout(STATEMENT_SECONDS):
                 await driver.log_in()
                 return await SceneClient(driver).rows(sql)
-        except (DatabaseError, TimeoutError):
+        except DatabaseError, TimeoutError:
             pass
         finally:
             driver.close()

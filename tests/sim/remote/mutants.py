@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, run_scene
 
-Scene: TypeAlias = Callable[[Cluster], Awaitable[None]]
+type Scene = Callable[[Cluster], Awaitable[None]]
 
 
 def noticing(mutants: Mapping[Scene, tuple[Any, ...]]) -> Callable[[Scene], None]:

@@ -110,7 +110,7 @@ def test_an_increment_without_notes_reads_no_older_file(
 ) -> None:
     try:
         os.setxattr(tmp_path, "user.tried", b"")
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         pytest.skip("the file system has no extended attributes")
     with closing(filled(tmp_path / "data", files)) as engine:
         engine.checkpoint(tmp_path / "full")

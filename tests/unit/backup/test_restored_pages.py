@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from msgspec.msgpack import encode
@@ -26,13 +26,12 @@ from shardforge.sql.bulk.workers import Workers
 from shardforge.storage import mvcc
 from tests.inprocess import MEMORY, run, running_node, session_of
 
-T = TypeVar("T")
 BACK = Selection("shardforge", "t", "back")
 TABLE = "CREATE TABLE t (id int PRIMARY KEY, v text UNIQUE)"
 FILL = "INSERT INTO t SELECT g, md5(g::text) FROM generate_series(1, 60) g"
 
 
-async def _here(call: Callable[[], T]) -> T:
+async def _here[T](call: Callable[[], T]) -> T:
     return call()
 
 

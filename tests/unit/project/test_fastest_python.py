@@ -2,6 +2,7 @@
 
 import runpy
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ SCRIPT = runpy.run_path(str(ROOT / "scripts" / "fastest_python.py"))
 
 def python3(folder: Path, *, fast: bool) -> str:
     folder.mkdir()
-    path = folder / "python3"
+    path = folder / f"python{sysconfig.get_python_version()}"
     path.write_text(f"#!/bin/sh\nexit {int(not fast)}\n")
     path.chmod(0o755)
     return str(path)

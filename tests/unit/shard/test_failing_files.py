@@ -88,7 +88,7 @@ def test_a_step_can_be_repeated_wherever_it_has_failed(step: Callable[[Process],
         disk.files.fails = lambda _, made=made: errno.ENOSPC if (n := next(made)) == 0 or (power and n > 0) else None
         try:
             step(process)
-        except (OSError, StorageError):
+        except OSError, StorageError:
             if power:
                 process = Process(disk := disk.crash())
             step(process)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -14,7 +14,6 @@ from shardforge.shard.snapshot.fetch import Fetch, Pace
 from shardforge.shard.snapshot.transfer import Pull, SnapshotCounters, pack_piece
 from shardforge.storage.memory import MemoryEngine
 
-T = TypeVar("T")
 PIECES = 20
 
 
@@ -53,7 +52,7 @@ class Still:
         self.sent += len(answer)
         return answer
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         return work()
 
 

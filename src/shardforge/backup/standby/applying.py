@@ -82,7 +82,7 @@ _POLL_SECONDS: Final = 0.1
 
 log = logging.getLogger("shardforge.standby")
 
-Parts = AsyncGenerator[Versions, None]
+Parts = AsyncGenerator[Versions]
 
 
 class Applier:
@@ -288,7 +288,7 @@ class Applier:
         try:
             await transaction.claim(_TURN)
             changes = await write(transaction, owner)
-        except (Exception, asyncio.CancelledError):  # also a mistake of ours must not keep the turn
+        except Exception, asyncio.CancelledError:  # also a mistake of ours must not keep the turn
             locks.release_all(owner)
             await transaction.rollback()
             raise

@@ -21,7 +21,7 @@ from shardforge.txn.coordinator import Isolation
 COMMIT_KEYS: Final = tuple(map(commit_key_prefix, range(BUCKETS)))
 
 
-async def differences(catalog: CatalogStore, state: State, tables: list[Table]) -> AsyncGenerator[Versions, None]:
+async def differences(catalog: CatalogStore, state: State, tables: list[Table]) -> AsyncGenerator[Versions]:
     """The writes that make this cluster's rows those of a state, which has these tables.
 
     The rows of tables that go are left to the purge. Rows that no table names are deleted: a recovered shard may be
@@ -52,7 +52,7 @@ async def differences(catalog: CatalogStore, state: State, tables: list[Table]) 
             start = end
 
 
-async def _stretches(state: State) -> AsyncGenerator[tuple[Rows, bytes], None]:
+async def _stretches(state: State) -> AsyncGenerator[tuple[Rows, bytes]]:
     """The rows in parts, each with the end of its span. The spans cover all keys."""
     async with aclosing(state.rows([(KEY_SPACE_START, META_START)])) as parts:
         async for rows in parts:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from shardforge.backup.archive import Archive
 from shardforge.backup.place import Place, StoredPlace
@@ -16,7 +16,6 @@ from shardforge.scheduler.waiting import spawn
 SILENCE_SECONDS: Final = 5.0
 """`promote --now` goes on without a place that has failed, or has not answered, for this long."""
 
-T = TypeVar("T")
 OpenFollowed = Callable[[str, str], Awaitable[Archive]]
 """Opens the backups at a place, with the path of their key file or an empty one."""
 
@@ -76,7 +75,7 @@ def _only_read() -> DatabaseError:
     return unsupported("changing the place that a standby follows")
 
 
-async def answer_of(call: Awaitable[T], is_hurried: Callable[[], bool]) -> T:
+async def answer_of[T](call: Awaitable[T], is_hurried: Callable[[], bool]) -> T:
     """The result of a call that may hang. Raises SourceError, also after a silence while `is_hurried`."""
     task = spawn(call)
     try:

@@ -61,7 +61,7 @@ async def take_records(transaction: Transaction, staging: Table) -> None:
     await put_locked(transaction, {codec.dropped_key(staging.id): marker})
 
 
-async def _rows(coordinator: Coordinator, table: Table) -> AsyncGenerator[list[Pair], None]:
+async def _rows(coordinator: Coordinator, table: Table) -> AsyncGenerator[list[Pair]]:
     reader = coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
     try:
         async with aclosing(reader.scan_index(IndexSpace(table, table.indexes[0]))) as chunks:

@@ -9,7 +9,6 @@ any other object                                   was made during the restore, 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TypeAlias
 
 from shardforge.backup.names import described, password_notices
 from shardforge.errors import QueryError
@@ -21,9 +20,9 @@ from shardforge.sql.catalog.stored_rows import names_of
 from shardforge.sql.stored.references import own_oids, references, rewritten
 from shardforge.versions import NEWEST
 
-Placed: TypeAlias = tuple[int, Descriptor]
+type Placed = tuple[int, Descriptor]
 """An object with the oid of its database, which is 0 for roles and databases."""
-Container: TypeAlias = Role | Database | Schema
+Container = Role | Database | Schema
 """The kinds of objects that an empty cluster has."""
 
 

@@ -8,12 +8,12 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from itertools import zip_longest
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge.sql import pgdata
 from shardforge.sql.types import oids
 
-Row: TypeAlias = tuple[str | None, ...]
+type Row = tuple[str | None, ...]
 
 _TOLERANCES: Final = {oids.FLOAT4: 1e-4, oids.FLOAT8: 1e-11}
 """A sum depends on the order of its terms."""

@@ -120,7 +120,7 @@ class LogReader:
         for line in lines:
             try:
                 fields = dict(json.loads(line))
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 self.unreadable += 1
             else:
                 yield Entry(*(str(fields.get(name, "")) for name in _JSON_FIELDS))
@@ -131,7 +131,7 @@ class LogReader:
             try:
                 fields = next(csv.reader([record], strict=True))
                 yield Entry(*(fields[at] for at in _CSV_FIELDS))
-            except (csv.Error, IndexError):
+            except csv.Error, IndexError:
                 self.unreadable += 1
 
     def _stderr(self, lines: Iterable[str]) -> Iterator[Entry]:

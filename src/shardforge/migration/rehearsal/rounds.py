@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.migration.rehearsal.identities import Identities
@@ -21,7 +21,7 @@ from shardforge.migration.rehearsal.trials import Trial
 from shardforge.migration.rehearsal.workload import Sample, Workload
 from shardforge.migration.servers import Server
 
-Progress: TypeAlias = Callable[[str, int, int], None]
+type Progress = Callable[[str, int, int], None]
 """It is told a step, the size of that step, and how much of it is done."""
 
 SNAPSHOT_SECONDS: Final = 30.0

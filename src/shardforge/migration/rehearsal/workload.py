@@ -80,7 +80,7 @@ class Workload:
             elif not session.is_tool and session.database in ("", self._database):
                 try:
                     self._message(session, text, _parameters(entry.detail))
-                except (QueryError, RecursionError, UnicodeError):
+                except QueryError, RecursionError, UnicodeError:
                     self.unreadable += 1
 
     def _session(self, entry: Entry) -> LoggedSession:

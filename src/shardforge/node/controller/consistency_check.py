@@ -26,7 +26,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller.boundaries import cut_keys
 from shardforge.node.controller.digests import begin_in_worker, digest_of, flush_ahead
 from shardforge.ports import Blocking
-from shardforge.rpc.calls import NOTHING, PATIENT_SECONDS, Calls, Method, R
+from shardforge.rpc.calls import NOTHING, PATIENT_SECONDS, Calls, Method
 from shardforge.shard.host.host import Host
 from shardforge.shard.replica.replica import Replica
 from shardforge.sql.bulk.choice import Chooser
@@ -233,7 +233,7 @@ async def fill_log(replica: Replica, index: int) -> None:
             await unpatched.sleep(REFUSED_PAUSE_SECONDS)
 
 
-async def _outcome(answer: Awaitable[R]) -> R | DatabaseError:
+async def _outcome[R](answer: Awaitable[R]) -> R | DatabaseError:
     """A member's answer, or why there is none."""
     try:
         return await answer

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Mapping
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from shardforge.cluster.goal import nodes_of, vote_for, without
 from shardforge.cluster.leaders import Transfer
@@ -22,7 +22,7 @@ from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.shard_leaders import ShardLeaders
 
-Damaged: TypeAlias = Mapping[NodeId, Mapping[ShardId, str]]
+type Damaged = Mapping[NodeId, Mapping[ShardId, str]]
 """Each node's report of its damaged replicas."""
 
 log = logging.getLogger("shardforge.cluster")

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -25,7 +25,7 @@ from shardforge.errors import ConsensusError, DatabaseError, QueryError
 from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.node.shard_leaders import ABSORB, COPY, CUT, ORDER, SEAL, ShardLeaders
 from shardforge.ports import Clock
-from shardforge.rpc.calls import A, Method, R
+from shardforge.rpc.calls import Method
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Tasks
 from shardforge.shard.client.client import ShardClient
@@ -44,8 +44,6 @@ PATIENCE_SECONDS = 5.0
 TICK_SECONDS = 1.0
 RETRY_SECONDS = 0.1
 NEXT_ID = meta_key("shard", "next")
-
-T = TypeVar("T")
 
 
 class ShardMap:
@@ -170,7 +168,7 @@ class ShardMap:
 
     # ---- one piece of work for a shard at a time -------------------------------------------------
 
-    def _begin(self, shards: Sequence[ShardId], work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
+    def _begin[T](self, shards: Sequence[ShardId], work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
         """Begin work that ends with the controller, and not with whoever waits for it."""
 
         def ended(_task: asyncio.Task[T]) -> None:
@@ -182,7 +180,7 @@ class ShardMap:
         self._working |= dict.fromkeys(shards, task)
         return task
 
-    async def _reshape(self, shards: Sequence[ShardId], work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def _reshape[T](self, shards: Sequence[ShardId], work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         while earlier := [self._working[shard] for shard in shards if shard in self._working]:
             await asyncio.wait(earlier)
         if any(not row.is_decided and not {*shards}.isdisjoint(_concerned(row)) for row in self.rows.values()):
@@ -193,7 +191,7 @@ class ShardMap:
             return task.result()
         raise ConsensusError("another node is the controller by now", hint="See cluster shards, and try again.")
 
-    async def ask(self, shard: ShardId, method: Method[A, R], argument: A) -> R:
+    async def ask[A, R](self, shard: ShardId, method: Method[A, R], argument: A) -> R:
         """Call the leader of a shard."""
         leader = self._leader_of(shard)
         if leader is None:  # no report has a new shard yet

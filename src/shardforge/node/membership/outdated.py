@@ -48,7 +48,7 @@ async def _runs_older_release(network: Endpoint, address: str) -> bool:
     try:
         async with asyncio.timeout(WHO.seconds):
             hello = await network.hello_of(address)
-    except (DatabaseError, TimeoutError):
+    except DatabaseError, TimeoutError:
         return False
     return hello.cluster_id == network.cluster_id and hello.highest < NEWEST
 

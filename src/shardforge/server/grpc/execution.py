@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from shardforge.errors import DatabaseError, QueryError, Reaction, TransactionError
 from shardforge.scheduler import sliced
@@ -34,7 +34,6 @@ from shardforge.v1 import database_pb2 as pb
 if TYPE_CHECKING:
     from shardforge.server.sessions import Sessions
 
-T = TypeVar("T")
 
 Request = pb.ExecuteQueryRequest | pb.ExecuteTransactionRequest | pb.StreamQueryRequest
 Send = Callable[[bytes], Awaitable[None]]
@@ -136,7 +135,7 @@ class SqlCalls:
                 rest.retries = retries
                 return await _joined([*results, rest.SerializeToString()])
 
-    async def _in_session(
+    async def _in_session[T](
         self, instance: Instance, caller: Caller, request: Request, work: Callable[[Run], Awaitable[T]]
     ) -> T:
         """The result of `work` in a session. Whatever happens, the session holds nothing afterwards."""
@@ -185,7 +184,7 @@ def _key_of(instance: Instance, attempt: Attempt, settings: Mapping[str, str]) -
     return id(instance), attempt.user, attempt.database, attempt.origin.server, frozenset(settings.items())
 
 
-async def _worked(run: Run, call: Call, work: Callable[[Run], Awaitable[T]]) -> T:
+async def _worked[T](run: Run, call: Call, work: Callable[[Run], Awaitable[T]]) -> T:
     """The result of `work`. An interruption becomes its error, and only the caller's own cancellation is raised."""
     number = 0
     try:

@@ -183,7 +183,7 @@ class Gateway:
 def _connect_unless_removed(folder: Path) -> socket.socket | None:
     try:
         return connect(folder)
-    except (FileNotFoundError, NotADirectoryError, PermissionError, ConnectionRefusedError):
+    except FileNotFoundError, NotADirectoryError, PermissionError, ConnectionRefusedError:
         return None
 
 

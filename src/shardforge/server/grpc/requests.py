@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from google.protobuf.message import DecodeError, Message
 
 from shardforge import unpatched
 from shardforge.errors import NetworkError, QueryError
 from shardforge.scheduler.sliced import PIECE
 from shardforge.server.grpc.execution import Caller
-
-M = TypeVar("M", bound=Message)
 
 
 def check_superuser(caller: Caller, what: str) -> None:
@@ -20,7 +16,7 @@ def check_superuser(caller: Caller, what: str) -> None:
         raise QueryError(f"must be superuser to {what}", "42501")
 
 
-def read(kind: type[M], data: bytes) -> M:
+def read[M: Message](kind: type[M], data: bytes) -> M:
     """A request as a message. Raises NetworkError 08P01."""
     message: M = kind()
     try:
@@ -30,7 +26,7 @@ def read(kind: type[M], data: bytes) -> M:
     return message
 
 
-async def read_large(kind: type[M], data: bytes) -> M:
+async def read_large[M: Message](kind: type[M], data: bytes) -> M:
     """As `read`, for a request that may hold large values: the task yields after it has copied them."""
     message = read(kind, data)
     if len(data) > PIECE:

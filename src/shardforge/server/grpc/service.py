@@ -33,7 +33,7 @@ from shardforge.server.grpc.health import Health
 from shardforge.server.grpc.login import Authenticator
 from shardforge.server.grpc.operations import PAGES, described
 from shardforge.server.grpc.reading import REQUEST_BYTES_MAX, Reader, admit_all, admit_nobody
-from shardforge.server.grpc.requests import M, answer, check_superuser, read, read_large
+from shardforge.server.grpc.requests import answer, check_superuser, read, read_large
 from shardforge.server.grpc.tokens import ExpiredError
 from shardforge.telemetry.spans import TRACEPARENT
 from shardforge.v1 import database_pb2 as pb
@@ -296,7 +296,7 @@ class Service(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no ty
             result = await self._sessions.audit.operation(command, caller.origin, caller.credentials.user, details, run)
         await call.context.write(result)
 
-    async def _admit_statements(self, call: Call, kind: type[M]) -> tuple[Instance, Caller, M]:
+    async def _admit_statements[M: Message](self, call: Call, kind: type[M]) -> tuple[Instance, Caller, M]:
         """Log in the caller of SQL, and read its request. Raises DatabaseError."""
         sessions = self._sessions
         self._client(call)

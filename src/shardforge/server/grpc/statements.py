@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 from shardforge.errors import DatabaseError, QueryError, too_deep, unsupported
 from shardforge.scheduler.cleanup import followed_by, undone_by
@@ -28,8 +28,6 @@ from shardforge.v1 import database_pb2 as pb
 
 if TYPE_CHECKING:
     from shardforge.server.statement_log import StatementLog
-
-T = TypeVar("T")
 
 
 class RevocableSink(Sink, Protocol):
@@ -163,7 +161,7 @@ class Run:
         self._session.notices.clear()
         return found
 
-    async def _guarded(self, sql: str, work: Callable[[], Awaitable[T]], *, interruptible: bool = True) -> T:
+    async def _guarded[T](self, sql: str, work: Callable[[], Awaitable[T]], *, interruptible: bool = True) -> T:
         """`work` under the session's statement timeout. What fails is rolled back and written down."""
         session = self._session
         session.begin_statement(sql)

@@ -101,16 +101,13 @@ def read_frame(data: bytes, offset: int, end: int) -> Frame:
 
 def checked_kind(header: bytes, payload: Iterable[bytes]) -> int:
     """The kind of a frame, whose payload is given in pieces. Raises NetworkError when it was damaged on its way."""
-    length: int
-    kind: int
-    crc: int
     length, kind, crc = _HEADER.unpack(header)
     found = _crc_of(_pack_head(length, kind))
     for piece in payload:
         found = _crc_on(found, piece)
     if found != crc:
         raise malformed("the checksum does not match")
-    return kind
+    return int(kind)
 
 
 class FrameReader:

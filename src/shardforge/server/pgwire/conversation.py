@@ -418,7 +418,7 @@ class Conversation:
             raise QueryError("stack depth limit exceeded", "54001") from None
         except MemoryError:
             raise QueryError("out of memory", "53200") from None
-        except (DatabaseError, Closed):  # the last: the client has gone, amid a COPY
+        except DatabaseError, Closed:  # the last: the client has gone, amid a COPY
             raise
         except Exception as error:
             raise internal_error(error) from error

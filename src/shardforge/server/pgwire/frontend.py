@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from librt.strings import read_i32_be
 from mypy_extensions import i64
@@ -77,7 +77,7 @@ def malformed(what: str) -> NetworkError:
     return NetworkError(f"invalid message format: {what}", "08P01")
 
 
-Message: TypeAlias = tuple[int, bytes]
+type Message = tuple[int, bytes]
 """One message: its type byte (0 for start-up packets) and its body."""
 
 

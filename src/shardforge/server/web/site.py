@@ -8,7 +8,7 @@ import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from importlib.resources import files
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 import msgspec
@@ -26,7 +26,6 @@ from shardforge.server.web.visitors import Credentials, Visitor, Visitors
 from shardforge.sql.session.process import Origin
 from shardforge.telemetry.statement_metrics import Identity
 
-T = TypeVar("T")
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 WATCHED_SECONDS: Final = 30.0
@@ -274,7 +273,7 @@ async def _guarded(request: web.Request, handler: Handler) -> web.StreamResponse
     except DatabaseError as error:
         status = _STATUSES.get(error.sqlstate, _STATUSES.get(error.sqlstate[:2], 400))
         response = _json({"error": error.message, "hint": error.hint, "sqlstate": error.sqlstate}, status)
-    except (web.HTTPException, ConnectionError):
+    except web.HTTPException, ConnectionError:
         raise
     except ValueError:  # of an address in a header
         raise web.HTTPBadRequest from None
@@ -289,7 +288,7 @@ def _json(value: Any, status: int = 200) -> web.Response:
     return web.Response(body=msgspec.json.encode(value), status=status, content_type="application/json")
 
 
-async def _body(request: web.Request, kind: type[T]) -> T:
+async def _body[T](request: web.Request, kind: type[T]) -> T:
     """Only JSON is taken, which no form can send. A number may come as text: JavaScript's have 53 bits."""
     if request.content_type != "application/json":
         raise QueryError("a request must be JSON", "22023")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -34,7 +34,6 @@ from shardforge.telemetry.counters import SAMPLE_SECONDS
 from shardforge.telemetry.statement_metrics import Counted, Example, Identity
 from shardforge.txn.store import Store
 
-T = TypeVar("T")
 Json = dict[str, Any]
 
 TEXT_SHOWN: Final = 4000
@@ -72,7 +71,7 @@ class Views:
         self._members = members
         self._readings = Readings()
 
-    async def with_missing(self, visitor: Visitor, view: Awaitable[T]) -> tuple[T, list[NodeId]]:
+    async def with_missing[T](self, visitor: Visitor, view: Awaitable[T]) -> tuple[T, list[NodeId]]:
         """A view that asks all processes, and the nodes whose part it may lack."""
         membership = visitor.instance.membership
         if membership is None:
@@ -182,11 +181,11 @@ class Views:
             raise QueryError("this node reaches no majority", "57P03")
         return [one._asdict() for one in backups_in(await store.protected_timestamps.rows(), store.oracle.timeline)]
 
-    async def _as(self, visitor: Visitor, work: Callable[[Session], Awaitable[T]]) -> T:
+    async def _as[T](self, visitor: Visitor, work: Callable[[Session], Awaitable[T]]) -> T:
         begin = partial(self._sessions.begin, visitor.instance, visitor.role, visitor.attempt, _SETTINGS)
         return await self._in_session(begin, work)
 
-    async def _in_session(self, begin: Callable[[], Session], work: Callable[[Session], Awaitable[T]]) -> T:
+    async def _in_session[T](self, begin: Callable[[], Session], work: Callable[[Session], Awaitable[T]]) -> T:
         async def run() -> T:
             session = begin()
             call, late = Call(self._sessions, session), QueryError("the cluster has not answered in time", "57014")
@@ -211,7 +210,7 @@ class Views:
         return await asyncio.create_task(run())  # noqa: TID251
 
 
-async def _awaited(work: Awaitable[T]) -> T:
+async def _awaited[T](work: Awaitable[T]) -> T:
     return await work
 
 

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import msgspec
 
 from shardforge.ids import NodeId, ShardId, Timestamp
 from shardforge.shard.calls.messages import Answer, Call
 
-Running: TypeAlias = tuple[int, int, Sequence[bytes] | None]
+type Running = tuple[int, int, Sequence[bytes] | None]
 """A pending commit: its transaction, its floor, and its keys. A commit with too many has None."""
-Footprints: TypeAlias = dict[int, Sequence[bytes]]
+type Footprints = dict[int, Sequence[bytes]]
 """The footprints of the commits that do not list their keys, by transaction. One that has neither hides all keys."""
 
 

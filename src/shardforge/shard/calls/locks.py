@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -64,7 +64,7 @@ class NextLocked(Answer, frozen=True, tag=114):
     granted: Granted
 
 
-Offered: TypeAlias = tuple[bool, Entry] | None
+type Offered = tuple[bool, Entry] | None
 """Whether a key is locked, and its newest version. None: only `LockRow` can tell."""
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.ids import Timestamp, TxnId
 from shardforge.shard.calls.messages import Answer, Call, TxnCall
@@ -41,7 +41,7 @@ class ChangeDeclined(Answer, frozen=True, tag=161):
     reason: int
 
 
-ChangeAnswer: TypeAlias = ChangeMade | ChangeDeclined
+ChangeAnswer = ChangeMade | ChangeDeclined
 DECLINED: Final = ChangeDeclined(0)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar
 
 import msgspec
 
@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from shardforge.shard.calls.replies import Later
 
 A_co = TypeVar("A_co", bound="Answer", covariant=True)
-L = TypeVar("L")
-"""The leader that a handler gets. Its class lies in a higher layer."""
+"""Declared, because `Call.answered_by` would make a type parameter invariant."""
 
-Handled: TypeAlias = "A_co | Later[A_co] | Coroutine[Any, Any, A_co]"
+type Handled[A: Answer] = A | Later[A] | Coroutine[Any, Any, A]
 """What a handler returns: the answer, one that a callback will give, or work that needs a task."""
-Handler: TypeAlias = "Callable[[L, Any], Handled[Any]]"
+type Handler[L] = Callable[[L, Any], Handled[Any]]
+"""`L` is the leader that a handler gets. Its class lies in a higher layer."""
 
 
 class MovedError(ConsensusError):
@@ -31,14 +31,14 @@ class MovedError(ConsensusError):
         super().__init__("the shard has another leader by now", hint="Try again in a moment.")
 
 
-class Call(msgspec.Struct, Generic[A_co], frozen=True, array_like=True):
+class Call(msgspec.Struct, Generic[A_co], frozen=True, array_like=True):  # noqa: UP046
     """A call with the type of its answer. A new leader answers it during its reclaim, unless it is a `TxnCall`."""
 
     since: ClassVar[ClusterVersion] = OLDEST
     """The version that brings this kind. Until the gate allows it, the caller's own process refuses the call."""
 
     @classmethod
-    def answered_by(cls, handler: Callable[[L, Self], Handled[A_co]]) -> tuple[type, Handler[L]]:
+    def answered_by[L](cls, handler: Callable[[L, Self], Handled[A_co]]) -> tuple[type, Handler[L]]:
         """Pair this kind with its handler, so that mypy checks what that takes and gives."""
         return cls, handler
 

@@ -6,15 +6,13 @@ import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.waiting import settle
 from shardforge.shard.calls.messages import MovedError
 
-T = TypeVar("T")
-
-Reply: TypeAlias = Callable[[T | DatabaseError], None]
+type Reply[T] = Callable[[T | DatabaseError], None]
 """A callback that gets an answer or an error once, perhaps before the function that took it has returned."""
 
 log = logging.getLogger("shardforge.shard")
@@ -34,7 +32,7 @@ class Awaited:
             self._worker.cancel()
 
 
-class Later(Awaited, Generic[T]):
+class Later[T](Awaited):
     """An outcome that will be known later, and is delivered to one listener."""
 
     def __init__(self) -> None:
@@ -88,7 +86,7 @@ class Later(Awaited, Generic[T]):
         return outcome
 
 
-def tell(reply: Reply[T], outcome: T | DatabaseError) -> None:
+def tell[T](reply: Reply[T], outcome: T | DatabaseError) -> None:
     """Call a reply, and log its exception instead of raising it. Others of the same frame or entry wait behind it.
 
     If the failed reply is a method of an object with `break_off`, that method gets an error, so that the object's own

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge.ids import Timestamp
 
@@ -25,7 +25,7 @@ class Retry:
 ABORTED: Final = Aborted()
 RETRY: Final = Retry()
 
-Verdict: TypeAlias = Committed | Aborted
+Verdict = Committed | Aborted
 
 
 def verdict_of(timestamp: Timestamp) -> Verdict:

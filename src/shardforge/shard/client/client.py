@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import Bounds, NodeId, ShardId, Timestamp, TxnId
@@ -32,8 +32,6 @@ from shardforge.shard.replica.replica import Replica
 from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START, ShardDescriptor, Span
 from shardforge.shard.transport.wire import ANSWERS, METHOD, Returned, decode, encode
 from shardforge.versions import NEWEST, too_early
-
-A = TypeVar("A", bound=Answer)
 
 LOCATE: Final = "shard.locate"
 UNKNOWN: Final = ShardId(-1)
@@ -90,7 +88,7 @@ class Shard:
 
     # ---- calls -----------------------------------------------------------------------------------
 
-    def call(self, call: Call[A], reply: Reply[A]) -> Awaited | None:
+    def call[A: Answer](self, call: Call[A], reply: Reply[A]) -> Awaited | None:
         """Make a call, and give `reply` the answer or the error. Return None if `reply` was called already."""
         if (refusal := self._client.refusal_of(call)) is not None:
             reply(refusal)
@@ -104,7 +102,7 @@ class Shard:
         reply(outcome)
         return None
 
-    async def ask(self, call: Call[A]) -> A:
+    async def ask[A: Answer](self, call: Call[A]) -> A:
         """Make a call, and return its answer. Raises the refusal, MovedError, or 57P03 if no leader is found."""
         if (refusal := self._client.refusal_of(call)) is not None:
             raise refusal
@@ -150,7 +148,7 @@ class Shard:
         return replica if fits and replica.is_whole and replica.machine.applied >= closed.index else None
 
 
-class RemoteCall(Later[A]):
+class RemoteCall[A: Answer](Later[A]):
     """A call to another process. It is repeated until it is answered or its handle is retired.
 
     Invariant: only the answer to the last copy counts. So the leader has seen that there are several (rule R5).
@@ -318,7 +316,7 @@ class ShardClient:
 
     # ---- calls that follow moves -----------------------------------------------------------------
 
-    async def ask_at(self, key: bytes, call: Call[A]) -> A:
+    async def ask_at[A: Answer](self, key: bytes, call: Call[A]) -> A:
         """Call the leader of a key, and follow the key if it moves. Raises what `Shard.ask` does, except MovedError."""
         while True:
             try:
@@ -326,7 +324,7 @@ class ShardClient:
             except MovedError:
                 continue
 
-    async def ask_over(self, spans: Iterable[Bounds], call: Call[A]) -> list[tuple[Shard, A]]:
+    async def ask_over[A: Answer](self, spans: Iterable[Bounds], call: Call[A]) -> list[tuple[Shard, A]]:
         """Call the leaders of all keys in the spans, and return their answers. Raises what `ask_at` raises."""
         found: list[tuple[Shard, A]] = []
         while True:
@@ -406,7 +404,7 @@ class ShardClient:
         return pack(serving + self.recovering)
 
 
-class _Gathering(Later[list[A | None]]):
+class _Gathering[A: Answer](Later[list[A | None]]):
     """The outcomes of several calls."""
 
     def __init__(self) -> None:
@@ -438,14 +436,14 @@ class _Gathering(Later[list[A | None]]):
                 awaited.give_up()
 
 
-def call_all(calls: Sequence[tuple[Shard, Call[A]]], reply: Reply[list[A | None]]) -> Awaited:
+def call_all[A: Answer](calls: Sequence[tuple[Shard, Call[A]]], reply: Reply[list[A | None]]) -> Awaited:
     """Make several calls at once. `reply` gets the list that `ask_all` would return, or its error."""
     gathering: _Gathering[A] = _Gathering()
     gathering.begin(calls).then(reply)
     return gathering
 
 
-async def ask_all(calls: Sequence[tuple[Shard, Call[A]]]) -> list[A | None]:
+async def ask_all[A: Answer](calls: Sequence[tuple[Shard, Call[A]]]) -> list[A | None]:
     """Make calls at once, and return their answers; None for each that met MovedError.
 
     Raises: the first other error, when all calls have ended.

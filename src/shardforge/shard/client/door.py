@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Sequence
-from typing import TypeVar
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp, TxnId
@@ -19,8 +18,6 @@ from shardforge.shard.calls.verdicts import Verdict
 from shardforge.shard.locks.locks import LockStrength
 from shardforge.shard.replica.reader import ShardReader
 from shardforge.storage.newest_cache import Entry
-
-A = TypeVar("A", bound=Answer)
 
 
 class Tenure(ShardReader):
@@ -36,11 +33,11 @@ class Tenure(ShardReader):
         """Return whether the engine and the pending commits have every commit up to an allocated timestamp."""
 
     @abstractmethod
-    def answer(self, call: Call[A]) -> Handled[A]:
+    def answer[A: Answer](self, call: Call[A]) -> Handled[A]:
         """Carry out a call for a coroutine, which awaits the result unless it is the answer. Raises the refusal."""
 
     @abstractmethod
-    def begin(self, call: Call[A]) -> A | DatabaseError | Later[A]:
+    def begin[A: Answer](self, call: Call[A]) -> A | DatabaseError | Later[A]:
         """Carry out a call for a caller that takes a callback. A call that has to wait gets a task."""
 
 

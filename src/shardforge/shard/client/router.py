@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from shardforge.shard.state.descriptor import ShardDescriptor, tiles
 
@@ -19,10 +19,7 @@ class Routed(Protocol):
     def descriptor(self) -> ShardDescriptor: ...
 
 
-R = TypeVar("R", bound=Routed)
-
-
-class Router(Generic[R]):
+class Router[R: Routed]:
     """The shard map of this node, pointing at the shards' leaders."""
 
     __slots__ = ("_ends", "_shards", "_starts", "generation")

@@ -11,7 +11,7 @@ whether the writer can have come round to them, or has begun another generation.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -32,7 +32,7 @@ PREWRITTEN_MANY: Final = 3
 WRITING_MUCH: Final = 4
 """As `WRITING`, with only the keys of the versions."""
 
-Note: TypeAlias = tuple[int, int, int, Any]
+type Note = tuple[int, int, int, Any]
 """The kind, two numbers, and a list. None in place of a list of keys stands for all keys."""
 
 _WORD_BYTES: Final = 8
@@ -46,7 +46,7 @@ _LEASE_US: Final = 2
 _LAST: Final = 3
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_Item: TypeAlias = bytes | tuple[int, list[tuple[bytes, bytes | None]]]
+type _Item = bytes | tuple[int, list[tuple[bytes, bytes | None]]]
 _decode: Final = msgspec.msgpack.Decoder(tuple[int, int, int, list[_Item] | None]).decode
 """Compiled code takes no list in place of a tuple, so the decoder has to know the types."""
 

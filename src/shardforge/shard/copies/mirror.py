@@ -295,5 +295,5 @@ class LeaderMirror(Mirror):
         self.reads += 1
         try:
             return self.try_version(key, INFINITY)
-        except (DamageError, LargeRowError):
+        except DamageError, LargeRowError:
             return None

@@ -7,7 +7,6 @@ again. From then on the folders are the truth, and `initial_shard_count` is hist
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from shardforge.errors import StorageError
 from shardforge.ids import META_SHARD, NodeId, ShardId
@@ -25,7 +24,7 @@ from shardforge.storage.layout import DataDirectory, ShardMetadata
 from shardforge.storage.rocksdb.engine_folders import DATA
 from shardforge.storage.wal.recovery import recover
 
-Lost: TypeAlias = dict[ShardId, DamageError]
+type Lost = dict[ShardId, DamageError]
 """Shards that are here and cannot be opened, and why."""
 
 

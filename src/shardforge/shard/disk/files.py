@@ -15,7 +15,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -225,7 +224,7 @@ class MemoryFiles(ShardFiles):
         return files
 
 
-Shelf: TypeAlias = dict[ShardId, tuple[ShardDescriptor, MemoryFiles]]
+type Shelf = dict[ShardId, tuple[ShardDescriptor, MemoryFiles]]
 """The shards of one node with replicas in memory, as they were made."""
 
 
@@ -494,7 +493,7 @@ class DiskFiles(ShardFiles):
         return self._engines.open(path, damaged=damaged or self.kept is not None)
 
 
-Forked: TypeAlias = tuple[ShardFiles, Engine, ShardLog]
+type Forked = tuple[ShardFiles, Engine, ShardLog]
 """A child's files, and what they hold, opened."""
 
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from shardforge.ports import Blocking, Clock
 from shardforge.shard.disk.space import NodeSpace
@@ -35,9 +35,8 @@ LAST_BYTES: Final = 64 << 10
 RELEASED_BYTES: Final = 256 << 10
 """This much of the reserve is given back for each attempt."""
 
-T = TypeVar("T")
 
-Refuses: TypeAlias = Callable[[Command], bool]
+type Refuses = Callable[[Command], bool]
 
 
 def stores_values(command: Command) -> bool:
@@ -120,7 +119,7 @@ class Room:
         await self._disk.taken(log.room - before)
         return True
 
-    async def found_for(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def found_for[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Do some work, and repeat it for as long as the disk is full. Raises NoSpaceError if the replica closes."""
         while True:
             waited = self.missing is not None

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from shardforge import limits
 from shardforge.errors import StorageError
@@ -24,8 +24,6 @@ from shardforge.shard.replica.reader import too_old
 from shardforge.shard.state import terms
 from shardforge.storage import mvcc
 from shardforge.storage.changes import ChangeReader
-
-T = TypeVar("T")
 
 READERS_MAX: Final = limits.declare(__name__, "READERS_MAX", 8, small=1)
 READER_SECONDS: Final = limits.declare(__name__, "READER_SECONDS", 10.0, small=0.01)
@@ -57,7 +55,7 @@ async def read_changed_portion(leader: Leader, call: ReadChangedPortion) -> Port
     return Portion(pairs, more)
 
 
-async def _read(leader: Leader, call: VersionsIn | ReadChangedPortion, read: Callable[[ChangeReader], T]) -> T:
+async def _read[T](leader: Leader, call: VersionsIn | ReadChangedPortion, read: Callable[[ChangeReader], T]) -> T:
     try:
         found = await run_preemptible(read, await _reader(leader, call.after, call.until))
     except StorageError:

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from shardforge.errors import DatabaseError, StorageError, TransactionError
 from shardforge.ids import Timestamp, TxnId
@@ -39,14 +39,12 @@ from shardforge.shard.state.parcels import fit_a_parcel
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError
 
-A = TypeVar("A", bound=Answer)
-
 # Compiled code looks the members of these enumerations up at each use.
 _APPLIED: Final = Outcome.APPLIED
 _PREWRITTEN: Final = Phase.PREWRITTEN
 
 
-class _CommitCall(Writer, Generic[A]):
+class _CommitCall[A: Answer](Writer):
     """The state and the steps that `Prewrite` and the deciding calls share, from a call's arrival to its answer."""
 
     def __init__(self, leader: Leader, call: TxnCall[A], lock_epoch: Timestamp, answer: Later[A]) -> None:
@@ -120,7 +118,7 @@ class _CommitCall(Writer, Generic[A]):
         """Run the step, and return the answer that it or a later step gives. `Leader.resume` deals with damage."""
         try:
             await step()
-        except (DamageError, EngineClosedError):
+        except DamageError, EngineClosedError:
             raise
         except DatabaseError as error:
             self.fail(error)

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from shardforge import limits
 from shardforge.errors import DatabaseError, TransactionError, declared_dead, disk_full
@@ -52,7 +52,6 @@ from shardforge.storage.newest_cache import Entry
 if TYPE_CHECKING:
     from shardforge.shard.leader.service import Leaders
 
-A = TypeVar("A", bound=Answer)
 
 LOCKS_A_TURN: Final = limits.declare(__name__, "LOCKS_A_TURN", 2048, small=2)
 """Locks taken, or released, before others run."""
@@ -212,12 +211,12 @@ class Leader(Tenure):
 
     # ---- calls -----------------------------------------------------------------------------------
 
-    def answer(self, call: Call[A]) -> Handled[A]:
+    def answer[A: Answer](self, call: Call[A]) -> Handled[A]:
         """Carry out a call for a coroutine, which awaits the result unless it is the answer. Raises the refusal."""
         answer = self._try_answer(call)
         return answer if isinstance(answer, (Answer, Later)) else self._answer_later(call, answer)
 
-    def begin(self, call: Call[A]) -> A | DatabaseError | Later[A]:
+    def begin[A: Answer](self, call: Call[A]) -> A | DatabaseError | Later[A]:
         """Carry out a call for a caller that takes a callback. What has to wait gets a task."""
         try:
             answer = self._try_answer(call)
@@ -229,7 +228,7 @@ class Leader(Tenure):
         self.resume(call, later, answer)
         return later
 
-    def resume(self, call: Call[A], later: Later[A], rest: Coroutine[Any, Any, A] | None) -> None:
+    def resume[A: Answer](self, call: Call[A], later: Later[A], rest: Coroutine[Any, Any, A] | None) -> None:
         """Let a task await the `rest` of a call, or run the whole call if that is None. `later` gets the outcome.
 
         If the call meets damaged files, the task runs it again after the repair.
@@ -239,7 +238,7 @@ class Leader(Tenure):
             task.add_done_callback(lambda _: rest.close())  # a task that is cancelled early never awaits it
         later.settle_by(task)
 
-    def _try_answer(self, call: Call[A]) -> Handled[A] | None:
+    def _try_answer[A: Answer](self, call: Call[A]) -> Handled[A] | None:
         try:
             return self._handlers[type(call)](self, call) if self._takes(call) else None
         except DamageError:
@@ -250,7 +249,7 @@ class Leader(Tenure):
             return False
         return not self.over and self.lease.held(type(call) is Renew)
 
-    async def _answer_later(self, call: Call[A], begun: Coroutine[Any, Any, A] | None) -> A:
+    async def _answer_later[A: Answer](self, call: Call[A], begun: Coroutine[Any, Any, A] | None) -> A:
         while True:
             damage: DamageError | None = None
             try:
@@ -308,7 +307,7 @@ class Leader(Tenure):
             if counted:
                 self.count(key)
             return self.newest(key) if commit is None else self._unresolved(key, commit)
-        except (DamageError, LargeRowError):  # a call can wait for the repair, or read in slices
+        except DamageError, LargeRowError:  # a call can wait for the repair, or read in slices
             return None
 
     def _unresolved(self, key: bytes, commit: PendingCommit) -> Entry | None:

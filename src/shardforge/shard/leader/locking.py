@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.ids import INFINITY, TxnId
 from shardforge.shard.calls.locks import (
@@ -44,7 +44,7 @@ REMINDER_SECONDS: Final = 0.1
 _FETCHED_KEYS_MIN: Final = 4
 """Fewer keys are sooner read one by one than sorted and read together."""
 
-NextKey: TypeAlias = Callable[[bytes], tuple[int, bytes] | None]
+type NextKey = Callable[[bytes], tuple[int, bytes] | None]
 """Allocates a value of a serial primary key without waiting, and returns it with its row's key."""
 
 

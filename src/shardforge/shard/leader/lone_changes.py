@@ -12,7 +12,7 @@ never leave the tenure, so no lock reclaim knows of them (rule R4).
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.errors import DatabaseError, StorageError, declared_dead
 from shardforge.ids import Timestamp, TxnId, incarnation_of
@@ -115,7 +115,7 @@ class Draft(Later[ChangeAnswer]):
             self.lone_wait.decline()
 
 
-Compute: TypeAlias = Callable[[Any, Draft], bytes | ChangeDeclined]
+type Compute = Callable[[Any, Draft], bytes | ChangeDeclined]
 """Fills a draft from a call's `change`, and returns the result for the sender. An exception declines the change."""
 
 

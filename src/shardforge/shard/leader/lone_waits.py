@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.ids import TxnId
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 COMMIT_SECONDS: Final = 1.0
 """A change waits this long for a pending commit. The ordinary way then finds out why that is not decided."""
 
-Obstacle: TypeAlias = tuple[bytes, LockStrength] | PendingCommit
+type Obstacle = tuple[bytes, LockStrength] | PendingCommit
 """The lock that a change has to get, or the commit that has to end, before the change is computed again."""
-Ending: TypeAlias = ChangeDeclined | DatabaseError | None
+Ending = ChangeDeclined | DatabaseError | None
 """How a wait ends: with the change's answer, or with None if the change is computed again."""
 
 
@@ -40,7 +40,7 @@ def has_row(leader: Leader, key: bytes) -> bool:
     """Whether a key has a committed row. UPDATE and DELETE do not wait for a row that is being inserted."""
     try:
         return (leader.try_newest(key, counted=False) or leader.newest(key))[1] is not None
-    except (DamageError, LargeRowError):  # the change could not be computed in any case
+    except DamageError, LargeRowError:  # the change could not be computed in any case
         return False
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge import limits
 from shardforge.errors import DatabaseError
@@ -68,12 +68,12 @@ SIFTED_ROWS_MAX: Final = limits.declare(__name__, "SIFTED_ROWS_MAX", 2_048, smal
 INTENTS_MAX: Final = limits.declare(__name__, "INTENTS_MAX", 1024, small=2)
 """A scan looks at so many intents together."""
 
-Passes: TypeAlias = Callable[[bytes, bytes], bool]
+type Passes = Callable[[bytes, bytes], bool]
 """Whether the row with this key and value is to be sent. It never raises."""
-Query: TypeAlias = Callable[[bytes], QueryRows | ChangeDeclined]
-RemoteFilters: TypeAlias = Callable[[bytes], Passes]
+type Query = Callable[[bytes], QueryRows | ChangeDeclined]
+type RemoteFilters = Callable[[bytes], Passes]
 """Decodes the bytes of a filter. Raises DatabaseError."""
-Values: TypeAlias = dict[bytes, bytes | None]
+type Values = dict[bytes, bytes | None]
 
 log = logging.getLogger("shardforge.shard")
 

@@ -74,7 +74,7 @@ def try_check_reads(leader: Leader, txn: TxnId, reads: Reads, until: Timestamp) 
         unbroken(checking.send, None)
     except StopIteration:
         return True
-    except (DatabaseError, DeclinedError):  # the call that follows says why
+    except DatabaseError, DeclinedError:  # the call that follows says why
         return False
     checking.close()
     return False

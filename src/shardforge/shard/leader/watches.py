@@ -11,7 +11,7 @@ import logging
 from bisect import bisect_right
 from collections.abc import Iterable
 from itertools import count
-from typing import Final, Protocol, TypeAlias, cast
+from typing import Final, Protocol, cast
 
 from shardforge import limits
 from shardforge.errors import DatabaseError
@@ -33,7 +33,7 @@ RETRY_SECONDS: Final = 0.5
 WAKE: Final = Method("shard.wake", tuple[int, bool, int], bool)
 """Takes a watcher, whether it has news, and its watch if that has overflowed. Gives whether it is still there."""
 
-Hint: TypeAlias = tuple[Timestamp, bytes]
+type Hint = tuple[Timestamp, bytes]
 
 log = logging.getLogger("shardforge.shard")
 

@@ -11,16 +11,14 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
 from operator import attrgetter
-from typing import Final, Generic, TypeVar
-
-Owner = TypeVar("Owner")
+from typing import Final
 
 _END: Final = 1 << 61
 """The last number of each position. Whoever goes right before that position has a smaller number in its place."""
 _POSITION: Final = attrgetter("position")
 
 
-class Request(Generic[Owner]):
+class Request[Owner]:
     """An owner's request for a mode of a lock."""
 
     def __init__(self, queue: LockQueue[Owner], owner: Owner, mode: int, on_turn: Callable[[], None]) -> None:
@@ -38,7 +36,7 @@ class Request(Generic[Owner]):
         """How many requests have passed it since it waits only for later holders."""
 
 
-class LockQueue(Generic[Owner]):
+class LockQueue[Owner]:
     """One lock. `conflicts` has the conflicting modes of each mode."""
 
     def __init__(self, conflicts: list[int]) -> None:
@@ -246,6 +244,6 @@ class LockQueue(Generic[Owner]):
         return sorted([request for waiting in self._waiting.values() for request in waiting], key=_POSITION)
 
 
-def is_before(request: Request[Owner], other: Request[Owner] | None) -> bool:
+def is_before[Owner](request: Request[Owner], other: Request[Owner] | None) -> bool:
     """Whether a request stands before another one. None is the end of the queue."""
     return other is None or request.position < other.position

@@ -338,7 +338,7 @@ def _writes_in(payload: bytes, after: int) -> Iterator[KeyValue]:
     try:
         index, _, data = unpack_entry(payload)
         commands = list(commands_in(data)) if index > after else []
-    except (msgspec.MsgspecError, ValueError, OverflowError, struct.error):
+    except msgspec.MsgspecError, ValueError, OverflowError, struct.error:
         return
     for command in commands:
         if isinstance(command, WITH_WRITES):

@@ -195,7 +195,7 @@ class Compactor:
         span = self._wanted.pop(0)
         try:
             await self._blocking.run(partial(self._machine.engine.compact, *span))
-        except (OSError, DatabaseError):
+        except OSError, DatabaseError:
             self._wanted.append(span)  # another one may need less room, and make some
             raise
 

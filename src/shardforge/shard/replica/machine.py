@@ -13,7 +13,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge import limits
 from shardforge.errors import StorageError
@@ -59,7 +59,7 @@ DEAD_SHARE_MAX = 0.75
 
 _LAST: Final = object()
 
-Opened: TypeAlias = tuple[Engine, ShardLog]
+type Opened = tuple[Engine, ShardLog]
 """An engine and a log, as `ShardFiles.open` returns them."""
 
 

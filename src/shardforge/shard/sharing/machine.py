@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge.ids import NodeId, ShardId
 from shardforge.ports import MachineMemory
@@ -14,7 +14,7 @@ from shardforge.storage.engine import MirrorEngine
 
 NAME_BITS: Final = 62
 
-OpenMirror: TypeAlias = Callable[[NodeId, ShardId, str], MirrorEngine]
+type OpenMirror = Callable[[NodeId, ShardId, str], MirrorEngine]
 """Opens the engine that an owner shows under a name. It blocks, and raises StorageError."""
 
 

@@ -5,20 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from shardforge.errors import DatabaseError
 from shardforge.shard.calls.replies import Later, Reply
 from shardforge.shard.transport.peers import Peers
-
-T = TypeVar("T")
 
 OVERLAP_SECONDS: Final = 0.005
 """The next question leaves this long after one that has no answer yet. So nobody waits for two long round trips."""
 UNDER_WAY_MAX: Final = 4
 
 
-class Rounds(Generic[T]):
+class Rounds[T]:
     """The questions of one kind."""
 
     def __init__(self, peers: Peers, ask: Callable[[Reply[T]], None]) -> None:

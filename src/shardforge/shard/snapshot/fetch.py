@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -34,8 +34,6 @@ from shardforge.shard.snapshot.transfer import (
 from shardforge.storage.engine import Engine
 from shardforge.storage.file_sets import Import, ListedFile
 from shardforge.storage.files import off_loop
-
-T = TypeVar("T")
 
 TIMEOUT_SECONDS = 5.0
 ATTEMPTS = 4
@@ -177,7 +175,7 @@ class Fetch:
             if pull.offset >= file.size:
                 return
 
-    async def _on_disk(self, work: Callable[[], T]) -> T:
+    async def _on_disk[T](self, work: Callable[[], T]) -> T:
         return await off_loop(self._blocking, work, "store a snapshot")
 
     # ---- pairs -----------------------------------------------------------------------------------
@@ -200,7 +198,9 @@ class Fetch:
                 after = pairs[-1][0]
                 await self._blocking.run(partial(staged.write, pairs))
 
-    async def _ask(self, node: NodeId, shard: ShardId, method: str, body: bytes, unpacked: Callable[[bytes], T]) -> T:
+    async def _ask[T](
+        self, node: NodeId, shard: ShardId, method: str, body: bytes, unpacked: Callable[[bytes], T]
+    ) -> T:
         """Make a call when the pace allows it, and repeat it if its answer is lost or damaged."""
         for attempt in range(ATTEMPTS):
             await self._clock.sleep(self._pace.wait(self._now()))

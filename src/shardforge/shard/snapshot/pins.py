@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
-from typing import TypeAlias, TypeVar
 
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId
@@ -19,14 +18,12 @@ from shardforge.storage.engine import Engine, Snapshot
 from shardforge.storage.file_sets import Export, ListedFile
 from shardforge.storage.files import off_loop
 
-T = TypeVar("T")
-
 IDLE_SECONDS = 10.0
 """How long a pinned state that nobody pulls is kept."""
 PULLED_SECONDS = 2.0
 """How long a state is kept that was pulled to its end: its receiver is about to say that it has it."""
 
-Exporter: TypeAlias = Callable[[str], Awaitable[Export | None]]
+type Exporter = Callable[[str], Awaitable[Export | None]]
 """Makes files of a kind, of the pinned state or a later one. None says that pairs have to be pulled instead."""
 
 log = logging.getLogger("shardforge.shard")
@@ -78,7 +75,7 @@ class Pins:
         pinned.node, pinned.used_at = node, now
         return pinned
 
-    async def _read(self, pinned: _Pinned, read: Callable[[], T]) -> T:
+    async def _read[T](self, pinned: _Pinned, read: Callable[[], T]) -> T:
         if pinned.busy:
             raise StorageError("a piece of the snapshot is being read", "55006")
         pinned.busy = True

@@ -13,7 +13,7 @@ PURE.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -89,7 +89,7 @@ RESOLVED_KEYS_MANY = limits.declare(__name__, "RESOLVED_KEYS_MANY", 100, small=2
 REFUSED_KEPT = 100_000
 """The applied state names the refused ones among so many commands of Runs."""
 
-Prepared: TypeAlias = Callable[[TxnId], Mapping[bytes, bytes | None] | None]
+type Prepared = Callable[[TxnId], Mapping[bytes, bytes | None] | None]
 """Returns the values of a transaction's intents in a shard if they are in memory, or else None."""
 
 

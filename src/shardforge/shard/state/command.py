@@ -36,7 +36,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -242,7 +242,7 @@ class Link(msgspec.Struct, frozen=True, array_like=True, tag=19):
     mark: bytes = INGEST_MARK
 
 
-Writing: TypeAlias = Commit | Prepare | CommitRecord
+Writing = Commit | Prepare | CommitRecord
 WITH_WRITES: Final = (Commit, CommitEach, Prepare, CommitRecord)
 
 
@@ -266,7 +266,7 @@ class Assemble(msgspec.Struct, frozen=True, array_like=True, tag=21):
     command: Writing
 
 
-Numbered: TypeAlias = (
+Numbered = (
     Commit
     | Prepare
     | CommitRecord
@@ -325,7 +325,7 @@ class Soil(msgspec.Struct, frozen=True, array_like=True, tag=32):
     prefixes: Sequence[bytes]
 
 
-Command: TypeAlias = Numbered | CommitEach | Split | BeginMerge | Run | Miss | Enrol | Age | Soil
+Command = Numbered | CommitEach | Split | BeginMerge | Run | Miss | Enrol | Age | Soil
 
 
 class Intent(msgspec.Struct, frozen=True, array_like=True):

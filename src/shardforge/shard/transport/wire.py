@@ -5,7 +5,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Sequence
 from functools import reduce
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -14,10 +14,6 @@ from shardforge.ids import ShardId
 from shardforge.raft.messages import Message
 from shardforge.shard.calls import commits, controller, copies, feeds, locks, lone_changes, messages, reads, stored
 from shardforge.shard.calls.messages import Answer, Call, Moved, Working
-
-T = TypeVar("T")
-C = TypeVar("C")
-R = TypeVar("R")
 
 METHOD: Final = "shard"
 """The name of the network's method for a single call that does not go in a frame."""
@@ -33,16 +29,16 @@ def _union_of(base: type[msgspec.Struct]) -> Any:
 AnyCall: Any = _union_of(Call)
 AnyAnswer: Any = _union_of(Answer)
 
-Envelope: TypeAlias = tuple[ShardId, int, int, bool, Call[Answer] | None]
+type Envelope = tuple[ShardId, int, int, bool, Call[Answer] | None]
 """The shard, the tenure, the call's number, whether it was sent before, and the call; None follows `Working`."""
-_Envelope: TypeAlias = tuple[ShardId, int, int, bool, AnyCall | None]
-Returned: TypeAlias = tuple[int, Answer | bytes | None]
+type _Envelope = tuple[ShardId, int, int, bool, AnyCall | None]
+type Returned = tuple[int, Answer | bytes | None]
 """A call's number, and its answer or its encoded refusal. None asks for the call again."""
-_Returned: TypeAlias = tuple[int, AnyAnswer | bytes | None]
-Addressed: TypeAlias = tuple[ShardId, Message]
+type _Returned = tuple[int, AnyAnswer | bytes | None]
+type Addressed = tuple[ShardId, Message]
 
 
-class Frame(msgspec.Struct, Generic[C, R], frozen=True):
+class Frame[C, R](msgspec.Struct, frozen=True):
     """All that one process has for another at the moment. Raft's messages without anything else are a bare list."""
 
     number: int
@@ -60,12 +56,12 @@ MOVED: Final = encode(Moved())
 WORKING: Final = encode(Working())
 
 
-def decoder_of(kind: type[T]) -> msgspec.msgpack.Decoder[T]:
+def decoder_of[T](kind: type[T]) -> msgspec.msgpack.Decoder[T]:
     """A decoder for the messages of a call that is too frequent for `rpc.calls.unpack`."""
     return msgspec.msgpack.Decoder(kind)
 
 
-def decode(data: bytes, decoder: msgspec.msgpack.Decoder[T]) -> T:
+def decode[T](data: bytes, decoder: msgspec.msgpack.Decoder[T]) -> T:
     """The message in some bytes. Raises NetworkError 08P01."""
     try:
         return decoder.decode(data)

@@ -16,7 +16,7 @@ import os
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from itertools import count
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from shardforge.backup.archive import Archive, timeline_of
 from shardforge.backup.blocks import Codec
@@ -52,8 +52,6 @@ _EXCUSED = ("53100", "58000", *(("55000", "72000") if PROTECTION_SECONDS < KEEP_
 FORGOTTEN = ("42P04",) if RESTORE_SECONDS < KEEP_SECONDS else ()
 """A restore has ended without an answer, and a small limit has let the cluster forget it before its repetition."""
 _SALT = b"salt"
-
-T = TypeVar("T")
 
 
 class MemoryPlace:
@@ -111,7 +109,7 @@ def _is_excused(error: BaseException) -> bool:
     return isinstance(error, DatabaseError) and (error.sqlstate in _EXCUSED or os.strerror(errno.EIO) in str(error))
 
 
-async def on_this_thread(call: Callable[[], T]) -> T:
+async def on_this_thread[T](call: Callable[[], T]) -> T:
     """The `Run` of a simulated archive."""
     return call()
 

@@ -12,7 +12,7 @@ import asyncio
 from collections import defaultdict
 from functools import partial
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge.backup.archive import timeline_of
 from shardforge.backup.standby import record as records
@@ -27,9 +27,6 @@ from shardforge.sim.clients import Client, ends_well, execute_all, rows_of
 from shardforge.sim.workloads.scheduled import DESTINATION, END_SCHEDULE, FlakyPlace, set_schedule
 from shardforge.sql.session.cluster.system_settings import change_role
 from shardforge.sql.session.session import Session
-
-A = TypeVar("A")
-T = TypeVar("T")
 
 ACCOUNTS: Final = 6
 PAUSE_SECONDS: Final = 0.5
@@ -73,7 +70,7 @@ def _statements(number: int, random: Random) -> tuple[str, ...]:
     return tuple(statement.replace("#", str(number)) for statement in statements)
 
 
-async def _command(client: Client, method: Method[A, T], argument: A, *final: str) -> T:
+async def _command[A, T](client: Client, method: Method[A, T], argument: A, *final: str) -> T:
     """Repeat a command until it succeeds, or fails with one of the `final` SQLSTATEs."""
     while True:
         try:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from functools import lru_cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.errors import QueryError, unsupported
@@ -23,7 +23,7 @@ from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse.statements import parse
 
-Node: TypeAlias = dict[str, Any]
+type Node = dict[str, Any]
 MARK: Final = "defined_by"
 """The key of a node's definition."""
 BARE_SELECT: Final = frozenset({"limitOption", "op", MARK})

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TypeAlias
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import yield_point
@@ -15,7 +14,7 @@ from shardforge.sql.bind.definitions import BY_PATH, MARK, marked
 from shardforge.sql.bind.scope import FIRST_ROW_TYPE, Node, Scope
 from shardforge.sql.bind.tree import Expression
 
-Handler: TypeAlias = Callable[[Scope, Node], Expression]
+type Handler = Callable[[Scope, Node], Expression]
 _handlers: dict[str, Handler] = {}
 
 

@@ -10,12 +10,12 @@ the binder stores the result in the call. A volatile function that neither knows
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 
-Effects: TypeAlias = int
+type Effects = int
 """A set of the following bits."""
 
 WRITES: Final = 1

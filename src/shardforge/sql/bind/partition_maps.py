@@ -7,7 +7,7 @@ plan that has read the table's descriptor need not depend on the partitions that
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.partitioning import PartitionMap
@@ -16,7 +16,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
 MAPS_MAX: Final = 4096
 """The oldest map goes when a database has more. So those of dropped tables go too."""
 
-Kept: TypeAlias = Mapping[int, frozenset[int]]
+type Kept = Mapping[int, frozenset[int]]
 """Some partitions of a tree: for each partitioned table on the way to them, those right below it."""
 
 

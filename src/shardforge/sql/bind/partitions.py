@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.inheritance import attnums_by_name, has_children, is_private, members
@@ -121,7 +121,7 @@ def _leaves(catalog: CatalogSnapshot, root: Table, kept: Kept | None) -> Iterato
             waiting.append(_Part(partition, theirs, (*above, Within(known, partition.id, key))))
 
 
-_Rows: TypeAlias = tuple[Relation, tuple[ColumnId, ...]]
+type _Rows = tuple[Relation, tuple[ColumnId, ...]]
 
 
 class _Union:

@@ -8,15 +8,13 @@ from dataclasses import fields, is_dataclass, replace
 from functools import cache
 from itertools import chain
 from operator import is_not
-from typing import Any, TypeVar, cast, get_args
+from typing import Any, cast, get_args
 
 from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression, Relation
 from shardforge.sql.bind.tree.node import KeepsFacts, KeepsNodes
 from shardforge.sql.bind.tree.sqljson import JSON_PARTS
-
-T = TypeVar("T")
 
 EXPRESSIONS: tuple[type, ...] = (
     *get_args(tree.Expression),
@@ -202,7 +200,7 @@ def replaced(value: Any, by_id: Mapping[int, Expression]) -> Any:
     return replace(value, **updates) if updates else value
 
 
-def transformed(value: T, change: Callable[[Any], Any]) -> T:
+def transformed[T](value: T, change: Callable[[Any], Any]) -> T:
     """Any part of a tree with each node replaced by `change(node)`, as `rewrite` does, but in relations too."""
     kind: Any = type(value)
     if kind is tuple:

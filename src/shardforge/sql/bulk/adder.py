@@ -6,13 +6,12 @@ A worker gathers keys in any order. Each full run is sorted, written as files, a
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeAlias
 
 from shardforge.ids import Bounds
 from shardforge.sql.bulk.messages import Progress, Seen, Sorted, Twice
 from shardforge.sql.bulk.workers import Work
 
-Ingest: TypeAlias = Callable[[Work, Sequence[Bounds]], Awaitable[None]]
+type Ingest = Callable[[Work, Sequence[Bounds]], Awaitable[None]]
 """Has a worker write its sorted run, whose keys lie in some spans, and gives the files to the shards."""
 
 

@@ -9,7 +9,7 @@ from shardforge.ids import INFINITY, Bounds
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.calls.stored import AskTally, Measure
 from shardforge.shard.client.client import Shard, ask_all
-from shardforge.shard.client.router import R, Router
+from shardforge.shard.client.router import Routed, Router
 from shardforge.shard.leader.stored import stored_amount, stored_tally
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.storage.estimation import Amount
@@ -23,7 +23,7 @@ def by_shard(coordinator: Coordinator, spans: Sequence[Bounds]) -> dict[Shard, l
     return _parts(coordinator.router, spans)
 
 
-def _parts(router: Router[R], spans: Sequence[Bounds]) -> dict[R, list[Bounds]]:
+def _parts[R: Routed](router: Router[R], spans: Sequence[Bounds]) -> dict[R, list[Bounds]]:
     found: dict[R, list[Bounds]] = {}
     for start, end in spans:
         for shard, low, high in router.shards_of(start, end):

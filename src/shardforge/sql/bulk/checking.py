@@ -44,7 +44,7 @@ class Checking:
         self._steps.close()
 
 
-def _suspects(request: CheckRequest) -> Generator[list[bytes], None, None]:
+def _suspects(request: CheckRequest) -> Generator[list[bytes]]:
     table, columns, test = request.table, request.formula.columns, _test_of(request)
     reader = BlockReader(table.layouts, missing_values(table), dict(columns))
     types = dict(table.layouts[-1])

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from shardforge import limits
 from shardforge.ids import INFINITY
 from shardforge.sql.bulk.workers import IDLE_SECONDS, Workers
 
-Kind: TypeAlias = Literal["copy", "index", "rewrite", "check", "columns", "digest", "backup", "restore"]
+type Kind = Literal["copy", "index", "rewrite", "check", "columns", "digest", "backup", "restore"]
 
 # The node does a job of each of these sizes in about the time that a worker needs to start.
 COPY_BYTES: Final = limits.declare(__name__, "COPY_BYTES", 1 << 20, small=20)

@@ -6,7 +6,7 @@ Values are the same if their stored bytes are. So 1.0 and 1.00 differ, as an exp
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from shardforge.storage.rows.rowblocks import Column, of_matrix
 
-Places: TypeAlias = npt.NDArray[np.int64]
+type Places = npt.NDArray[np.int64]
 
 
 class Coded(NamedTuple):

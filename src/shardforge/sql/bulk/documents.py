@@ -73,5 +73,5 @@ def _stored(text: str) -> bytes:
     try:
         tree, end = _read(text)
         return _write(tree) if end == len(text) else b""
-    except (ValueError, RecursionError, DatabaseError):
+    except ValueError, RecursionError, DatabaseError:
         return b""

@@ -85,7 +85,7 @@ def formula_of(table: Table, computed: Indexed | Holds | Belongs) -> Formula:
     packed = io.BytesIO()
     try:
         _Packer(packed).dump(computed)
-    except (pickle.PicklingError, TypeError, RecursionError):
+    except pickle.PicklingError, TypeError, RecursionError:
         return Formula(columns, b"")
     return Formula(columns, packed.getvalue())
 

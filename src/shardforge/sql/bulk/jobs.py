@@ -186,7 +186,7 @@ class Copying(_Job):
         """How many keys the sorted runs of the first index have had."""
         return self._runs[0].seen.count
 
-    def _gathering(self, rows: Generator[SeenRows, None, None]) -> Generator[Progress, Any, None]:
+    def _gathering(self, rows: Generator[SeenRows]) -> Generator[Progress, Any]:
         with closing(rows):
             until = ROWS_AT_ONCE
             for block in stored.blocks_of(rows, self._reader, stored.BLOCK_ROWS):

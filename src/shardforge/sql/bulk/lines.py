@@ -50,7 +50,7 @@ class Lines:
             self.block = data = self._whole(data, final)
             is_ended = isinstance(self._reader, TupleReader) or data.endswith(b"\n")
             self._given = self._reader.read(data if is_ended else data + self._line_end) if data else ({}, 0)
-        except (DoubtError, NoSessionError):
+        except DoubtError, NoSessionError:
             return 0
         return self._given[1]
 

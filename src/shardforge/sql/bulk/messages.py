@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from typing import Final, NamedTuple, NoReturn, TypeAlias
+from typing import Final, NamedTuple, NoReturn
 
 import msgspec
 
@@ -19,7 +19,7 @@ FINGERPRINT: Final = "h"
 PAGE_HEAD_BYTES: Final = 8
 """In a file of fetched pages, each page follows its length."""
 
-Numbers: TypeAlias = dict[int, list[tuple[int, int, int]]]
+type Numbers = dict[int, list[tuple[int, int, int]]]
 """By column id, a block's values of the columns that have a number in each row, as ranges: (first, step, count)."""
 
 
@@ -372,7 +372,7 @@ class Sorted(msgspec.Struct, frozen=True):
     """A key that is surely there twice."""
 
 
-Request: TypeAlias = (
+Request = (
     LoadRequest
     | EncodeRequest
     | CopyRequest

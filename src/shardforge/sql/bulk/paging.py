@@ -52,7 +52,7 @@ class Paging:
         self._pages.close()
 
 
-def _pages(request: PagesRequest) -> Generator[Packed, None, None]:
+def _pages(request: PagesRequest) -> Generator[Packed]:
     """Each page ends when `page_bytes` were looked at, so it comes in time also among versions that are not wanted."""
     opened, decided = open_copy(Path(request.path)), request.decided
     found: list[tuple[pa.Array, pa.Array]] = []

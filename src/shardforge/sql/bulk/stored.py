@@ -45,9 +45,7 @@ class Block(NamedTuple):
     """The last key that was looked at."""
 
 
-def stored_rows(
-    copies: Sequence[ShardCopy], table: Table, timestamp: int, spans: Sequence[Bounds]
-) -> Generator[Seen, None, None]:
+def stored_rows(copies: Sequence[ShardCopy], table: Table, timestamp: int, spans: Sequence[Bounds]) -> Generator[Seen]:
     """The versions of a table's rows that a reader at a timestamp sees, some thousands at a time."""
     space = IndexSpace(table, table.indexes[0])
     owns, decided = space.owner(), b""
@@ -129,7 +127,7 @@ def _visible_keys(source: Iterable[Pairs], timestamp: int) -> Iterator[pa.Array]
         yield pa.concat_arrays(keys)
 
 
-def _of_keys(copy: ShardCopy, keys: Sequence[bytes]) -> Generator[Pairs, None, None]:
+def _of_keys(copy: ShardCopy, keys: Sequence[bytes]) -> Generator[Pairs]:
     """The versions of some ascending keys."""
     own = keys[bisect_left(keys, copy.start) : bisect_left(keys, copy.end)]
     if own:
@@ -140,7 +138,7 @@ def _of_keys(copy: ShardCopy, keys: Sequence[bytes]) -> Generator[Pairs, None, N
                 yield pairs_of(pairs)
 
 
-def _of_engine(copy: ShardCopy, spans: Sequence[Bounds], space: IndexSpace) -> Generator[Pairs, None, None]:
+def _of_engine(copy: ShardCopy, spans: Sequence[Bounds], space: IndexSpace) -> Generator[Pairs]:
     with closing(open_copy(Path(copy.path))) as opened:
         for start, end in spans:
             low, high = mvcc.versions_of(max(start, copy.start), min(end, copy.end))
@@ -153,7 +151,7 @@ def _of_engine(copy: ShardCopy, spans: Sequence[Bounds], space: IndexSpace) -> G
                     yield from map(pairs_of, opened.engine.batches(*stretch, BLOCK_ROWS))
 
 
-def _of_pages(copy: ShardCopy) -> Generator[Pairs, None, None]:
+def _of_pages(copy: ShardCopy) -> Generator[Pairs]:
     with Path(copy.path).open("rb") as file:
         while head := file.read(PAGE_HEAD_BYTES):
             if pairs := msgspec.msgpack.decode(file.read(int.from_bytes(head)), type=list[Pair]):

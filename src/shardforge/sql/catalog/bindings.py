@@ -7,7 +7,6 @@ No later DDL changes either of them. `sql.bind.definitions` records and reads th
 from __future__ import annotations
 
 import enum
-from typing import TypeAlias
 
 import msgspec
 
@@ -60,5 +59,5 @@ class Bindings(msgspec.Struct, frozen=True):
         return {name.oid for name in self.names if name.oid and name.sort in sorts}
 
 
-StoredBindings: TypeAlias = Bindings | None
+StoredBindings = Bindings | None
 """A definition of release 0.5.0 or earlier has None until it is converted, and is bound by its names."""

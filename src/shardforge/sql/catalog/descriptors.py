@@ -8,7 +8,7 @@ used; names in them are resolved when they are stored. Fields are only ever adde
 
 from __future__ import annotations
 
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 import msgspec
 
@@ -464,8 +464,8 @@ class CompositeType(msgspec.Struct, frozen=True):
         return self.id + 1
 
 
-UserType: TypeAlias = Enum | Domain | RangeType | CompositeType
-RowType: TypeAlias = Table | View | CompositeType
+UserType = Enum | Domain | RangeType | CompositeType
+RowType = Table | View | CompositeType
 
 
 def fields_of(row: RowType) -> tuple[Column, ...]:

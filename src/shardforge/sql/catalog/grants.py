@@ -6,7 +6,7 @@ database reports 17, as it would after a dump and a restore. So a change of the 
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -66,7 +66,7 @@ class Grant(msgspec.Struct, frozen=True):
     """Whether the letters alone decide about MAINTAIN."""
 
 
-AccessList: TypeAlias = tuple[Grant, ...] | None
+AccessList = tuple[Grant, ...] | None
 """An object's grants; None when nothing was granted or revoked, so the defaults hold."""
 
 

@@ -20,7 +20,7 @@ import struct
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property, lru_cache, partial
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -42,7 +42,7 @@ from shardforge.sql.catalog.regions.stretches import Stretch
 from shardforge.sql.types.collation.values import key_type, keys_in, value_key
 from shardforge.storage.rows.key_columns import SORT_KEY, forms_of
 
-Values: TypeAlias = Sequence[Any]
+type Values = Sequence[Any]
 
 _VALUES_START: Final = b"\x02"
 _VALUES_END: Final = b"\x03"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from shardforge.ids import TableId
 from shardforge.sql.catalog.descriptors import (
@@ -58,11 +58,9 @@ class IndexRelation:
         return self.table.schema_id
 
 
-StoredRelation: TypeAlias = Table | View | SequenceDescriptor
-Relation: TypeAlias = Table | View | SequenceDescriptor | IndexRelation | VirtualTable
-Descriptor: TypeAlias = (
-    Table | View | SequenceDescriptor | UserType | Extension | Routine | NamedObject | Schema | Database | Role
-)
+StoredRelation = Table | View | SequenceDescriptor
+Relation = Table | View | SequenceDescriptor | IndexRelation | VirtualTable
+Descriptor = Table | View | SequenceDescriptor | UserType | Extension | Routine | NamedObject | Schema | Database | Role
 
 KIND_OF: Final[dict[type, str]] = {
     Table: "relation",

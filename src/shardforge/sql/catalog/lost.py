@@ -8,7 +8,7 @@ PURE.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -28,7 +28,7 @@ from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, Descriptor
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.usertypes import base_of
 
-Described: TypeAlias = tuple[str, int, Descriptor]
+type Described = tuple[str, int, Descriptor]
 """An object's kind, its database's id, and what it is."""
 
 _WORDS: Final = {"relation": "table or view", "routine": "function"}

@@ -8,7 +8,7 @@ PostgreSQL's own have such descriptors too, but they are not stored (`object_nam
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Annotated, Any, TypeAlias, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 
@@ -144,10 +144,9 @@ class OperatorClass(msgspec.Struct, frozen=True):
     comment: str | None = None
 
 
-OfMethod: TypeAlias = OperatorFamily | OperatorClass
-OfDatabase: TypeAlias = Publication | Subscription
-NamedObject: TypeAlias = SearchConfiguration | SearchDictionary | Collation | ExtendedStatistics | OfDatabase | OfMethod
-Kind = TypeVar("Kind", bound=NamedObject)
+OfMethod = OperatorFamily | OperatorClass
+OfDatabase = Publication | Subscription
+NamedObject = SearchConfiguration | SearchDictionary | Collation | ExtendedStatistics | OfDatabase | OfMethod
 
 
 def method_of(found: object) -> str:
@@ -177,7 +176,7 @@ class NamedObjects:
         """The object with an oid."""
         return self._by_id.get(oid)
 
-    def named(self, kind: type[Kind], schema_id: int, name: str, method: str = "") -> Kind | None:
+    def named[Kind: NamedObject](self, kind: type[Kind], schema_id: int, name: str, method: str = "") -> Kind | None:
         """The object of that kind and name in one schema."""
         key: tuple[type, int, str, str] = (kind, schema_id, name, method)
         found = self._named.get(key)
@@ -200,7 +199,7 @@ class NamedObjects:
                 self._by_id[oid] = self._named[_name_key(new)] = new
             move_member(self._groups, oid, _groups_of(old), _groups_of(new))
 
-    def of_kind(self, kind: type[Kind]) -> list[Kind]:
+    def of_kind[Kind: NamedObject](self, kind: type[Kind]) -> list[Kind]:
         """The objects of one kind, the oldest first."""
         return self._group(kind)
 

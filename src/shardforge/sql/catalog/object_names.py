@@ -29,7 +29,6 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.kinds import KIND_OF
 from shardforge.sql.catalog.named_objects import (
     Collation,
-    Kind,
     NamedObject,
     NamedObjects,
     OperatorClass,
@@ -97,7 +96,7 @@ def _sets(catalog: CatalogSnapshot) -> tuple[NamedObjects, ...]:
     return catalog.objects, _of_extensions(catalog), _system()
 
 
-def objects(catalog: CatalogSnapshot, kind: type[Kind]) -> Iterator[Kind]:
+def objects[Kind: NamedObject](catalog: CatalogSnapshot, kind: type[Kind]) -> Iterator[Kind]:
     """The database's objects of one kind."""
     return (known for some in _sets(catalog) for known in some.of_kind(kind))
 
@@ -107,7 +106,7 @@ def object_by_id(catalog: CatalogSnapshot, oid: int) -> NamedObject | None:
     return next((found for some in _sets(catalog) if (found := some.get(oid)) is not None), None)
 
 
-def find_object(
+def find_object[Kind: NamedObject](
     catalog: CatalogSnapshot,
     kind: type[Kind],
     schema: str | None,
@@ -127,7 +126,9 @@ def find_object(
     return min(found, key=lambda one: one.id in NEWER, default=None)  # a user's collation had such a name first
 
 
-def object_named(catalog: CatalogSnapshot, kind: type[Kind], names: Sequence[str], search_path: Sequence[str]) -> Kind:
+def object_named[Kind: NamedObject](
+    catalog: CatalogSnapshot, kind: type[Kind], names: Sequence[str], search_path: Sequence[str]
+) -> Kind:
     """The object that a dotted name means. Raises: 42704, 3F000, 0A000.
 
     The access method of an operator class or family stands before its name, as the parser gives it.

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Set
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import (
@@ -46,8 +46,8 @@ from shardforge.sql.types.values import Array
 if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
 
-Securable: TypeAlias = Table | View | Sequence | Routine | Schema | Database | Enum | Domain | RangeType | CompositeType
-Owned: TypeAlias = Securable | NamedObject
+Securable = Table | View | Sequence | Routine | Schema | Database | Enum | Domain | RangeType | CompositeType
+Owned = Securable | NamedObject
 """An object that has an owner, other than an extension."""
 
 ORDER: Final = "arwdDxtXUCTcsAm"

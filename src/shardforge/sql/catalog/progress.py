@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TypeAlias
 
 
 @dataclass(slots=True)
@@ -29,4 +28,4 @@ class IndexProgress:
     rows: int = 0
 
 
-Progress: TypeAlias = CopyProgress | IndexProgress
+Progress = CopyProgress | IndexProgress

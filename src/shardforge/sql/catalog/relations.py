@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from shardforge.sql.catalog.descriptors import Column, Index, Role, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
@@ -372,5 +372,5 @@ def sequence_as_table(sequence: SequenceDescriptor, schema: str) -> VirtualTable
     return VirtualTable(sequence.id, schema, sequence.name, columns, rows, kind="S")
 
 
-VirtualTables: TypeAlias = Mapping[int, Mapping[tuple[str, str], VirtualTable]]
+type VirtualTables = Mapping[int, Mapping[tuple[str, str], VirtualTable]]
 """Catalog tables by the major version of PostgreSQL, and then by schema and name."""

@@ -9,14 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from shardforge.errors import QueryError, TransactionError
 from shardforge.scheduler.yielding import takes_long, wait_here
 from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.catalog.sharing.sequence_service import SequenceStore, Spares
-
-T = TypeVar("T")
 
 REPLAYED_MAX: Final = 50_000
 """A retry draws at most this many values again. Further ones are new, and leave a gap."""
@@ -41,7 +39,7 @@ class SequenceUser(Protocol):
         """One as it is defined now. The catalog of a long statement may be older."""
         ...
 
-    async def locked(self, oid: int, use: Callable[[Sequence], Awaitable[T]]) -> T:
+    async def locked[T](self, oid: int, use: Callable[[Sequence], Awaitable[T]]) -> T:
         """Call `use` with one, while no other transaction changes its definition. Raises: 42P01, 40P01, 55P03."""
         ...
 

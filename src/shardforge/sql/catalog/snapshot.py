@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import count
-from typing import Any, Final, TypeAlias, TypeVar, get_args
+from typing import Any, Final, get_args
 
 from shardforge.encoding.storedtypes import is_composite
 from shardforge.errors import QueryError
@@ -56,8 +56,7 @@ from shardforge.sql.pgdata import INFORMATION_SCHEMA as INFORMATION
 from shardforge.sql.pgdata import extension_of
 from shardforge.sql.types.registry import extension_type
 
-T = TypeVar("T")
-Named: TypeAlias = Callable[[T], Iterable[object]]
+type Named[T] = Callable[[T], Iterable[object]]
 """Finds the keys under which an object stands in an index."""
 
 _versions = count(1)

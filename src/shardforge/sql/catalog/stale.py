@@ -8,7 +8,6 @@ that stays at an older timestamp keeps the one of that time.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TypeVar
 
 from shardforge.encoding.keys import prefix_end
 from shardforge.ids import Timestamp
@@ -28,8 +27,6 @@ from shardforge.storage.version_scan import rows_of
 from shardforge.txn.stale.reader import being_replaced, checked
 from shardforge.txn.stale.store import StaleStore
 
-T = TypeVar("T")
-
 
 def defaults_of(store: StaleStore, user: str, database: str) -> dict[str, str]:
     """The settings of a role's sessions in a database, as of the store's timestamp. No other object is read."""
@@ -47,7 +44,7 @@ def _named(store: StaleStore, kind: str, name: str) -> Descriptor | None:
     return None
 
 
-def _undamaged(shard: ShardReader, rows: Iterator[T]) -> Iterator[T]:
+def _undamaged[T](shard: ShardReader, rows: Iterator[T]) -> Iterator[T]:
     """The rows. Raises 57P03 where files are damaged, so that another node answers."""
     try:
         yield from rows

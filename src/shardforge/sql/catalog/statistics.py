@@ -6,7 +6,7 @@ They are a row of the meta shard, beside the table's descriptor. `sql.statistics
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -128,9 +128,9 @@ class DatabaseStatistics:
         return DatabaseStatistics(self._tables, {}) if self.uncommitted else self
 
 
-TablePlace: TypeAlias = tuple[int, int]
+type TablePlace = tuple[int, int]
 """The oids of a database and of a table in it."""
-Renewals: TypeAlias = Mapping[TablePlace, TableStatistics | None]
+type Renewals = Mapping[TablePlace, TableStatistics | None]
 """New statistics of tables; None removes those of a table."""
 
 STATISTICS_PREFIX: Final = meta_key("statistics")

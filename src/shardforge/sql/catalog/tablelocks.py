@@ -19,7 +19,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from operator import attrgetter
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from shardforge.errors import QueryError
 from shardforge.ids import TxnId
@@ -75,7 +75,7 @@ ANSWER_MS: Final = 100
 OPTIONAL_BEGAN_US: Final = 1 << 62
 """The age of an optional request. The youngest wait of a deadlock is its victim, and no transaction is this young."""
 
-Ticket: TypeAlias = tuple[int, int]
+type Ticket = tuple[int, int]
 """A request's place in the queues of all processes: a rank, below 0 if it goes ahead, and a timestamp."""
 _TICKET: Final = attrgetter("ticket")
 

@@ -519,7 +519,7 @@ class ColumnarCopy:
 
     async def answer(
         self, tables: Sequence[Table], viewer: Viewer, sql: str, *, surely: bool = False
-    ) -> AsyncGenerator[pa.RecordBatch, None]:
+    ) -> AsyncGenerator[pa.RecordBatch]:
         """The result of a query of the copy, in a transaction's view.
 
         It is complete before its first part comes, so that rows can still answer after an error; with `surely` there

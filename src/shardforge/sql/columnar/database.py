@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from shardforge import limits
 from shardforge.config import ColumnsConfig
@@ -27,8 +27,7 @@ if TYPE_CHECKING:
     import duckdb
     import pyarrow as pa
 
-T = TypeVar("T")
-Cursor: TypeAlias = "duckdb.DuckDBPyConnection"
+type Cursor = duckdb.DuckDBPyConnection
 
 FORMAT: Final = 1
 """Raise it when rows get into the copy otherwise, or fingerprints change: the files of other formats are removed."""
@@ -91,11 +90,11 @@ class Database:
         self._writes += 1
         await _finished(self._blocking, partial(_close, self._connection, self._directory if remove else None))
 
-    async def run(self, call: Callable[[], T]) -> T:
+    async def run[T](self, call: Callable[[], T]) -> T:
         """The result of a call on a thread, which has ended when this does, cancelled or not."""
         return await _finished(self._blocking, partial(self._watched, call))
 
-    def _watched(self, call: Callable[[], T]) -> T:
+    def _watched[T](self, call: Callable[[], T]) -> T:
         try:
             return call()
         except Exception as error:
@@ -104,7 +103,7 @@ class Database:
 
     # ---- writing ---------------------------------------------------------------------------------
 
-    async def write(self, work: Callable[[Cursor], T]) -> T:
+    async def write[T](self, work: Callable[[Cursor], T]) -> T:
         """Change the copy, in one transaction."""
         with await self.begin() as cursor:
             return await self.commit(cursor, work)
@@ -113,7 +112,7 @@ class Database:
         """A connection with a transaction for changes. The caller closes it."""
         return await self.run(lambda: self._connection.cursor().execute("BEGIN"))
 
-    async def commit(self, cursor: Cursor, work: Callable[[Cursor], T]) -> T:
+    async def commit[T](self, cursor: Cursor, work: Callable[[Cursor], T]) -> T:
         """Do the last work of a transaction, and commit it."""
         idle, self._idle = self._idle, []
 
@@ -149,9 +148,7 @@ class Database:
             return Reader(self._idle.pop(), writes)
         return Reader(await self.run(partial(_begin, self._connection, overlays)), writes)
 
-    async def answer(
-        self, reader: Reader, sql: str, spill: SpillSpace | None
-    ) -> AsyncGenerator[pa.RecordBatch | None, None]:
+    async def answer(self, reader: Reader, sql: str, spill: SpillSpace | None) -> AsyncGenerator[pa.RecordBatch | None]:
         """A single None when DuckDB has done its work, and then the result.
 
         With `spill` the result is complete by then, and waits there if it is large.
@@ -193,7 +190,7 @@ class Database:
         self.result_bytes += size
         return size
 
-    async def _interruptible(self, cursor: Cursor, call: Callable[[], T]) -> T:
+    async def _interruptible[T](self, cursor: Cursor, call: Callable[[], T]) -> T:
         """The result of a call on a thread, which ends soon when the caller is cancelled."""
         running = asyncio.ensure_future(self._blocking.run(partial(self._watched, call)))  # noqa: TID251
         try:
@@ -207,7 +204,7 @@ class Database:
             raise
 
 
-async def _finished(blocking: Blocking, call: Callable[[], T], unwanted: Callable[[T], None] | None = None) -> T:
+async def _finished[T](blocking: Blocking, call: Callable[[], T], unwanted: Callable[[T], None] | None = None) -> T:
     """The result of a call on a thread. DuckDB refuses to close what is being used, so a cancel waits for its end."""
     running = asyncio.ensure_future(blocking.run(call))  # noqa: TID251
     try:

@@ -87,7 +87,7 @@ class Filling:
         await work.begin(ColumnsRequest(copies, table, columns, spans, since, self._at, str(work.folder)))
         return await self._fill(self._read_by(work, since), self._at)
 
-    async def _fill(self, steps: AsyncGenerator[Step, None], read_at: Timestamp) -> Filled:
+    async def _fill(self, steps: AsyncGenerator[Step], read_at: Timestamp) -> Filled:
         database = self._database
         bookmark = await take_bookmark(self._coordinator.client, self._copy.space, self._at)
         cursor = await database.begin()
@@ -111,7 +111,7 @@ class Filling:
         finally:
             await finished([running])
 
-    async def _read_here(self) -> AsyncGenerator[Step, None]:
+    async def _read_here(self) -> AsyncGenerator[Step]:
         yield self._copy.create
         transaction = self._coordinator.begin_past(self._at)
         rows: list[bytes] = []
@@ -131,7 +131,7 @@ class Filling:
         if rows:
             yield partial(self._copy.insert, rows)
 
-    async def _read_by(self, work: Work, since: Timestamp) -> AsyncGenerator[Step, None]:
+    async def _read_by(self, work: Work, since: Timestamp) -> AsyncGenerator[Step]:
         from shardforge.storage.rows.rowcolumns import OutOfRangeError
 
         copy = self._copy

@@ -7,7 +7,7 @@ import logging
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_now
@@ -27,7 +27,7 @@ from shardforge.txn.coordinator import Isolation
 if TYPE_CHECKING:
     import pyarrow as pa
 
-Part: TypeAlias = "tuple[pa.RecordBatch, Sequence[Answer]]"
+type Part = tuple[pa.RecordBatch, Sequence[Answer]]
 
 VALUES_OF_ROWS_MIN: Final = 1_250_000
 """DuckDB reads about this many values in the time that `columns.rows_min` rows take."""
@@ -139,7 +139,7 @@ class ColumnarQueries:
 
     # ---- answers ---------------------------------------------------------------------------------
 
-    async def batches(self, query: tree.Query, run: Run) -> AsyncGenerator[list[Row] | None, None]:
+    async def batches(self, query: tree.Query, run: Run) -> AsyncGenerator[list[Row] | None]:
         """Batches of the result. A single None: columns cannot answer it after all, and rows have to."""
         async with aclosing(self.answer(query, run)) as found:
             async for part in found:
@@ -151,7 +151,7 @@ class ColumnarQueries:
                     yield rows_of(batch.slice(start, BATCH_ROWS), answers)
                     await yield_now()  # others have their turns
 
-    async def answer(self, query: tree.Query, run: Run, *, ordered: bool = True) -> AsyncGenerator[Part | None, None]:
+    async def answer(self, query: tree.Query, run: Run, *, ordered: bool = True) -> AsyncGenerator[Part | None]:
         """DuckDB's result, and what its columns mean. A single None: there is none."""
         translation: Translation = run.memo[Translation]
         if any(self.copy.backlog(table) is None for table in translation.tables):
@@ -203,7 +203,7 @@ class ArrowAnswers:
         """As `ColumnarQueries.patience`. Rows would have to be made into columns too."""
         return self._queries.patience(run, seconds + values * _VALUE_TO_ARROW, values)
 
-    async def batches(self, query: tree.Query, run: Run) -> AsyncGenerator[Any, None]:
+    async def batches(self, query: tree.Query, run: Run) -> AsyncGenerator[Any]:
         """Record batches. A single None: rows have to answer."""
         async with aclosing(self._queries.answer(query, run, ordered=False)) as found:
             async for part in found:

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Sequence
 from contextlib import ExitStack, aclosing
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
@@ -38,8 +38,6 @@ from shardforge.txn.membership import Membership
 if TYPE_CHECKING:
     import pyarrow as pa
 
-A = TypeVar("A")
-R = TypeVar("R")
 
 TURN_SECONDS = 1.0
 ABANDONED_SECONDS = 30.0
@@ -265,7 +263,7 @@ class SharedCopy:
 
     async def answer(
         self, tables: Sequence[Table], viewer: Viewer, sql: str, *, surely: bool = False
-    ) -> AsyncGenerator[pa.RecordBatch, None]:
+    ) -> AsyncGenerator[pa.RecordBatch]:
         """See `ColumnarCopy.answer`. The result is always complete first, because a process may be lost."""
         query = Query([_name_of(table) for table in tables], await viewer(), sql)
         own = (pair for writes in query.view.writes.values() for pair in writes.items())
@@ -293,7 +291,7 @@ class SharedCopy:
                 for piece in spilled:
                     yield _unpacked(file.read((piece,))[0])
 
-    async def _fetched(self, query: Query) -> AsyncGenerator[bytes, None]:
+    async def _fetched(self, query: Query) -> AsyncGenerator[bytes]:
         number, calls, piece = next(self._numbers), 0, Piece()
         begun: list[bytes] = []
         try:
@@ -316,7 +314,7 @@ class SharedCopy:
         except NotCopiedError as error:
             log.debug("a large query is left to end by itself: %s", logged(error))
 
-    async def _call(self, method: Method[A, R], argument: A) -> R:
+    async def _call[A, R](self, method: Method[A, R], argument: A) -> R:
         reason = "the machine's first process does not answer"
         incarnations = [incarnation for incarnation, node in self._membership.roster.items() if node == self._first]
         if not incarnations:

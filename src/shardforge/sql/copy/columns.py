@@ -51,7 +51,7 @@ class ColumnsOut:
         if context.large is not None and columnar is not None:  # the query has not asked the engine yet
             context.large = ArrowAnswers(columnar, self._schema, self._writers)
 
-    async def pieces(self) -> AsyncGenerator[bytes, None]:
+    async def pieces(self) -> AsyncGenerator[bytes]:
         """Yield the file, piece by piece."""
         file = WRITERS[self._form](self._schema)
         async for batch in self._batches():

@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from errno import ENOSPC
 from pathlib import Path
-from typing import IO, Any, Final, TypeVar
+from typing import IO, Any, Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import on_thread
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.session.results.outcome import CopyIn, CopyOut, Outcome
 from shardforge.storage.private_files import open_private
-
-T = TypeVar("T")
 
 PIECE: Final = 1 << 18
 """The number of bytes that are read at once."""
@@ -91,7 +89,7 @@ def _write(file: IO[bytes], piece: bytes | list[bytes]) -> None:
         file.write(piece)
 
 
-def _file_call(failure: str, function: Callable[..., T], *args: Any) -> T:
+def _file_call[T](failure: str, function: Callable[..., T], *args: Any) -> T:
     """Call a function of a file on a thread, and turn its OSError into an error that begins with `failure`."""
     try:
         return on_thread(function, *args)

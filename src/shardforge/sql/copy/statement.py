@@ -171,7 +171,7 @@ class _Out:
         self.form = form
         self._count = 0
 
-    async def batches(self) -> AsyncGenerator[list[Row], None]:
+    async def batches(self) -> AsyncGenerator[list[Row]]:
         """Yield the rows in batches. They may be packed."""
         if self._outcome.packed_batches is None:
             rows = self._outcome.packed_rows or []
@@ -198,7 +198,7 @@ class TextOut(_Out):
         self._write = line_writer(form)
         self._outputs = [output_function(type_oid, settings) for type_oid in self._types]
 
-    async def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
+    async def pieces(self) -> AsyncGenerator[bytes | list[bytes]]:
         """Yield the lines, joined into one piece for each batch."""
         if self.header:
             yield self.header
@@ -241,7 +241,7 @@ class BinaryOut(_Out):
 
     binary = True
 
-    async def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
+    async def pieces(self) -> AsyncGenerator[bytes | list[bytes]]:
         """Yield the header, a piece for each tuple, and the trailer."""
         write = tuple_writer([send_function(type_oid, self.settings) for type_oid in self._types])
         yield HEADER

@@ -5,7 +5,7 @@ Source: PostgreSQL 15, src/backend/commands/comment.c.
 
 from __future__ import annotations
 
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -39,11 +39,10 @@ from shardforge.sql.ddl.usertypes.common import comment_on_type
 from shardforge.sql.ddl.usertypes.domains import comment_on_domain_constraint
 from shardforge.sql.ddl.views.rules import comment_on_rule
 
-K = TypeVar("K")
 _LOCK: Final = TableLockMode.SHARE_UPDATE_EXCLUSIVE
 
 
-def _put(comments: dict[K, str], key: K, text: str | None) -> dict[K, str]:
+def _put[K](comments: dict[K, str], key: K, text: str | None) -> dict[K, str]:
     changed = {k: v for k, v in comments.items() if k != key}
     if text is not None:
         changed[key] = text

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, Final, get_args
 
 from msgspec.structs import replace
 
@@ -61,10 +61,6 @@ if TYPE_CHECKING:
 
 Node = dict[str, Any]
 _NAMED_KINDS: Final = frozenset(KIND_OF[kind] for kind in get_args(NamedObject))
-Object = TypeVar("Object", bound=Table | View | Sequence)
-Lockable = TypeVar("Lockable", bound=UserType | Extension | NamedObject)
-Revised = TypeVar("Revised", bound=Table | View | Sequence | UserType | Routine | NamedObject)
-Held = TypeVar("Held", bound=Schema | Routine | Role | Database)
 
 
 class OutdatedError(TransactionError):
@@ -184,7 +180,9 @@ class Ddl:
 
     # ---- locks -----------------------------------------------------------------------------------
 
-    async def lock(self, table: Object, mode: TableLockMode, *, nowait: bool = False, as_read: bool = False) -> Object:
+    async def lock[Object: Table | View | Sequence](
+        self, table: Object, mode: TableLockMode, *, nowait: bool = False, as_read: bool = False
+    ) -> Object:
         """Lock a relation and return its descriptor as of then. Raises: 42P01 when it has gone meanwhile; 55P03.
 
         If another transaction has changed it, the statement is retried where it may be. `as_read`: or else it fails.
@@ -230,7 +228,7 @@ class Ddl:
         owner, timeout_ms = self.ctx.lock_owner, self.transaction.lock_timeout_ms
         await self.store.locks.outlast(owner, table.id, mode, timeout_ms, private=self._is_private(self.change(table)))
 
-    async def hold(self, found: Held, mode: TableLockMode) -> Held:
+    async def hold[Held: Schema | Routine | Role | Database](self, found: Held, mode: TableLockMode) -> Held:
         """`lock` for schemas, routines, roles and databases. Raises: 42704 when it has gone meanwhile."""
         change = self.change(found)
         await self.acquire(change, mode, found.name)
@@ -264,7 +262,7 @@ class Ddl:
         locks, owner = self.store.locks, self.ctx.lock_owner
         return not locks.holds(owner, table.id, TableLockMode.ACCESS_EXCLUSIVE)
 
-    async def lock_exclusively(self, table: Object) -> Object:
+    async def lock_exclusively[Object: Table | View | Sequence](self, table: Object) -> Object:
         """`lock` in ACCESS EXCLUSIVE mode, as most of ALTER and DROP."""
         return await self.lock(table, TableLockMode.ACCESS_EXCLUSIVE)
 
@@ -294,7 +292,9 @@ class Ddl:
         """Create or replace objects."""
         await self.apply(self.change(d) for d in descriptors)
 
-    async def revise(self, descriptor: Revised, /, **changes: Any) -> Revised:
+    async def revise[Revised: Table | View | Sequence | UserType | Routine | NamedObject](
+        self, descriptor: Revised, /, **changes: Any
+    ) -> Revised:
         """Store the next version of an object, with some fields changed, and return it."""
         revised = replace(descriptor, version=descriptor.version + 1, **changes)
         await self.put(revised)
@@ -457,7 +457,9 @@ class Ddl:
     def _type_or_object(self, oid: int) -> UserType | NamedObject | None:
         return self.catalog.type_by_id(oid) or self.catalog.objects.get(oid)
 
-    async def lock_type(self, known: Lockable, mode: TableLockMode) -> Lockable:
+    async def lock_type[Lockable: UserType | Extension | NamedObject](
+        self, known: Lockable, mode: TableLockMode
+    ) -> Lockable:
         """`lock` for a type, an extension, or an object of text search. Raises: 42704 when it has gone meanwhile."""
         await self.acquire(self.change(known), mode, known.name)
         found: Any = self._type_or_object(known.id) or self.catalog.extensions.get(known.id)

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable
 from functools import partial
 from itertools import starmap
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -48,8 +48,7 @@ from shardforge.sql.stored.references import Kind, own_oids, references
 from shardforge.sql.stored.routines import listed_names
 from shardforge.versions import NEWEST, OLDEST, ClusterVersion
 
-Holder: TypeAlias = Table | View | Routine | Domain | ExtendedStatistics | Publication
-Part = TypeVar("Part", View, Rule, Routine)
+Holder = Table | View | Routine | Domain | ExtendedStatistics | Publication
 _WHOLE_ROW: Final = re.compile(r'\b(?:old|new)\b(?!\.[\w"])')
 """Release 0.5.0 has stored a WHEN with a whole row as it was typed."""
 
@@ -183,7 +182,9 @@ class _Conversion:
         old = ddl.current(ddl.change(holder), self._before)
         known = _former_parts(old)
 
-        def part(found: Part, what: str, bound: Callable[[BindEnvironment, Part], Part]) -> Part:
+        def part[Part: (View, Rule, Routine)](
+            found: Part, what: str, bound: Callable[[BindEnvironment, Part], Part]
+        ) -> Part:
             is_due = found.bindings is None and _texts(found) in map(_texts, known)  # else the statement has made it
             return self._part(holder, found, what, bound) if is_due else found
 
@@ -210,7 +211,9 @@ class _Conversion:
         own = holder.query and query(holder.query, f'materialized view "{holder.name}"')
         return replace(holder, query=own, rules=rules, triggers=triggers, policies=tuple(policies))
 
-    def _part(self, holder: Holder, found: Part, what: str, bound: Callable[[BindEnvironment, Part], Part]) -> Part:
+    def _part[Part: (View, Rule, Routine)](
+        self, holder: Holder, found: Part, what: str, bound: Callable[[BindEnvironment, Part], Part]
+    ) -> Part:
         ddl, catalog = self._ddl, self._before or self._ddl.catalog
         try:
             with ddl.ctx.labels_of(catalog):

@@ -6,7 +6,7 @@ Adding a statement: a function `(ddl, node) -> command tag` in a module of this 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import yield_point
@@ -59,7 +59,6 @@ from shardforge.sql.ddl.usertypes.text_search import alter_configuration, alter_
 from shardforge.sql.ddl.views.rules import create_rule
 from shardforge.sql.ddl.views.statements import create_view
 
-T = TypeVar("T")
 Run = Callable[[Ddl, Node], Awaitable[str]]
 ATTEMPTS_MAX: Final = 1000
 """A statement keeps the locks of its earlier attempts, so it needs one more only for each object that others change."""
@@ -176,7 +175,7 @@ async def execute_ddl(node: Node, ctx: DdlContext, text: str = "") -> str:
     return await on_current_catalog(ctx, text, lambda ddl: _run(ddl, node))
 
 
-async def on_current_catalog(ctx: DdlContext, text: str, work: Callable[[Ddl], Awaitable[T]]) -> T:
+async def on_current_catalog[T](ctx: DdlContext, text: str, work: Callable[[Ddl], Awaitable[T]]) -> T:
     """The result of some DDL, which begins again while it meets an OutdatedError before its first change."""
     attempts = 0
     while True:

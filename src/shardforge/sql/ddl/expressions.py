@@ -6,7 +6,7 @@ Source: PostgreSQL 15, src/backend/catalog/heap.c (cookDefault, cookConstraint),
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -42,7 +42,7 @@ from shardforge.sql.types.registry import format_type, type_by_oid
 from shardforge.versions import ClusterVersion
 
 BOOL, TEXT = 16, 25
-Change: TypeAlias = Callable[[Any], tree.Expression | None]
+type Change = Callable[[Any], tree.Expression | None]
 
 
 def environment(ddl: Ddl, *, keep_conversions: bool = False) -> BindEnvironment:

@@ -14,7 +14,6 @@ from shardforge.sql.catalog.kinds import KIND_OF
 from shardforge.sql.catalog.named_objects import (
     Collation,
     ExtendedStatistics,
-    Kind,
     NamedObject,
     OperatorClass,
     OperatorFamily,
@@ -55,7 +54,7 @@ def creation_place(ddl: Ddl, names: Sequence[str]) -> tuple[Schema, str]:
     return schema, name
 
 
-async def altered_object(ddl: Ddl, names: Sequence[str], kind: type[Kind]) -> Kind:
+async def altered_object[Kind: NamedObject](ddl: Ddl, names: Sequence[str], kind: type[Kind]) -> Kind:
     """The object that an ALTER or COMMENT names, locked. Raises: 42704, 0A000 for one that nobody made."""
     found = object_named(ddl.catalog, kind, names, ddl.search_path)
     if found.id < FIRST_USER_OID:
@@ -114,7 +113,9 @@ async def comment_on_object(ddl: Ddl, names: Sequence[str], kind: type[NamedObje
     await ddl.revise(found, comment=text)
 
 
-def dropped_object(ddl: Ddl, names: Sequence[str], kind: type[Kind], *, missing_ok: bool) -> Kind | None:
+def dropped_object[Kind: NamedObject](
+    ddl: Ddl, names: Sequence[str], kind: type[Kind], *, missing_ok: bool
+) -> Kind | None:
     """The object to drop; None and a notice if it is missing and `missing_ok`. Raises: 42704, 3F000, 2BP01."""
     if kind in (OperatorClass, OperatorFamily):
         require_method(ddl.catalog, names[0])  # IF EXISTS does not excuse it

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -31,7 +31,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.array import parse_array
 from shardforge.sql.types.registry import format_type, input_function
 
-Typed: TypeAlias = Sequence[tuple[int, Any]]
+type Typed = Sequence[tuple[int, Any]]
 """The arguments of a call, each with its type. Names and values take turns."""
 
 _REALS: Final = 1021

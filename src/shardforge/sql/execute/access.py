@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from itertools import product
-from typing import Any, TypeAlias
+from typing import Any
 
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import each, parts
@@ -18,8 +18,8 @@ from shardforge.sql.plan.accesses import Access, Bound, Match, Region
 from shardforge.sql.plan.table_forms import space_of
 from shardforge.txn.remote_filter import filter_of_owner
 
-Pair: TypeAlias = tuple[bytes, bytes]
-Pairs: TypeAlias = list[Pair]
+type Pair = tuple[bytes, bytes]
+type Pairs = list[Pair]
 
 
 def _has_null(values: list[Any]) -> bool:

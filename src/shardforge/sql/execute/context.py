@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from shardforge import limits
 from shardforge.scheduler.budget import Budget
@@ -36,7 +36,6 @@ from shardforge.txn.reader import Reader
 from shardforge.txn.statement_locks import lock_referenced
 
 Row = tuple[Any, ...]
-T = TypeVar("T")
 
 NO_LIMIT = sys.maxsize
 AS_FETCHED = -1
@@ -48,7 +47,7 @@ PORTION_ROWS = limits.declare(__name__, "PORTION_ROWS", 250, small=2)
 """Rows that are changed between two pauses: some ten milliseconds, and a heartbeat is due every fifty."""
 
 
-def portions(changes: Sequence[T], size: int = PORTION_ROWS) -> Iterator[Sequence[T]]:
+def portions[T](changes: Sequence[T], size: int = PORTION_ROWS) -> Iterator[Sequence[T]]:
     """The changes, so many at once that a node may be busy with them; then `Run.changed` is due."""
     for start in range(0, len(changes), size):
         yield changes[start : start + size]
@@ -77,7 +76,7 @@ class LargeQueries(Protocol):
     def is_ready(self, run: Run) -> bool: ...
     def patience(self, run: Run, seconds: float, values: float) -> float: ...
     async def wait(self, run: Run, seconds: float) -> None: ...
-    def batches(self, query: Query, run: Run) -> AsyncGenerator[list[Row] | None, None]: ...
+    def batches(self, query: Query, run: Run) -> AsyncGenerator[list[Row] | None]: ...
 
 
 class ManyRowsError(Exception):

@@ -15,14 +15,12 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.context import BATCH_ROWS, Row
-
-T = TypeVar("T")
 
 ALL_ROWS: Final = 1 << 50
 """The goal of a reader that will take every row. A larger goal means the same."""
@@ -130,7 +128,7 @@ class Staged(Cursor):
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         """The next batches, which may be empty."""
 
-    def hold(self, resource: T) -> T:
+    def hold[T](self, resource: T) -> T:
         """Have a cursor or an account closed with this cursor."""
         self._held.append(resource)
         return resource

@@ -286,14 +286,14 @@ class Executable:
 
     def stream(
         self, context: ExecContext, params: Sequence[Any], wanted: int = 0, planning: Planning | None = None
-    ) -> AsyncGenerator[list[Row], None]:
+    ) -> AsyncGenerator[list[Row]]:
         """The rows of a query or of RETURNING, in batches. The caller takes at most `wanted`, or all if that is 0."""
         self.check(params)
         return self._stream(context, params, wanted, planning)
 
     async def open(
         self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning
-    ) -> AsyncGenerator[list[Row], None]:
+    ) -> AsyncGenerator[list[Row]]:
         """Like `stream`, but `wanted` may be AS_FETCHED: the rows are then computed only as a cursor fetches them."""
         batches = self.stream(context, params, wanted, planning)
         return await open_query(context, self.plan.root, batches) if wanted == AS_FETCHED else batches
@@ -308,7 +308,7 @@ class Executable:
 
     async def _stream(
         self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning | None
-    ) -> AsyncGenerator[list[Row], None]:
+    ) -> AsyncGenerator[list[Row]]:
         if self._is_change:
             changed = await self._change(context, params, planning)
             for batch in chunks(changed.rows):
@@ -331,7 +331,7 @@ class Executable:
                 async for batch in batches:
                     yield batch
 
-    async def _batches(self, run: Run, goal: int) -> AsyncGenerator[list[Row], None]:
+    async def _batches(self, run: Run, goal: int) -> AsyncGenerator[list[Row]]:
         try:
             with closing(self.root.open(run)) as cursor:
                 while (batch := await cursor.next(goal)) is not None:
@@ -343,7 +343,7 @@ class Executable:
 
     async def _batches_or_columns(
         self, run: Run, query: LargeQuery, goal: int, wanted: int
-    ) -> AsyncGenerator[list[Row], None]:
+    ) -> AsyncGenerator[list[Row]]:
         """Run a query that may turn out to be large.
 
         Its first rows are held back. If it reads many rows before any has left, it begins again on the columnar copy.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Callable, Iterable, Sequence
 from itertools import repeat
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.chunks import Pile, frozen
@@ -19,7 +19,7 @@ from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Layout, compile_expression, compile_optional
 from shardforge.sql.functions.aggregates.window_range import RangeBounds
 
-Numbers: TypeAlias = "array[int]"
+type Numbers = array[int]
 """An array of row numbers: eight bytes each."""
 
 

@@ -51,7 +51,7 @@ class LargeObjectStore:
             raise missing(oid)
         return found
 
-    async def all(self, transaction: Transaction) -> AsyncGenerator[list[LargeObject], None]:
+    async def all(self, transaction: Transaction) -> AsyncGenerator[list[LargeObject]]:
         """Every object."""
         for start, end in self._metadata.primary.whole():
             async with aclosing(transaction.scan(start, end)) as chunks:
@@ -73,7 +73,7 @@ class LargeObjectStore:
 
     async def _scan(
         self, transaction: Transaction, oid: int, first: int, last: int = _PAGENO_MAX
-    ) -> AsyncGenerator[list[tuple[bytes, int, bytes]], None]:
+    ) -> AsyncGenerator[list[tuple[bytes, int, bytes]]]:
         """Portions of (key, number, data) of the pages that there are from `first` to `last`."""
         decode = self._pages.decode
         low, high = Limit(first, inclusive=True), Limit(last, inclusive=True)

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import ExitStack, closing
-from typing import TypeAlias
 
 from shardforge.sql.execute.context import ExecContext, Row, Running
 from shardforge.sql.plan.nodes import Node
 from shardforge.txn.read_views import CursorView
 
-Batches: TypeAlias = AsyncGenerator[list[Row], None]
+type Batches = AsyncGenerator[list[Row]]
 
 
 async def open_query(context: ExecContext, plan: Node, batches: Batches) -> Batches:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import each
@@ -38,10 +38,10 @@ _OF_A_RUN: Final = (tree.ColumnRef, tree.Subquery, tree.Placeholder, tree.Listed
 """Expressions that need a row, or that may run a query."""
 _TIMES: Final = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL)
 
-Names: TypeAlias = tuple[str, ...]
+type Names = tuple[str, ...]
 """The columns of a partition key. A tree's levels number their columns differently. A computed one has no name."""
-Found: TypeAlias = dict[int, set[int]]
-Select: TypeAlias = Callable[[PartitionMap, Names], Iterable[int]]
+type Found = dict[int, set[int]]
+type Select = Callable[[PartitionMap, Names], Iterable[int]]
 
 
 class _Value:
@@ -79,7 +79,7 @@ def _may_read_settings(part: object) -> bool:
     return isinstance(part, (tree.IoCast, Counterpart))
 
 
-_Values: TypeAlias = Callable[[_Value], Any]
+type _Values = Callable[[_Value], Any]
 """The values of one execution."""
 
 

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from shardforge.errors import QueryError
-
-T = TypeVar("T")
 
 
 class ReshapedError(QueryError):
@@ -19,7 +17,9 @@ class ReshapedError(QueryError):
         self.now = now
 
 
-async def run_undescribed(run: Callable[[Any, Sequence[Any]], Awaitable[T]], prepared: Any, params: Sequence[Any]) -> T:
+async def run_undescribed[T](
+    run: Callable[[Any, Sequence[Any]], Awaitable[T]], prepared: Any, params: Sequence[Any]
+) -> T:
     """A session's `run`, for a caller that takes the columns from the outcome."""
     while True:
         try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from operator import itemgetter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.scheduler.yielding import parts
 from shardforge.sql.bind import tree, walk
@@ -27,7 +27,7 @@ XMIN: Final = -2
 VERSION_COLUMNS: Final = frozenset({XMIN, DATED_CTID_COLUMN})
 """The system columns for which a scan reads the timestamps of the rows' versions."""
 
-RowsFunction: TypeAlias = Callable[[list[Row], Any], list[Row]]
+type RowsFunction = Callable[[list[Row], Any], list[Row]]
 
 
 _NUMBERING = ("txid_current", "txid_current_if_assigned", "pg_current_xact_id", "pg_current_xact_id_if_assigned")

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from operator import attrgetter
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -29,10 +28,10 @@ from shardforge.sql.catalog.named_objects import Collation, OfMethod, SearchConf
 from shardforge.sql.catalog.routine_parts import Cast, Operator
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot, Descriptor, StoredRelation
 
-_Granted: TypeAlias = Table | View | Sequence | UserType | Routine | Schema
-Described: TypeAlias = _Granted | Collation | SearchConfiguration | SearchDictionary | OfMethod
+_Granted = Table | View | Sequence | UserType | Routine | Schema
+Described = _Granted | Collation | SearchConfiguration | SearchDictionary | OfMethod
 """The members that have a descriptor. The others are stored with their functions."""
-Member: TypeAlias = Described | Operator | Cast
+Member = Described | Operator | Cast
 
 
 def oid_of(member: Member) -> int:

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import cache, lru_cache
 from hashlib import blake2b
 from itertools import product, takewhile
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from shardforge.encoding.keys import key_encoder
 from shardforge.encoding.letters import lower
@@ -65,8 +65,8 @@ class Some(NamedTuple):
     parts: tuple[Any, ...]
 
 
-Question: TypeAlias = Term | Between | Some | None
-Ask: TypeAlias = Callable[[Any, Any], Question]
+Question = Term | Between | Some | None
+type Ask = Callable[[Any, Any], Question]
 """(EvalContext, the other operand) -> what is asked."""
 
 
@@ -149,7 +149,7 @@ def _all_terms(terms: Callable[[Any], Iterable[bytes]]) -> Ask:
     return lambda _context, value: every(map(Term, terms(value)))
 
 
-_Keys: TypeAlias = tuple[str, ...] | None
+type _Keys = tuple[str, ...] | None
 """The keys above some items of a document; None where they are not known."""
 _LITERALS: Final = {"true": True, "false": False, "null": None}
 _DEPTH_MAX: Final = 50

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
 from functools import reduce
 from itertools import chain
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.encoding.storedtypes import range_of
 from shardforge.errors import QueryError
@@ -36,8 +36,8 @@ from shardforge.sql.types.ranges import (
 )
 from shardforge.sql.types.values import Array, Multirange, Range
 
-Parts: TypeAlias = Sequence[Range]
-Relation: TypeAlias = Callable[[Bounds, Parts, Parts], bool]
+type Parts = Sequence[Range]
+type Relation = Callable[[Bounds, Parts, Parts], bool]
 
 for _kind in ("range", "multirange"):
     for _suffix, _operator in ordered():

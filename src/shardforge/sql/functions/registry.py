@@ -20,13 +20,12 @@ from dataclasses import dataclass
 from functools import cache
 from importlib import import_module
 from pkgutil import walk_packages
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from shardforge.sql.pgdata import ProcRow
 from shardforge.sql.types import registry as types
 
-Function: TypeAlias = Callable[..., Any]
-F = TypeVar("F", bound=Callable[..., Any])
+type Function = Callable[..., Any]
 
 
 @dataclass(slots=True, frozen=True)
@@ -47,7 +46,7 @@ class _Registered:
 _registered: dict[str, _Registered] = {}
 
 
-def implements(*keys: str, context: bool = False, typed: bool = False) -> Callable[[F], F]:
+def implements[F: Callable[..., Any]](*keys: str, context: bool = False, typed: bool = False) -> Callable[[F], F]:
     """Register the decorated function for each key: a prosrc, or `name(argument types)`."""
 
     def register(function: F) -> F:

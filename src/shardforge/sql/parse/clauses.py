@@ -9,7 +9,7 @@ that is never taken. Stored views, defaults and the like were checked as part of
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import yield_point
@@ -17,7 +17,7 @@ from shardforge.sql.parse.fields import IMPLIED, READ
 from shardforge.sql.parse.statements import Node, Statement, char_position
 from shardforge.sql.parse.without_effect import WITHOUT_EFFECT
 
-Shape: TypeAlias = dict[str, str | frozenset[str]]
+type Shape = dict[str, str | frozenset[str]]
 """For each field of a kind of node: the values that it may have, the kind of node in it, `_ANY` or `_UNSEEN`."""
 _ANY: Final = ""
 """Any value will do. Nodes in it come under their names."""

@@ -17,13 +17,13 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import count
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.parse.constants import LITERALS_MAX
 from shardforge.sql.parse.long_values import LongValues, read_values
 
-Node: TypeAlias = dict[str, Any]
+type Node = dict[str, Any]
 
 NAME: Final = "LiteralRows"
 """A node of this name holds a `Members` or a `LongValues`."""

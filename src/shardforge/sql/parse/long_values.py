@@ -13,7 +13,7 @@ import enum
 import re
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from shardforge.scheduler.yielding import each, free_later, yield_point
 
@@ -80,7 +80,7 @@ class Form(NamedTuple):
         return self.text if self.kind is Kind.OTHER else f"NULL{self.text}"
 
 
-Block: TypeAlias = tuple[list[int], list[Any]]
+type Block = tuple[list[int], list[Any]]
 """Some whole rows, cell by cell: the numbers of the forms, and the values."""
 
 

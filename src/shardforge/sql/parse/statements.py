@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from json import JSONDecoder
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -26,7 +26,7 @@ from shardforge.sql.parse.newer_keywords import parsed_with_names
 from shardforge.sql.types.json import windows
 from shardforge.sql.types.json.long_trees import LongList
 
-Node: TypeAlias = dict[str, Any]
+type Node = dict[str, Any]
 
 _EXPRESSION_PREFIX = "SELECT "
 _TYPE_PREFIX = "SELECT NULL::"
@@ -99,7 +99,7 @@ class _ReadStatement(NamedTuple):
     stmt_len: int = 0
 
 
-_Found: TypeAlias = _RawStatement | _ReadStatement
+_Found = _RawStatement | _ReadStatement
 
 
 class _Tree(msgspec.Struct):
@@ -297,7 +297,7 @@ def parse_type_name(text: str) -> Node:
         statements = parse(sliced.enclosed(_TYPE_PREFIX, [text], "", ""))
         (target,) = statements[0].node["SelectStmt"]["targetList"]
         name: Node = target["ResTarget"]["val"]["TypeCast"]["typeName"]
-    except (QueryError, ValueError, KeyError, IndexError):
+    except QueryError, ValueError, KeyError, IndexError:
         raise QueryError(f'invalid type name "{abridged(text)}"', "42601") from None
     return name
 

@@ -19,7 +19,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import cache
 from importlib.resources import files
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from shardforge.scheduler.yielding import each
 from shardforge.sql.pgdata.ctypes import ctype_of
@@ -211,15 +211,12 @@ class ForeignKeyRow(NamedTuple):
     """Whether 0 stands for no reference."""
 
 
-Row = TypeVar("Row")
-
-
 def _lines(*tables: str) -> list[str]:
     texts = (files(__name__).joinpath(f"{table}.tsv").read_text("utf-8") for table in tables)
     return [line for text in texts for line in text.splitlines()]
 
 
-class _Lazy(Generic[Row]):
+class _Lazy[Row]:
     """Rows by oid (first field) and by name (second field), parsed when looked up and then kept."""
 
     def __init__(self, parse: Callable[[str], Row], *tables: str) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import Any, Final, NoReturn
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
@@ -31,7 +31,7 @@ from shardforge.sql.plan.paths.partitions import MayHold
 from shardforge.sql.plan.paths.prefixes import PrefixBound
 from shardforge.sql.plan.paths.shapes import Edge
 
-_Pending: TypeAlias = frozenset[int]
+type _Pending = frozenset[int]
 """The numbers of the barriers that some rows have yet to pass."""
 _NONE: Final[_Pending] = frozenset()
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import takewhile
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.plan import nodes
@@ -20,7 +20,6 @@ from shardforge.sql.plan.paths.nearest_vectors import is_leakproof_distance
 GUARDING_RULES: Final = frozenset(("inline_with", "push_conditions", "lift_projections", "limit_before_subqueries"))
 """These keep a view's own outputs from being computed for rows that it drops, so its reader cannot switch them off."""
 
-_Plan = TypeVar("_Plan", bound=Node)
 
 _SAME_ROWS: Final[dict[type, tuple[str, ...]]] = {
     nodes.Project: ("input",),
@@ -46,7 +45,7 @@ def hides_rows(statement: tree.BoundStatement) -> bool:
     )
 
 
-def cleared(plan: _Plan, barrier: int) -> _Plan:
+def cleared[Plan: Node](plan: Plan, barrier: int) -> Plan:
     """The plan of a barrier's input, marked as having passed it.
 
     The mark extends down to the last node that drops rows, because later steps replace the nodes above that one.

@@ -280,7 +280,8 @@ class Builder:
         one = nodes.ValuesScan(columns=(), rows=1.0, lists=((),))
         value = self._apply(one, logical.Apply(None, parameter.column, parameter.subquery, lazy=True))
         below = self.build(parameter.input, want)
-        figures = steps.streaming(below) | {"startup": below.startup + value.cost, "cost": below.cost + value.cost}
+        figures = steps.streaming(below)
+        figures.update(startup=below.startup + value.cost, cost=below.cost + value.cost)
         return nodes.Parameter(columns=below.columns, input=below, value=value, **figures)
 
     def _locked(self, relation: tree.LockRows, want: Want) -> Node:
@@ -355,7 +356,8 @@ class Builder:
         plans = tuple(self.cte(cte) for cte in relation.ctes)
         body = self.build(relation.body, want)
         cost = sum(cte.plan.cost + (0.0 if cte.step is None else cte.step.cost * _RECURSIONS) for cte in plans)
-        figures = steps.streaming(body) | {"startup": body.startup + cost, "cost": body.cost + cost}
+        figures = steps.streaming(body)
+        figures.update(startup=body.startup + cost, cost=body.cost + cost)
         return nodes.With(columns=body.columns, ctes=plans, body=body, **figures)
 
     def cte(self, cte: tree.Cte) -> nodes.CtePlan:

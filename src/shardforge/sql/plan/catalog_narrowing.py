@@ -8,12 +8,12 @@ so more may be found than needed.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation
 
-Finder: TypeAlias = Callable[[CatalogSnapshot, Any], Iterable[int] | None]
+type Finder = Callable[[CatalogSnapshot, Any], Iterable[int] | None]
 """The oids of relations by a value; None: it may be any."""
 
 

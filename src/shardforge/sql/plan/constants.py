@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from copy import copy
 from functools import cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import parts, yield_point
@@ -27,8 +27,6 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.functions.registry import implementation
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import coercion
-
-B = TypeVar("B", bound=tree.BoundStatement)
 
 _VARIES: Final = object()
 """No constant: it is a column's, or has to be asked for when the statement runs."""
@@ -122,7 +120,7 @@ def _has_param(part: Any) -> bool:
     return type(part) is tree.Param or (type(part) is tree.Call and any(map(_has_param, part.args)))
 
 
-def with_constants(bound: B) -> tuple[B, DatabaseError | None, GivenConstants | None]:
+def with_constants[B: tree.BoundStatement](bound: B) -> tuple[B, DatabaseError | None, GivenConstants | None]:
     """The statement as PostgreSQL runs it, what it fails with before, if it does, and what it may fail with once it has
     its parameters.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
@@ -13,7 +13,7 @@ from shardforge.sql.bind.tree.sqljson import JsonBehavior, JsonVariable
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.types import oids
 
-Guards: TypeAlias = tuple[Expression, ...]
+type Guards = tuple[Expression, ...]
 """Conditions that hold whenever a part of an expression is evaluated. A part that is always evaluated has none."""
 
 UNTOLD: Final = tree.Const(True, oids.BOOL)

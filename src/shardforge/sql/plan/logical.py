@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
@@ -12,7 +12,6 @@ from shardforge.sql.bind.effects import CHANGES, is_noticed, of_node
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.tree.node import KeepsNodes, tree_node
 
-T = TypeVar("T")
 RANKS: Final = frozenset(("row_number", "rank", "dense_rank"))
 """The window functions that look at no later row, and whose values never fall within a partition."""
 Relation = Any
@@ -140,7 +139,7 @@ def free_columns(relation: Relation) -> frozenset[ColumnId]:
     return frozenset(walk.references(relation) - defined(relation))
 
 
-def substitute(value: T, values: Mapping[ColumnId, Expression]) -> T:
+def substitute[T](value: T, values: Mapping[ColumnId, Expression]) -> T:
     """An expression or a relation with columns replaced, also in its subqueries."""
 
     def change(node: Any) -> Any:

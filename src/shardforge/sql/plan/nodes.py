@@ -6,7 +6,7 @@ operators of it, `explain` text. A node knows nothing of its parent, and its exp
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
@@ -17,7 +17,7 @@ from shardforge.sql.plan.accesses import Access, Count
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.collation.values import Order
 
-Top: TypeAlias = tuple[Expression | None, Expression | None]
+type Top = tuple[Expression | None, Expression | None]
 """The LIMIT and the OFFSET above a sort."""
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.partition_maps import Kept
@@ -18,8 +18,6 @@ from shardforge.sql.plan.comparisons import EQUAL
 from shardforge.sql.plan.logical import ColumnIds
 from shardforge.sql.plan.paths.terms import column_terms
 from shardforge.sql.plan.rules.pushdown import comparisons_for, push_into
-
-B = TypeVar("B", bound=tree.BoundStatement)
 
 
 class Chosen(NamedTuple):
@@ -43,7 +41,7 @@ def spread_scans(parts: Iterable[object]) -> list[tree.Scan]:
     return [part for part in parts if type(part) is tree.Scan and part.spread]
 
 
-def numbered(bound: B) -> B:
+def numbered[B: tree.BoundStatement](bound: B) -> B:
     """The statement with a number of its own in each such scan, by which it is found again after the rules."""
     numbers: dict[object, int] = {}
 
@@ -55,7 +53,7 @@ def numbered(bound: B) -> B:
     return walk.transformed(bound, change)
 
 
-def with_partitions_read(bound: B, catalog: CatalogSnapshot, chosen: Chosen | None) -> B:
+def with_partitions_read[B: tree.BoundStatement](bound: B, catalog: CatalogSnapshot, chosen: Chosen | None) -> B:
     """The statement with the chosen partitions in the place of each numbered scan, or with all of them."""
     ids = ColumnIds(bound)
     made: dict[int, tree.Relation] = {}  # copies of one subquery have to stay equal

@@ -19,7 +19,7 @@ from contextlib import aclosing
 from functools import partial
 from itertools import groupby
 from operator import attrgetter, itemgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -51,9 +51,8 @@ from shardforge.txn.feeds.feed import BATCH, Change, Feed, behind, read_changes,
 
 _OF_TEXT: Final = ("client_encoding", "datestyle", "intervalstyle", "timezone", "extra_float_digits", "bytea_output")
 
-T = TypeVar("T")
-Batches = AsyncGenerator[list[bytes], None]
-Portions = AsyncIterator[list[T]]
+Batches = AsyncGenerator[list[bytes]]
+type Portions[T] = AsyncIterator[list[T]]
 Noted = tuple[SentTable, journal.Step] | journal.Message
 """An entry of the journal that the consumer wants."""
 
@@ -489,7 +488,7 @@ def _is_late(entry: Noted) -> bool:
     return isinstance(entry, journal.Message) or entry[1].late
 
 
-async def _at_once(items: list[T]) -> Portions[T]:
+async def _at_once[T](items: list[T]) -> Portions[T]:
     yield items
 
 

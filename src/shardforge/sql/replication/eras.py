@@ -6,7 +6,7 @@ The first era takes the process's own catalog back to the slot's position. Each 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -25,7 +25,7 @@ from shardforge.sql.replication.tables import Format, SentTable
 
 CATALOG: Final = codec.CATALOG_PREFIX, prefix_end(codec.CATALOG_PREFIX)
 
-FormOf: TypeAlias = Callable[[CatalogSnapshot], Format]
+type FormOf = Callable[[CatalogSnapshot], Format]
 
 
 class Spans:

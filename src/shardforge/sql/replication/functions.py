@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import aclosing, closing
 from itertools import chain
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge import limits
 from shardforge.errors import unsupported
@@ -28,7 +28,7 @@ from shardforge.storage.spill import SpillSpace
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.internal import transact
 
-Row: TypeAlias = tuple[int, int, bytes]
+type Row = tuple[int, int, bytes]
 """A position, the number of a transaction, and a message of pgoutput."""
 
 MEMORY_BYTES: Final = limits.declare(__name__, "MEMORY_BYTES", 1 << 20, small=200)

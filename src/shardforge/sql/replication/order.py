@@ -11,15 +11,15 @@ update. Then an update that gives up a value which another update takes is sent 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge.scheduler.keytables import KeyTable
 from shardforge.sql.catalog.replication.journal import Part, Step
 from shardforge.sql.replication.tables import OPAQUE, Row, SentTable
 
-Send: TypeAlias = Callable[[SentTable, bytes], None]
-Pass: TypeAlias = Callable[[SentTable, bytes | None, bytes | None], None]
-Versions: TypeAlias = tuple[bytes | None, bytes | None]
+type Send = Callable[[SentTable, bytes], None]
+type Pass = Callable[[SentTable, bytes | None, bytes | None], None]
+type Versions = tuple[bytes | None, bytes | None]
 """A stored row before and after a change. Both are None where there is no change."""
 
 TAKEN_MAX: Final = 200_000

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from shardforge.errors import NetworkError
 
@@ -46,7 +46,7 @@ class Unchanged:
 
 
 UNCHANGED: Final = Unchanged()
-Values: TypeAlias = list[str | Unchanged | None]
+type Values = list[str | Unchanged | None]
 
 
 class Attribute(NamedTuple):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -26,7 +26,7 @@ from shardforge.sql.types.registry import output_function, send_function
 
 CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
 
-Row: TypeAlias = tuple[Any, ...]
+type Row = tuple[Any, ...]
 
 OPAQUE: Final = b"?"
 """The prefix of a stand-in for a unique key that is not computed. Any other update may take such a key."""

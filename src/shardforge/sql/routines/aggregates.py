@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
@@ -28,7 +28,7 @@ from shardforge.sql.functions.routines import Use
 from shardforge.sql.routines.conversion import Given
 from shardforge.sql.types.registry import input_function
 
-Computing: TypeAlias = Callable[[Sequence[Any]], Any]
+type Computing = Callable[[Sequence[Any]], Any]
 """The result of a function, by the values of its arguments."""
 
 

@@ -190,7 +190,7 @@ def _outline(language: str, source: str, parameters: tuple[str, ...]) -> _Outlin
             _add_plpgsql(outline, source, parameters)
         else:
             outline.own = UNKNOWN
-    except (DatabaseError, RecursionError):  # the parser may need the types that only the catalog knows
+    except DatabaseError, RecursionError:  # the parser may need the types that only the catalog knows
         outline.own = UNKNOWN
     return outline
 

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.environment import BindSettings
 
 CHECKS: Final = ("shadowed_variables", "too_many_rows", "strict_multi_assignment")
-Notice: TypeAlias = Callable[[str, str, str], None]
+type Notice = Callable[[str, str, str], None]
 """Takes a severity, a SQLSTATE and a message."""
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.bind.environment import BindEnvironment, Variables
@@ -13,8 +13,6 @@ from shardforge.sql.execute import ExecContext
 from shardforge.sql.execute.context import Account
 from shardforge.sql.parse import Statement
 from shardforge.txn.coordinator import Transaction
-
-T = TypeVar("T")
 
 TRANSACTION_MODES: Final = ("transaction_isolation", "transaction_read_only", "transaction_deferrable")
 """The settings that AND CHAIN passes on."""
@@ -46,7 +44,7 @@ class Host(Protocol):
     def account(self) -> Account: ...
     def names(self) -> object: ...
     def scope(self) -> tuple[object, ...]: ...
-    def recorded(self, bind: Callable[[BindEnvironment], T]) -> tuple[T, Any]: ...
+    def recorded[T](self, bind: Callable[[BindEnvironment], T]) -> tuple[T, Any]: ...
     def holds(self, dependencies: Any) -> bool: ...
     def transaction(self) -> Transaction: ...
     def prepare_parsed(

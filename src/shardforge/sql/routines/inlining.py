@@ -80,7 +80,7 @@ def inline_functions(bound: tree.BoundStatement, environment: BindEnvironment) -
     inlining = _Inlining(bound, environment)
     try:
         made: tree.BoundStatement = inlining.within(bound, frozenset())
-    except (_TooLargeError, RecursionError):  # all calls stay, because equal expressions have to remain equal
+    except _TooLargeError, RecursionError:  # all calls stay, because equal expressions have to remain equal
         return bound
     for own in inlining.taken.values():
         environment.needs.include(own.needs)

@@ -110,7 +110,7 @@ class Interpreter:
             await process.stdin.drain()
             head = await process.stdout.readexactly(4)
             answer = await process.stdout.readexactly(int.from_bytes(head, "big"))
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             await self.end()
             raise QueryError("the process of functions in Python has ended", "38000") from None
         except BaseException:

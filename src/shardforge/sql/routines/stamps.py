@@ -11,7 +11,7 @@ Invariant: a stamp reads no row and no variable, and has no effect. It may read 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec.structs import replace as replace_struct
 
@@ -38,7 +38,7 @@ _CLOCKS: Final = (1299, 2647, 2648)
 _NEW: Final = 0
 """The slot of NEW."""
 
-Stamp: TypeAlias = tuple[int, Expression]
+type Stamp = tuple[int, Expression]
 """A column and its value."""
 
 

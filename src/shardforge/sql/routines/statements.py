@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from shardforge.errors import DatabaseError, QueryError, TransactionError, too_deep
 from shardforge.scheduler.chunks import frozen
@@ -65,8 +65,8 @@ class Returned(NamedTuple):
     type: int
 
 
-Signal: TypeAlias = Leave | Returned | None
-Do: TypeAlias = Callable[[Frame, Any], Awaitable[Signal]]
+Signal = Leave | Returned | None
+type Do = Callable[[Frame, Any], Awaitable[Signal]]
 DONE: Final = Returned(None, 0)
 
 

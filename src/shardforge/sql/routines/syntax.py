@@ -6,7 +6,7 @@ Source: PostgreSQL 15, src/pl/plpgsql/src/plpgsql.h.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from shardforge.sql.bind.definitions import BY_PATH, Definition
 
@@ -55,7 +55,7 @@ class Statement:
     line: int
 
 
-Body: TypeAlias = list[Statement]
+type Body = list[Statement]
 
 
 @dataclass(slots=True, eq=False)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import Collated, Expression, FieldSelect, OutputColumn, Param
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
 INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
 
-Fields: TypeAlias = tuple[tuple[str, int, int], ...]
-Shape: TypeAlias = tuple[tuple[str, ...], tuple[int, ...], tuple[str, ...]]
+type Fields = tuple[tuple[str, int, int], ...]
+type Shape = tuple[tuple[str, ...], tuple[int, ...], tuple[str, ...]]
 """Names, types and `Record.collations` of the fields that a record has."""
 UNCOLLATED: Final[Shape] = ((), (), ("",))
 """Stands for any shape without collations, and for a record that is not assigned."""

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from shardforge.errors import DatabaseError, QueryError, too_deep
 from shardforge.scheduler.chunks import Pile
@@ -60,8 +60,6 @@ from shardforge.sql.session.transaction.repetition import repeated
 from shardforge.sql.session.transaction.table_locks import lock_tables, would_wait
 
 CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it works for one client
-
-T = TypeVar("T")
 
 
 class Session(TransactionControl):
@@ -189,7 +187,7 @@ class Session(TransactionControl):
         """Lock a partition that the plan of a running INSERT lacks, and plan it unless the `known` plan holds."""
         return await late_partitions.reach(self, oid, known, updates=updates)
 
-    def recorded(self, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:
+    def recorded[T](self, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:
         """Bind a part of a routine, and note what it depends on. The result is valid while `holds` is true of that."""
         return record(self, bind)
 

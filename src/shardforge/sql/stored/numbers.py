@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -20,8 +20,6 @@ from shardforge.sql.catalog.sharing.declarations import as_copied
 from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.stored.references import Kind, MissingError, Reference, own_oids, pruned, rewritten
-
-D = TypeVar("D", bound=Descriptor)
 
 
 class Numbers:
@@ -48,7 +46,7 @@ class Numbers:
         namesake = self._namesakes.get(reference.oid) if reference.kind in (Kind.NAMED, Kind.MENTIONED) else None
         return namesake or self._oids.get(reference.oid, reference.oid)
 
-    def descriptor(self, found: D) -> D:
+    def descriptor[D: Descriptor](self, found: D) -> D:
         """An object's descriptor with new oids. Its stored rows and entries get the numbers of these."""
         new, _ = rewritten(as_copied(found), self._new_oid)
         if isinstance(new, Table):
@@ -57,7 +55,7 @@ class Numbers:
         return replace(new, storage_id=new.id) if isinstance(new, SequenceDescriptor) else new
 
 
-def lasting(objects: Sequence[D]) -> list[D]:
+def lasting[D: Descriptor](objects: Sequence[D]) -> list[D]:
     """The objects of a database that a copy of it has: no temporary ones, no subscription, and no link to either.
 
     Two subscribers of one slot would each miss what the other has confirmed.

@@ -6,7 +6,7 @@ Source: PostgreSQL 15, src/backend/partitioning/partbounds.c (get_qual_for_list,
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.partitioning import HASH, LIST, PartitionBound
@@ -18,7 +18,7 @@ from shardforge.sql.stored.definitions import Definitions
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.registry import input_function
 
-Edge: TypeAlias = list[str]
+type Edge = list[str]
 """A range's values; MINVALUE and MAXVALUE are those words."""
 _ENDS = ("MINVALUE", "MAXVALUE")
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -35,8 +35,6 @@ from shardforge.sql.catalog.routine_parts import Aggregate, Cast, Operator, Para
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.pgdata import extensions
-
-S = TypeVar("S", bound=Struct)
 
 
 class Kind(enum.Enum):
@@ -115,7 +113,7 @@ class _Walk:
             raise MissingError(reference)
         return new + oid - reference.oid
 
-    def part(self, old: S) -> S:
+    def part[S: Struct](self, old: S) -> S:
         """A descriptor, or a part of one, in the copy. Raises: MissingError."""
         changed = {}
         for field, shape in FIELDS[type(old)].items():
@@ -144,14 +142,14 @@ Shape = Callable[[_Walk, Any], Any]
 """Gives the value of a field in the copy. An empty value is never passed to it."""
 
 
-def rewritten(found: S, new_oid: Callable[[Reference], int | None]) -> tuple[S, list[Omission]]:
+def rewritten[S: Struct](found: S, new_oid: Callable[[Reference], int | None]) -> tuple[S, list[Omission]]:
     """A descriptor with other oids, and what it has lost where `new_oid` gives None. Raises: MissingError."""
     yield_point()
     walk = _Walk(new_oid)
     return walk.part(found), walk.omissions
 
 
-def pruned(found: S, keeps: Callable[[Reference], bool]) -> tuple[S, list[Omission]]:
+def pruned[S: Struct](found: S, keeps: Callable[[Reference], bool]) -> tuple[S, list[Omission]]:
     """A descriptor without the references that `keeps` rejects, and what it has lost. Raises: MissingError."""
     return rewritten(found, lambda reference: reference.oid if keeps(reference) else None)
 

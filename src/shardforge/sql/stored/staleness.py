@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace as replace_struct
 
@@ -26,8 +26,6 @@ from shardforge.sql.stored.result_changes import RESULT_CHANGES, Application, Re
 from shardforge.sql.types.collation.values import innermost
 from shardforge.sql.types.oids import CITEXT, INTERVAL
 
-E = TypeVar("E", bound=tree.Expression | None)
-R = TypeVar("R", Index, Column, Partitioning)
 _NAME: Final = re.compile(r'"((?:[^"]|"")+)"|([\w$]+)')
 _REMEMBERED_MAX: Final = 4096
 
@@ -135,7 +133,7 @@ def with_stale_constraints(catalog: CatalogSnapshot, table: Table) -> Table:
     return table if indexes == table.indexes else replace_struct(table, indexes=indexes)
 
 
-def as_recorded(expression: E, record: Semantics | None) -> E:
+def as_recorded[E: tree.Expression | None](expression: E, record: Semantics | None) -> E:
     """An index's expression with the functions that have computed its entries, as far as this release has them."""
 
     def change(node: Any) -> Any:
@@ -165,7 +163,7 @@ def as_restored(table: Table, source: Database, target: Database) -> Table:
             hint="Restore the whole database under another name, and copy the table with pg_dump.",
         )
 
-    def restored(part: R) -> R:
+    def restored[R: (Index, Column, Partitioning)](part: R) -> R:
         if (record := part.semantics) is None:
             return part
         if record.revision > semantics_of(target).revision:

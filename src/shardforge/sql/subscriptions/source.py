@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ports import Upstream
@@ -38,9 +38,9 @@ _PARENTS: Final = """
     JOIN pg_class p ON p.oid = inhparent JOIN pg_namespace pn ON pn.oid = p.relnamespace
     WHERE p.relkind = 'p'"""
 
-Name: TypeAlias = tuple[str, str]
+type Name = tuple[str, str]
 """The schema and the name of a table."""
-Definition: TypeAlias = list[list[str | None]]
+type Definition = list[list[str | None]]
 """All that decides what a query of a name reads: the table, its columns, its partitions, and the storage of each."""
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.expressions.coercion import element_of
@@ -29,8 +29,8 @@ from shardforge.sql.subscriptions.source import check_columns
 from shardforge.sql.types.registry import coercion, input_function, output_function
 from shardforge.sql.types.values import Array
 
-Key: TypeAlias = tuple[Any, ...]
-Column: TypeAlias = tuple[str, str]
+type Key = tuple[Any, ...]
+type Column = tuple[str, str]
 """The name of a column and that of its type, as they stand in a statement."""
 
 _PLACE: Final = (("tableoid", "oid"), ("ctid", "tid"))

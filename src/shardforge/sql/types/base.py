@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler.metering import make_room
@@ -69,11 +69,11 @@ class StoredTextSettings:
 
 STORED_TEXT: Final[Any] = StoredTextSettings()
 
-Input: TypeAlias = Callable[[str], Any]
-Output: TypeAlias = Callable[[Any], str]
-Receive: TypeAlias = Callable[[bytes], Any]
-Send: TypeAlias = Callable[[Any], bytes]
-Coercion: TypeAlias = Callable[[Any], Any]
+type Input = Callable[[str], Any]
+type Output = Callable[[Any], str]
+type Receive = Callable[[bytes], Any]
+type Send = Callable[[Any], bytes]
+type Coercion = Callable[[Any], Any]
 
 
 @dataclass(frozen=True, slots=True)

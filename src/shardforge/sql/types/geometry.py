@@ -20,7 +20,7 @@ import re
 import struct
 from collections.abc import Callable, Sequence
 from itertools import starmap
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
@@ -42,14 +42,14 @@ from shardforge.sql.types.floats import parse_float8
 from shardforge.sql.types.registry import codec
 from shardforge.sql.types.tokens import TokenPattern, group_of
 
-Point: TypeAlias = tuple[float, float]
-Points: TypeAlias = Sequence[Point]
+type Point = tuple[float, float]
+type Points = Sequence[Point]
 """A sequence of points, built by `frozen`."""
-Line: TypeAlias = tuple[float, float, float]
-Segment: TypeAlias = tuple[Point, Point]
-Box: TypeAlias = tuple[Point, Point]
-Path: TypeAlias = tuple[bool, Points]
-Circle: TypeAlias = tuple[Point, float]
+type Line = tuple[float, float, float]
+type Segment = tuple[Point, Point]
+type Box = tuple[Point, Point]
+type Path = tuple[bool, Points]
+type Circle = tuple[Point, float]
 
 EPSILON: Final = 1e-6
 """Numbers that are no farther apart are equal to most operators."""

@@ -25,7 +25,7 @@ def shortened(text: str) -> str:
     """A short text for the same number, or with the same error. Of a non-number, the beginning and end remain."""
     if len(text) <= DIGITS_MAX:
         return text
-    text = sliced.stripped(text, WHITESPACE)
+    text = str(sliced.stripped(text, WHITESPACE))
     if len(text) <= DIGITS_MAX:
         return text
     start = sliced.run_end(_SIGN, text, 0)

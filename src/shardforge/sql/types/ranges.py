@@ -13,7 +13,7 @@ import struct
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.encoding.storedtypes import range_of, subtype_of
 from shardforge.errors import QueryError, abridged
@@ -31,7 +31,7 @@ EMPTY_FLAG, LOWER_INC, UPPER_INC, LOWER_INF, UPPER_INF = 1, 2, 4, 8, 16
 _LOWER, _UPPER = LOWER_INC | LOWER_INF, UPPER_INC | UPPER_INF
 EMPTY: Final = Range(EMPTY_FLAG, None, None)
 
-Place: TypeAlias = tuple[Any, ...]
+type Place = tuple[Any, ...]
 _FIRST: Final[Place] = (0,)
 _LAST: Final[Place] = (2,)
 

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from shardforge.encoding import letters
 from shardforge.encoding.letters import Ranges
@@ -73,7 +73,7 @@ class Part:
     """The group that a backreference names."""
 
 
-Branches: TypeAlias = tuple[tuple[Part, ...], ...]
+type Branches = tuple[tuple[Part, ...], ...]
 
 
 @dataclass(slots=True)

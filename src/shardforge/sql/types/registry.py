@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache, lru_cache
 from importlib import import_module
-from typing import Any
+from typing import Any, cast
 
 from shardforge.encoding.storedtypes import (
     ENUM_OIDS,
@@ -269,21 +269,16 @@ def is_array(oid: int) -> bool:
 def codec(oid: int) -> Codec:
     """The codec of a type; 0A000 for a type that is not supported."""
     sql_type = type_by_oid(oid)
-    made: Codec
     if is_array(oid):
         module = import_module("shardforge.sql.types.array")
-        made = module.array_codec(sql_type, codec(sql_type.element))
-        return made
+        return cast("Codec", module.array_codec(sql_type, codec(sql_type.element)))
     if sql_type.kind == "e":
-        made = import_module("shardforge.sql.types.enums").enum_codec(oid)
-        return made
+        return cast("Codec", import_module("shardforge.sql.types.enums").enum_codec(oid))
     if sql_type.kind in ("r", "m"):
         ranges = import_module("shardforge.sql.types.ranges")
-        made = ranges.range_codec(oid) if sql_type.kind == "r" else ranges.multirange_codec(oid)
-        return made
+        return cast("Codec", ranges.range_codec(oid) if sql_type.kind == "r" else ranges.multirange_codec(oid))
     if is_row_type(oid):
-        made = import_module("shardforge.sql.types.record").composite_codec(oid)
-        return made
+        return cast("Codec", import_module("shardforge.sql.types.record").composite_codec(oid))
     home = _HOME.get(sql_type.oid)
     if home is None:
         raise unsupported(f"type {sql_type.display}")

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequen
 from functools import cache, lru_cache
 from itertools import chain, starmap
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
@@ -26,7 +26,7 @@ from shardforge.sql.types.encodings import text_receiver, text_sender
 from shardforge.sql.types.strings import same
 from shardforge.sql.types.tokens import TokenPattern, group_of, with_wide_blanks
 
-TsVector: TypeAlias = Sequence[tuple[str, tuple[int, ...]]]
+type TsVector = Sequence[tuple[str, tuple[int, ...]]]
 """The lexemes are `frozen`, or a `LazyVector`."""
 
 WEIGHTS: Final = "DCBA"
@@ -220,7 +220,7 @@ class Both(NamedTuple):
     distance: int = 0
 
 
-Query: TypeAlias = Word | Not | Both
+Query = Word | Not | Both
 
 _TOKEN: Final = TokenPattern(
     with_wide_blanks(
@@ -231,7 +231,7 @@ _TOKEN: Final = TokenPattern(
 )
 _PRIORITY: Final = {"|": 1, "&": 2, "<>": 3}
 
-Operand: TypeAlias = Callable[[str, int, bool], Query]
+type Operand = Callable[[str, int, bool], Query]
 """(word, weights, prefix) -> what stands for it."""
 
 
@@ -408,7 +408,7 @@ def _vector_receiver(settings: TypeSettings) -> Receive:
                 raw = struct.unpack_from(f"!{places}H", data, end + 3)
                 yield read(data[at:end]), [(place & POSITION_MAX) << 2 | place >> 14 for place in raw]
                 at = end + 3 + 2 * places
-        except (struct.error, ValueError):
+        except struct.error, ValueError:
             raise bad_binary() from None
 
     return lambda data: vector_of(entries(data))
@@ -484,7 +484,7 @@ def _query_receiver(settings: TypeSettings) -> Receive:
         try:
             (count,) = struct.unpack_from("!i", data)
             return format_query(item() if count else None)
-        except (struct.error, ValueError, IndexError, StopIteration):
+        except struct.error, ValueError, IndexError, StopIteration:
             raise bad_binary() from None
 
     return receive

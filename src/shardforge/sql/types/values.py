@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from decimal import Decimal
 from functools import partial
 from json import JSONDecoder
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.hashtables import key_set
@@ -150,7 +150,7 @@ class Range(NamedTuple):
     upper: Any
 
 
-Multirange: TypeAlias = Sequence[Range]
+type Multirange = Sequence[Range]
 """Ranges in order, none of which is empty or touches the next; `frozen`."""
 
 

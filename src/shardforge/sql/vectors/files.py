@@ -132,7 +132,7 @@ def load_state(entries: Entries, directory: Path) -> SavedState | None:
             while file.tell() < end:
                 stale |= dict.fromkeys(msgspec.msgpack.decode(file.read(_number(file)), type=list[bytes]))
             return SavedState(bookmark, list(stale))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

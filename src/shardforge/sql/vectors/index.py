@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from shardforge import unpatched
 from shardforge.errors import QueryError
@@ -46,7 +46,6 @@ from shardforge.txn.feeds.change_watcher import hints_between
 if TYPE_CHECKING:
     from shardforge.sql.vectors.entries import Entries
 
-T = TypeVar("T")
 
 ROWS_A_TURN: Final = 256
 """Rows that are read and entered between two yields: some milliseconds."""
@@ -161,7 +160,7 @@ class VectorIndex:
                 transaction.reads.spans += [[start, end] for start, end in self._changes.spans]
             return Proposal([*found[0], *differing, *entries.odd], found[1], len(entries.slots))
 
-    async def _on_thread(self, call: Callable[[], T]) -> T:
+    async def _on_thread[T](self, call: Callable[[], T]) -> T:
         """The result of a call that has ended when this does, cancelled or not: it must not outlast the lock."""
         running = asyncio.ensure_future(self._around.blocking.run(call))  # noqa: TID251
         try:
@@ -180,7 +179,7 @@ class VectorIndex:
                 self._entries = await self._on_thread(partial(self._stored_entries, self._around.memory_left()))
             while await self._step():
                 pass
-        except (NoMemoryError, MemoryError):
+        except NoMemoryError, MemoryError:
             self.refused = True
             self._give_up("does not fit into vectors.memory")
             self._task.cancel()

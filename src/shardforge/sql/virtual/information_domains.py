@@ -6,7 +6,6 @@ Source: PostgreSQL 15, src/backend/catalog/information_schema.sql.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TypeVar
 
 from shardforge.sql.catalog.descriptors import CompositeType, Domain
 from shardforge.sql.catalog.relations import VirtualContext
@@ -22,10 +21,8 @@ from shardforge.sql.virtual.base import INFORMATION, Record, reader_of, rows_of,
 from shardforge.sql.virtual.information_types import collation_facts, facts_below
 from shardforge.sql.virtual.listings import schema_name
 
-T = TypeVar("T")
 
-
-def _wanted_types(ctx: VirtualContext, kind: type[T]) -> Iterator[T]:
+def _wanted_types[T](ctx: VirtualContext, kind: type[T]) -> Iterator[T]:
     """The types of one kind in the schemas that a query wants."""
     for schema in wanted_schemas(ctx):
         yield from (found for found in ctx.snapshot.user_types.of_schema(schema.id) if isinstance(found, kind))

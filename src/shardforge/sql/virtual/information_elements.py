@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import Column, CompositeType, Domain, UserType, fields_of
@@ -42,7 +42,7 @@ class _Typed(NamedTuple):
     collation: str = ""
 
 
-_Show: TypeAlias = Callable[[VirtualContext, _Typed], Record | None]
+type _Show = Callable[[VirtualContext, _Typed], Record | None]
 
 
 def _column(ctx: VirtualContext, within: Record, column: Column, audience: Audience | None) -> _Typed:

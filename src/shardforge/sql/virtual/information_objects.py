@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TypeAlias, TypeGuard
+from typing import TypeGuard
 
 from shardforge.sql.catalog.descriptors import Column, Sequence, Table, UserType, View, fields_of
 from shardforge.sql.catalog.named_objects import Collation
@@ -13,7 +13,7 @@ from shardforge.sql.virtual.base import INFORMATION, MakeOfOne, Record, kept_row
 from shardforge.sql.virtual.kept_rows import Divided
 from shardforge.sql.virtual.listings import schema_name
 
-Listed: TypeAlias = Table | View | VirtualTable
+Listed = Table | View | VirtualTable
 
 
 def yes_no(value: object) -> str:

@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from enum import Enum
 from functools import partial
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, TypeAlias, cast
+from typing import Any, Final, NamedTuple, cast
 
 from shardforge.scheduler.shared_map import Members, SharedMap, members, move_member, shared
 from shardforge.scheduler.yielding import each, unbroken, yield_point
@@ -29,7 +29,7 @@ from shardforge.sql.stored.shown import Reader
 from shardforge.sql.virtual.few_relations import FewRelations
 from shardforge.sql.virtual.reads import WHOLE, NotingSnapshot, still_hold
 
-Row: TypeAlias = tuple[Any, ...]
+type Row = tuple[Any, ...]
 
 LISTINGS_MAX: Final = 3
 """The snapshots for which a section keeps a listing. Sessions with uncommitted DDL each have their own."""

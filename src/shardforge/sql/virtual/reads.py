@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from operator import attrgetter
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 from shardforge.sql.catalog.named_objects import NamedObjects
 from shardforge.sql.catalog.parts import Parts
@@ -22,7 +22,7 @@ WHOLE: Final = object()
 _SETS_OF_MAPS: Final[dict[str, type]] = {"objects": NamedObjects, "routines": RoutineIndex, "user_types": UserTypes}
 """Each slot of these sets is a map. So a new type in one schema leaves the rows of other schemas as they are."""
 
-Reads: TypeAlias = dict[tuple[str, Any], object]
+type Reads = dict[tuple[str, Any], object]
 """The answers, by the dotted name of a snapshot's attribute and a key in it. None: it had no such entry."""
 
 

@@ -360,7 +360,7 @@ class RocksEngine(RocksReader):
         if self._figure(PROPERTIES["background_errors"]) != errors:  # rocksdict does not pass the status on
             try:
                 self.write_rate()
-            except (DamageError, EngineError):
+            except DamageError, EngineError:
                 return  # the next writer is told
             # From now on RocksDB would wait for as much free space as a compaction reads, however little it writes.
             self.retire()

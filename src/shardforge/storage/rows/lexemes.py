@@ -12,14 +12,14 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from functools import total_ordering
 from json.encoder import encode_basestring
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
 from shardforge.errors import StorageError
 from shardforge.scheduler.chunks import SHORT
 
-Entry: TypeAlias = tuple[str, tuple[int, ...]]
+type Entry = tuple[str, tuple[int, ...]]
 
 LAZY_BYTES_MAX: Final = SHORT * len('["",[]],')
 """The entries of such a text fit into one tuple, and are far from the limit of a tsvector's size."""

@@ -8,7 +8,7 @@ their bytes. So every type goes through here, and only who looks at values has t
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -38,7 +38,7 @@ MARGIN: Final = 16
 """Bytes are read this many at a time."""
 _WORDS: Final = np.array([0, 4, 8])
 
-Mask: TypeAlias = npt.NDArray[np.bool_]
+type Mask = npt.NDArray[np.bool_]
 
 
 class Column(NamedTuple):

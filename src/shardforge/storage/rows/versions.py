@@ -41,7 +41,7 @@ def _suffixes(engine_keys: pa.Array) -> npt.NDArray[np.uint64]:
     """The last eight bytes of each key as a number, which is smaller for a later version."""
     _, offsets, data = engine_keys.buffers()
     ends = np.frombuffer(offsets, np.int32)[engine_keys.offset + 1 :][: len(engine_keys)]
-    return np.ndarray((data.size - 7,), ">u8", data, strides=(1,))[ends - 8].astype(np.uint64)
+    return np.asarray(np.ndarray((data.size - 7,), ">u8", data, strides=(1,))[ends - 8], np.uint64)
 
 
 def timestamps_of(engine_keys: pa.Array) -> npt.NDArray[np.uint64]:

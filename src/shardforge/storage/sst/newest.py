@@ -60,7 +60,7 @@ def _noted(path: Path) -> int:
     try:
         note, contents = os.getxattr(path, _ATTRIBUTE), _contents(path)
         return int(note[len(contents) :]) if note.startswith(contents) else INFINITY
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return INFINITY
 
 

@@ -19,7 +19,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from shardforge import unpatched
 from shardforge.errors import ConsensusError
@@ -36,7 +36,6 @@ from shardforge.txn.rows import Isolation
 
 AGAIN_SECONDS: Final = 0.1
 
-T = TypeVar("T")
 Write = Callable[[Timestamp, Sequence[bytes]], Awaitable[Sequence[SortedFile]]]
 """Writes the files for a timestamp, none of which has keys on both sides of a boundary."""
 
@@ -54,7 +53,7 @@ async def ingest(coordinator: Coordinator, blocking: Blocking, spans: Sequence[B
     await repeated(coordinator, attempt)
 
 
-async def repeated(coordinator: Coordinator, attempt: Callable[[], Awaitable[T]]) -> T:
+async def repeated[T](coordinator: Coordinator, attempt: Callable[[], Awaitable[T]]) -> T:
     """The result of the first attempt that raises no RefusedError. Raises: as `ingest`."""
     for number in range(ATTEMPTS_MAX):
         coordinator.check_room()

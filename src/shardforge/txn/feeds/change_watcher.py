@@ -180,7 +180,7 @@ class ChangeWatcher:
 
     # ---- gaps ------------------------------------------------------------------------------------
 
-    async def catch_up_scan(self) -> AsyncGenerator[list[Hint], None]:
+    async def catch_up_scan(self) -> AsyncGenerator[list[Hint]]:
         """The hints of the gap, in no order. After the last ones there is no gap, unless a pull has widened it.
 
         Raises 72000 when their versions may be gone.
@@ -206,7 +206,7 @@ async def hints_between(
     owns: Callable[[bytes], bool] | None,
     after: Timestamp,
     until: Timestamp,
-) -> AsyncGenerator[list[Hint], None]:
+) -> AsyncGenerator[list[Hint]]:
     """The commits of some keys in (after, until], in no order. Raises 72000 when their versions may be gone."""
     await client.ask_over(spans, Close(until, wait=True))
     waiting = deque(spans)

@@ -184,7 +184,7 @@ async def read_changes(client: ShardClient, hints: Sequence[Hint]) -> list[Chang
 
 async def rows_at(
     coordinator: Coordinator, keys: IndexKeys, at: Timestamp
-) -> AsyncGenerator[list[tuple[bytes, bytes]], None]:
+) -> AsyncGenerator[list[tuple[bytes, bytes]]]:
     """The keys and values that are there at a timestamp whose versions are kept."""
     transaction = coordinator.begin_past(at)
     try:

@@ -10,7 +10,7 @@ from shardforge import limits
 from shardforge.errors import ConsensusError, DatabaseError, NetworkError
 from shardforge.ids import Timestamp, TxnId
 from shardforge.ports import Clock
-from shardforge.rpc.calls import A, Calls, Method, R
+from shardforge.rpc.calls import Calls, Method
 from shardforge.rpc.processes import CONTROLLER_BACKOFF
 from shardforge.rpc.retry import is_unanswered, retry
 from shardforge.txn.coordinator import Coordinator, Transaction
@@ -48,7 +48,7 @@ class NumberClient:
     async def _has_timed(self, _sender: int, _nothing: None) -> bool:
         return False
 
-    async def ask(self, method: Method[A, R], question: A) -> R:
+    async def ask[A, R](self, method: Method[A, R], question: A) -> R:
         """Ask the controller. A store of stale reads tries only once."""
         attempt = partial(self._calls.to_controller, method, question)
         try:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import INFINITY, META_SHARD, Timestamp, TxnId, incarnation_of
 from shardforge.ports import Clock
-from shardforge.rpc.calls import A, Calls, R
+from shardforge.rpc.calls import Calls
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.internal import transact
@@ -58,7 +58,7 @@ class NumberService:
         calls.answer(SNAPSHOT, partial(self._answer, self._snapshot))
         calls.answer(STATUS, partial(self._answer, self._status))
 
-    async def _answer(self, handler: Callable[[A], Awaitable[R]], question: A) -> R:
+    async def _answer[A, R](self, handler: Callable[[A], Awaitable[R]], question: A) -> R:
         try:
             self._coordinator.membership.check()
             return await handler(question)

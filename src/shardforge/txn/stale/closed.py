@@ -9,7 +9,7 @@ Source: CockroachDB's closed timestamps.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -20,8 +20,6 @@ from shardforge.shard.state.descriptor import KEY_SPACE_END, KEY_SPACE_START
 from shardforge.shard.timeline.timeline import Timeline
 
 OFFERS_MAX = 64
-
-T = TypeVar("T")
 
 
 class Closed(msgspec.Struct, frozen=True, array_like=True):
@@ -84,7 +82,7 @@ class ClosedTimestamps:
         return self._usable
 
 
-def _thinned(kept: list[T]) -> list[T]:
+def _thinned[T](kept: list[T]) -> list[T]:
     """Every second one once there are many: a node that is far behind still finds what it can serve."""
     return kept[1::2] if len(kept) >= OFFERS_MAX else kept
 

@@ -55,7 +55,7 @@ class Replicas:
         """The version of a key at a timestamp; None if it takes `version`."""
         try:
             return checked(self.router.shard_of(key), timestamp).try_version(key, timestamp)
-        except (DamageError, LargeRowError):
+        except DamageError, LargeRowError:
             return None
 
     async def version(self, key: bytes, timestamp: Timestamp) -> Entry:

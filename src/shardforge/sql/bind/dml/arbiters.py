@@ -5,7 +5,7 @@ Source: PostgreSQL 15, src/backend/optimizer/util/plancat.c (infer_arbiter_index
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.dispatch import bind_in, location_of
@@ -32,7 +32,7 @@ from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
 from shardforge.sql.catalog.operator_classes import compares_as
 
 NO_ARBITER: Final = "there is no unique or exclusion constraint matching the ON CONFLICT specification"
-Arbiter: TypeAlias = tuple[Index, tuple[tuple[Param, Const], ...]]
+type Arbiter = tuple[Index, tuple[tuple[Param, Const], ...]]
 """An index, and what parameters must be for it to match."""
 
 

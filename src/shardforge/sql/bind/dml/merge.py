@@ -7,7 +7,7 @@ Source: PostgreSQL 18, src/backend/parser/parse_merge.c (transformMergeStmt).
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.dispatch import bind_in, binds, location_of
@@ -54,8 +54,8 @@ _NOT_MATCHED: Final = "MERGE_WHEN_NOT_MATCHED_BY_TARGET"
 _NO_SOURCE: Final = "MERGE_WHEN_NOT_MATCHED_BY_SOURCE"
 _JOINS: Final = {(False, False): "inner", (True, False): "left", (False, True): "right", (True, True): "full"}
 """By whether the clauses need the rows that only the source has, and those that only the target has."""
-_Returned: TypeAlias = tuple[tuple[OutputColumn, ...] | None, tuple[Expression, ...]]
-_Change: TypeAlias = Insert | Update | Delete
+type _Returned = tuple[tuple[OutputColumn, ...] | None, tuple[Expression, ...]]
+_Change = Insert | Update | Delete
 _VERBS: Final = {"CMD_INSERT": "INSERT", "CMD_UPDATE": "UPDATE", "CMD_DELETE": "DELETE"}
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from operator import is_
-from typing import Any, TypeVar
+from typing import Any
 
 from shardforge.encoding.storedtypes import RANGE_OIDS, ROW_OIDS
 from shardforge.errors import DatabaseError
@@ -59,8 +59,6 @@ from shardforge.sql.types.registry import (
     format_type,
     is_row_type,
 )
-
-T = TypeVar("T")
 
 IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercion.EXPLICIT
 UNTYPED = (Const, Param, Collated)
@@ -516,7 +514,7 @@ def resolve_unknown(scope: Scope, expression: Expression, location: int | None) 
     return coerce_type(scope, expression, oids.TEXT, -1, IMPLICIT, location)
 
 
-def or_with_texts(scope: Scope, values: Sequence[Expression], call: Callable[[list[Expression]], T]) -> T:
+def or_with_texts[T](scope: Scope, values: Sequence[Expression], call: Callable[[list[Expression]], T]) -> T:
     """A call with these values. If it fails, a literal with COLLATE is tried as text, as in releases up to 0.5.0."""
     try:
         return call(list(values))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from operator import is_not
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import each, yield_point
@@ -30,8 +30,6 @@ from shardforge.sql.types.collation.icu import has_dotless_i
 from shardforge.sql.types.collation.orders import case_locale
 from shardforge.sql.types.collation.values import Order
 from shardforge.sql.types.json.jsonpath import JsonPath
-
-T = TypeVar("T")
 
 COLLATION_FOR: Final = 3162
 """pg_collation_for("any"), which is given the answer."""
@@ -58,7 +56,7 @@ _DEFINITIONS: Final = frozenset(("generated", "checks", "index_expressions", "in
 """The fields of a change that hold stored expressions of its table."""
 
 
-def ordered(bound: T, shared: Shared, table: Table | None = None) -> T:
+def ordered[T](bound: T, shared: Shared, table: Table | None = None) -> T:
     """Rewrite a bound tree so that texts sort by their collations. `table`: it is a definition of that table.
 
     Raises: 42P21, 42P22, 0A000.

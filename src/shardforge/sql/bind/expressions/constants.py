@@ -6,7 +6,7 @@ A definition keeps the value of each literal whose meaning could change: a label
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge.encoding.storedtypes import ENUM_OIDS, element_of, range_of, subtype_of
 from shardforge.errors import DatabaseError, QueryError, unsupported
@@ -38,7 +38,6 @@ from shardforge.sql.types.registry import (
 )
 from shardforge.sql.types.values import Array, Record
 
-T = TypeVar("T")
 _INVALID_SYNTAX: Final = ("22P02", "22007")
 
 
@@ -139,7 +138,7 @@ def _field(shared: Shared, text: str | None, column: Column) -> Expression:
     return read
 
 
-def by_column(shared: Shared, row: RowType, values: Sequence[T]) -> list[tuple[Column, T | None]]:
+def by_column[T](shared: Shared, row: RowType, values: Sequence[T]) -> list[tuple[Column, T | None]]:
     """Each of today's columns with its value, from values in the places that the text knows. A later one has None."""
     pairs = zip(shared.definition.columns(row), values, strict=False)
     given = {column.id: value for (_, column), value in pairs if column is not None}

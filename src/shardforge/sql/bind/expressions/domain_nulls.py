@@ -8,11 +8,11 @@ Source: PostgreSQL 15, the notes of CREATE DOMAIN.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.sql.bind import tree
 
-NullPaths: TypeAlias = frozenset[tuple[int, ...]]
+type NullPaths = frozenset[tuple[int, ...]]
 """The parts of a value whose NULLs pass. Each is a path of field offsets, and includes all that lies below it."""
 NOWHERE: Final[NullPaths] = frozenset()
 EVERYWHERE: Final[NullPaths] = frozenset({()})

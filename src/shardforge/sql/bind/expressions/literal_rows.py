@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial, reduce
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import yield_point
@@ -27,7 +27,7 @@ from shardforge.sql.types.values import Array
 _AT_ONCE: Final = 1000
 _INT4_MAX, _INT8_MAX = 2**31 - 1, 2**63 - 1
 
-Conversion: TypeAlias = Callable[[Any], Any]
+type Conversion = Callable[[Any], Any]
 
 
 class _NotPlainError(Exception):
@@ -71,7 +71,7 @@ def _array(scope: Scope, values: Sequence[Value], types: dict[type, int], target
         for start in range(0, len(values), _AT_ONCE):
             made += _converted(values[start : start + _AT_ONCE], conversions)
             yield_point()
-    except (DatabaseError, _NotPlainError):
+    except DatabaseError, _NotPlainError:
         return None
     return Const(Array(made), array_type)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import each, yield_point
@@ -51,8 +51,6 @@ from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.datetime.moments import depends_on_now
 from shardforge.sql.types.registry import input_function, is_row_type
 
-T = TypeVar("T")
-
 _TYPES: Final = {Kind.INT4: oids.INT4, Kind.INT8: oids.INT8, Kind.NUMERIC: oids.NUMERIC, Kind.STRING: oids.UNKNOWN}
 _INTERNAL: Final = 2281
 _PARAMETERS_MAX: Final = 65535
@@ -82,7 +80,7 @@ class CellReader:
                 pairs = zip(map(readers.__getitem__, forms), values, strict=True)
                 made.blocks.append((forms, [value if read is None else read(value) for read, value in pairs]))
                 yield_point()
-        except (DatabaseError, _NotPlainError):
+        except DatabaseError, _NotPlainError:
             return None
         return made
 
@@ -123,14 +121,14 @@ def inserted_values(
     return _attempt(scope, values, partial(_Binding.for_insert, table=table, columns=columns, omits=omits))
 
 
-def _attempt(scope: Scope, values: LongValues, bind: Callable[[_Binding], T]) -> T | None:
+def _attempt[T](scope: Scope, values: LongValues, bind: Callable[[_Binding], T]) -> T | None:
     """Bind the list, or leave what is known of the parameters as it was."""
     shared, env, clause = scope.shared, scope.shared.env, scope.clause
     types, domains, untyped = list(env.parameter_types), dict(env.parameter_domains), dict(shared.untyped)
     try:
         if not env.keep_conversions:
             return bind(_Binding(scope, values))
-    except (DatabaseError, _NotPlainError):
+    except DatabaseError, _NotPlainError:
         scope.clause = clause
         env.parameter_types[:], env.parameter_domains, shared.untyped = types, domains, untyped
     return None

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import cache, partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
@@ -40,9 +40,9 @@ _REFUSED: Final = {
 """The operations that PostgreSQL refuses too, by the prosrc of their functions."""
 _REGULAR: Final = ("textregex", "texticregex", "nameregex", "nameicregex", "regexp_")
 
-Equality: TypeAlias = Callable[[Iterable[Expression]], Order]
+type Equality = Callable[[Iterable[Expression]], Order]
 """The order whose keys tell which of some values are equal; "" if their bytes do."""
-Change: TypeAlias = Callable[[Any], Any]
+type Change = Callable[[Any], Any]
 
 
 @cache

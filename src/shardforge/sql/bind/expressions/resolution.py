@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from shardforge.sql import pgdata
 from shardforge.sql.bind.expressions.coercion import can_coerce_all, category, is_preferred
@@ -20,9 +20,6 @@ from shardforge.sql.types import oids
 class _HasTypes(Protocol):
     @property
     def types(self) -> tuple[int, ...]: ...
-
-
-C = TypeVar("C", bound=_HasTypes)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,13 +62,13 @@ MISSING = Missing()
 # ---------------------------------------------------------------- choosing
 
 
-def _best(candidates: list[C], score: Callable[[C], int]) -> list[C]:
+def _best[C: _HasTypes](candidates: list[C], score: Callable[[C], int]) -> list[C]:
     scores = [score(candidate) for candidate in candidates]
     top = max(scores)
     return [c for c, value in zip(candidates, scores, strict=True) if value == top]
 
 
-def select_candidate(
+def select_candidate[C: _HasTypes](
     actual: Sequence[int], candidates: list[C], category_of: Callable[[int], str] = category
 ) -> C | None:
     """The best of several candidates that all accept the arguments; None when there is no single best.
@@ -108,7 +105,9 @@ def select_candidate(
     return None
 
 
-def _by_category_of_unknowns(unknown: list[int], candidates: list[C], category_of: Callable[[int], str]) -> list[C]:
+def _by_category_of_unknowns[C: _HasTypes](
+    unknown: list[int], candidates: list[C], category_of: Callable[[int], str]
+) -> list[C]:
     """Rule 10.3.4.e: unknowns take the category string if any candidate does, else the one that all agree on."""
     wanted: dict[int, tuple[str, bool]] = {}
     for i in unknown:

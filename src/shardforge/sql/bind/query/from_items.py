@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import TypeAlias
 
 from shardforge.sql.bind.scope import Fields, RangeColumn, Shared
 from shardforge.sql.bind.tree import (
@@ -34,7 +33,7 @@ PRESENT = -100
 """The attnum of a column that is true in every row, and so NULL where an outer join has found none."""
 
 
-Pairs: TypeAlias = tuple[tuple[ColumnId, int], ...]
+type Pairs = tuple[tuple[ColumnId, int], ...]
 """(column id, attnum) of some columns."""
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import field
-from typing import TypeAlias
 
 from shardforge.sql.bind.tree.expressions import ColumnId, Const, Expression, Param
 from shardforge.sql.bind.tree.node import tree_node
@@ -154,7 +153,7 @@ class Merge:
     """Each change gives such columns."""
 
 
-Change: TypeAlias = Insert | Update | Delete | Merge
-BoundStatement: TypeAlias = Query | Change
+Change = Insert | Update | Delete | Merge
+BoundStatement = Query | Change
 """A statement with data; a With of data-modifying CTEs is a Query whose root is a With. Sequences are reached by
 functions (nextval), not by nodes."""

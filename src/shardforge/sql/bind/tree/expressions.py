@@ -6,7 +6,7 @@ Source: PostgreSQL 15, src/include/nodes/primnodes.h.
 from __future__ import annotations
 
 from dataclasses import field
-from typing import TYPE_CHECKING, Any, NewType, TypeAlias
+from typing import TYPE_CHECKING, Any, NewType
 
 from shardforge.sql.bind.tree.node import KeepsFacts, tree_node
 from shardforge.sql.bind.tree.sqljson import JsonExpression
@@ -489,7 +489,7 @@ class SortKey(KeepsFacts):
     nulls_first: bool
 
 
-Expression: TypeAlias = (
+Expression = (
     Const
     | Param
     | ColumnRef

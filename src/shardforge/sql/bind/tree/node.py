@@ -7,22 +7,20 @@ dataclass takes several times as long to make.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeVar, dataclass_transform
+from typing import TYPE_CHECKING, Any, dataclass_transform
 
 if TYPE_CHECKING:
     from shardforge.sql.bind.tree.expressions import ColumnId
 
-T = TypeVar("T")
-
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
-def tree_node(kind: type[T]) -> type[T]:
+def tree_node[T](kind: type[T]) -> type[T]:
     """Make a dataclass that is compared and hashed by its fields."""
     return dataclass(slots=True, unsafe_hash=True)(kind)
 
 
 @dataclass_transform(frozen_default=True, kw_only_default=True, field_specifiers=(field,))
-def plan_node(kind: type[T]) -> type[T]:
+def plan_node[T](kind: type[T]) -> type[T]:
     """Make such a dataclass whose fields are given by name."""
     return dataclass(slots=True, unsafe_hash=True, kw_only=True)(kind)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from shardforge.sql.bind.tree.expressions import AggregateCall, ColumnId, Expression, SortKey
 from shardforge.sql.bind.tree.node import KeepsNodes, tree_node
@@ -270,7 +270,7 @@ class LockRows:
     """'block', 'error' (NOWAIT) or 'skip' (SKIP LOCKED)."""
 
 
-Relation: TypeAlias = (
+Relation = (
     Scan
     | VirtualScan
     | Values

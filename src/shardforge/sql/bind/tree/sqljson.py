@@ -6,7 +6,7 @@ Source: PostgreSQL 18, section 9.16.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from shardforge.sql.bind.tree.node import tree_node
 from shardforge.sql.types import oids
@@ -152,6 +152,6 @@ class JsonTable:
     typmod: int = -1
 
 
-JsonExpression: TypeAlias = JsonInput | JsonOutput | JsonConstructor | JsonTest | JsonQuery | JsonTable
+JsonExpression = JsonInput | JsonOutput | JsonConstructor | JsonTest | JsonQuery | JsonTable
 JSON_PARTS: Final = (JsonVariable, JsonBehavior, JsonResult, JsonColumn, JsonRows)
 """The nodes that hold expressions and are none themselves."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -13,7 +13,6 @@ from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
 
-D = TypeVar("D")
 VALUE: Final = 1
 """The column that stands for VALUE while a domain's check is bound."""
 
@@ -33,7 +32,7 @@ class Place(NamedTuple):
     of_trigger: bool = False
 
 
-Changer: TypeAlias = Callable[[str, Place], str]
+type Changer = Callable[[str, Place], str]
 
 
 def texts_of(relation: Table | View) -> set[str]:
@@ -73,7 +72,7 @@ def needs_version_0_7(descriptor: object) -> bool:
     return any(map(has_bindings, all_expressions_of(descriptor)))
 
 
-def with_expressions(descriptor: D, catalog: CatalogSnapshot, change: Changer) -> D:
+def with_expressions[D](descriptor: D, catalog: CatalogSnapshot, change: Changer) -> D:
     """A descriptor with each of `all_expressions_of` it replaced."""
 
     def changed(part: Any, field: str, place: Place) -> Any:

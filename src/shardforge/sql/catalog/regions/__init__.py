@@ -9,14 +9,13 @@ Invariant: a region has at least the values for which the operator holds. The sc
 from __future__ import annotations
 
 from functools import cache
-from typing import TypeAlias
 
 from shardforge.encoding.storedtypes import range_of, subtype_of
 from shardforge.sql.catalog.regions.networks import NetworkKeys
 from shardforge.sql.catalog.regions.ranges import RangeKeys
 from shardforge.sql.types import oids
 
-RegionKeys: TypeAlias = NetworkKeys | RangeKeys
+RegionKeys = NetworkKeys | RangeKeys
 
 
 def has_regions(type_oid: int) -> bool:

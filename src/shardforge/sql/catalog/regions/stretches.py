@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple
 
 from shardforge.encoding.keys import bytea_payload, prefix_end
 from shardforge.ids import Bounds
 from shardforge.scheduler.chunks import in_order
 from shardforge.scheduler.yielding import yield_point
 
-Relation: TypeAlias = Literal[
+type Relation = Literal[
     "overlaps",
     "contains",
     "within",

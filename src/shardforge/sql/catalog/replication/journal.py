@@ -18,7 +18,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -105,7 +105,7 @@ class Renamed(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """Those of its renamed columns, by their numbers."""
 
 
-Entry: TypeAlias = Step | Message | Replaced | Definition | Renamed
+Entry = Step | Message | Replaced | Definition | Renamed
 
 _decode: Final = msgspec.msgpack.Decoder(Entry).decode
 

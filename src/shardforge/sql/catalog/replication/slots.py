@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -78,7 +78,7 @@ class SlotState(NamedTuple):
     active: bool
 
 
-Decision: TypeAlias = Callable[[Slot | None], Awaitable[Slot | None]]
+type Decision = Callable[[Slot | None], Awaitable[Slot | None]]
 decode_slot: Final = msgspec.msgpack.Decoder(Slot).decode
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache
-from typing import Any, TypeVar, cast, get_args
+from typing import Any, TypeAliasType, cast, get_args
 
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import FieldInfo, fields, replace
@@ -15,7 +15,6 @@ from msgspec.structs import FieldInfo, fields, replace
 from shardforge.sql.catalog.expressions.places import needs_version_0_7
 from shardforge.versions import OLDEST, ClusterVersion, Declared, too_early
 
-S = TypeVar("S", bound=Struct)
 Sought = Callable[[Declared], bool]
 
 
@@ -31,14 +30,19 @@ def checked_version(descriptor: Struct, allowed: ClusterVersion) -> ClusterVersi
     return max((declared.since for declared, _ in used if not declared.is_ignorable), default=OLDEST)
 
 
-def as_copied(descriptor: S) -> S:
+def as_copied[S: Struct](descriptor: S) -> S:
     """A descriptor without the values that copies do not keep."""
     return cast("S", _with_defaults(descriptor, _is_not_copied, []))
 
 
 def declaration_of(field: FieldInfo) -> Declared | None:
     """What a field declares. Most fields that the previous release knows declare nothing, and copies keep them."""
-    return next((one for one in get_args(field.type) if isinstance(one, Declared)), None)
+    return next((one for one in _parts(field.type) if isinstance(one, Declared)), None)
+
+
+def _parts(annotation: Any) -> tuple[Any, ...]:
+    """The arguments of a type. `get_args` alone would miss a declaration behind a `type` statement."""
+    return _parts(annotation.__value__) if isinstance(annotation, TypeAliasType) else get_args(annotation)
 
 
 def _is_new(declared: Declared) -> bool:
@@ -73,7 +77,7 @@ def _fields_towards(kind: Any, sought: Sought) -> list[FieldInfo]:
     def leads_there(part: Any) -> bool:
         if isinstance(part, Declared):
             return sought(part)
-        return bool(_fields_towards(part, sought)) or any(map(leads_there, get_args(part)))
+        return bool(_fields_towards(part, sought)) or any(map(leads_there, _parts(part)))
 
     is_struct = isinstance(kind, type) and issubclass(kind, Struct)
     return [field for field in fields(kind) if leads_there(field.type)] if is_struct else []

@@ -5,7 +5,7 @@ A *revision* is the number of the cluster version whose release computes the res
 
 from __future__ import annotations
 
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 import msgspec
 
@@ -24,9 +24,9 @@ class Semantics(msgspec.Struct, frozen=True):
     """As in `Database`. It exposes a change of the version that was undone after rows had been written."""
 
 
-Recorded: TypeAlias = Annotated[Semantics | None, Declared(ClusterVersion.V0_7, copied=True)]
+Recorded = Annotated[Semantics | None, Declared(ClusterVersion.V0_7, copied=True)]
 """The semantics by which stored results were computed. None: unknown, or no change of results concerns them."""
-KeyRevision: TypeAlias = Annotated[int, Declared(ClusterVersion.V0_7, copied=True)]
+KeyRevision = Annotated[int, Declared(ClusterVersion.V0_7, copied=True)]
 """The revision whose encoding a column's keys have. 0: that of 0.6.0, or no release has changed it."""
 
 
@@ -41,7 +41,7 @@ class Letters(msgspec.Struct, frozen=True):
 
 UNICODE_LETTERS: Final = Letters()
 """Also those of every database that release 0.6.0 or an earlier one has made, whatever its locale."""
-StoredLetters: TypeAlias = Annotated[Letters, Declared(ClusterVersion.V0_7, copied=True)]
+StoredLetters = Annotated[Letters, Declared(ClusterVersion.V0_7, copied=True)]
 _ASCII_LOCALES: Final = ("C", "POSIX")
 
 

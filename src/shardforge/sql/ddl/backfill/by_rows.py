@@ -78,7 +78,7 @@ def _bound_predicate(ddl: Ddl, table: Table, index: Index) -> tree.Expression | 
 
 async def _scan(
     ddl: Ddl, table: Table, reading: Transaction | None = None
-) -> AsyncGenerator[list[tuple[bytes, bytes]], None]:
+) -> AsyncGenerator[list[tuple[bytes, bytes]]]:
     """Chunks of (row key, row bytes), every row of the table once."""
     transaction = reading or _newest(ddl)
     async with aclosing(transaction.scan_index(IndexSpace(table, table.indexes[0]))) as chunks:
@@ -95,7 +95,7 @@ def _newest(ddl: Ddl) -> Transaction:
 
 async def scan_rows(
     ddl: Ddl, table: Table, reading: Transaction | None = None
-) -> AsyncGenerator[list[tuple[bytes, Row]], None]:
+) -> AsyncGenerator[list[tuple[bytes, Row]]]:
     """Chunks of (row key, row in the newest layout), every row of the table once; as `reading` sees them."""
     decode = None
     async with aclosing(_scan(ddl, table, reading)) as chunks:

@@ -11,7 +11,7 @@ from collections.abc import Coroutine, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from itertools import pairwise
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -43,8 +43,6 @@ ROWS_A_WORKER: Final = limits.declare(__name__, "ROWS_A_WORKER", 200_000, small=
 """With this many more another worker begins, if there is one."""
 FETCH_BYTES: Final = limits.declare(__name__, "FETCH_BYTES", 32 << 20, small=1000)
 """A run of a concurrent build fetches so much from other nodes. The next run reads at a later timestamp."""
-
-T = TypeVar("T")
 
 
 class Source(NamedTuple):
@@ -123,7 +121,7 @@ def parts_of(ddl: Ddl, source: Source, *, alone: bool = False) -> list[list[Boun
     return [spans[at : at + size] for at in range(0, len(spans), size)]
 
 
-async def together(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
+async def together[T](work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
     """The results of all coroutines. When one fails, the others are given up. A single one runs in this task."""
     if len(work) == 1:
         return [await work[0]]

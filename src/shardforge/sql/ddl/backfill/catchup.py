@@ -35,7 +35,7 @@ async def catch_up(ddl: Ddl, feed: Feed, conversion: Conversion, writer: BulkWri
     return applied
 
 
-async def _portions(feed: Feed) -> AsyncGenerator[list[Change], None]:
+async def _portions(feed: Feed) -> AsyncGenerator[list[Change]]:
     """The changes in order, cut between commits."""
     portion: list[Change] = []
     async for batch in changes(feed):

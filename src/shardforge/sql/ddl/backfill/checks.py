@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge import limits
 from shardforge.encoding.storedtypes import kind_of
@@ -29,8 +29,8 @@ from shardforge.sql.plan.table_changes import Referenced
 from shardforge.sql.stored.expressions import is_volatile
 from shardforge.txn.coordinator import Transaction
 
-Rule: TypeAlias = Holds | Belongs | Referenced
-Test: TypeAlias = Callable[[Sequence[Row]], Awaitable[None]]
+Rule = Holds | Belongs | Referenced
+type Test = Callable[[Sequence[Row]], Awaitable[None]]
 """Raises the error for the first row that breaks a rule. It reads only the columns that the rule names."""
 
 TARGET_ROWS_MIN: Final = limits.declare(__name__, "TARGET_ROWS_MIN", 500, small=1)

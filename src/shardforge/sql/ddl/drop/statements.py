@@ -6,7 +6,7 @@ Source: PostgreSQL 15, src/backend/commands/dropcmds.c, tablecmds.c (RemoveRelat
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -60,7 +60,7 @@ from shardforge.sql.ddl.usertypes.common import dropped_type
 from shardforge.sql.ddl.views.rules import drop_rule
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
-Drop: TypeAlias = Callable[[Ddl, Node], Awaitable[str]]
+type Drop = Callable[[Ddl, Node], Awaitable[str]]
 
 _TAGS: Final = {
     "OBJECT_TABLE": "DROP TABLE",

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import aclosing
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -36,8 +36,6 @@ from shardforge.sql.types.collation import icu
 from shardforge.sql.types.collation.orders import digest_by, is_available, lacks_digest, was_of_system
 from shardforge.txn.coordinator import Isolation, Transaction
 
-Part = TypeVar("Part", bound=IndexColumn | PartitionColumn)
-
 _BY_UNKNOWN: Final = ("0:und",)
 """The `computed_by` of an index whose entries are not those of today's library. No library has this version."""
 
@@ -54,7 +52,9 @@ async def record_libraries(ddl: Ddl, known: Table) -> Table:
     return table
 
 
-def _with_digests(parts: tuple[Part, ...], orders: list[str]) -> Iterator[tuple[Part, ...]]:
+def _with_digests[Part: IndexColumn | PartitionColumn](
+    parts: tuple[Part, ...], orders: list[str]
+) -> Iterator[tuple[Part, ...]]:
     """The columns with the digests of each library that may have made their keys in these recorded orders."""
     tried: list[list[str]] = []
     for library in icu.libraries():

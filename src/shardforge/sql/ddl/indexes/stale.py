@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import aclosing
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -31,7 +30,7 @@ from shardforge.sql.stored.staleness import missed_changes
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.feeds.feed import Feed, changes
 
-_Test: TypeAlias = Callable[[bytes, Row], bool]
+type _Test = Callable[[bytes, Row], bool]
 """A test of a stored key and its row."""
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -24,7 +24,7 @@ from shardforge.sql.types.tid import tid_of
 KEYS_SHOWN: Final = 5
 KEY_CHARACTERS_MAX: Final = 400
 
-State: TypeAlias = Literal["broken", "unchecked", "skipped"]
+type State = Literal["broken", "unchecked", "skipped"]
 
 log = logging.getLogger("shardforge.catalog")
 

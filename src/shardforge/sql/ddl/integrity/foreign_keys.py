@@ -6,7 +6,7 @@ All partitions of both sides share one sort, so each is read once.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from shardforge.sql.bind.partitions import attnums_in, partitions_of, with_partitions
 from shardforge.sql.catalog.descriptors import ForeignKey, Table
@@ -21,7 +21,7 @@ from shardforge.sql.execute.dml.rowwriter import picker, stored_positions
 from shardforge.sql.plan.changes import referenced
 from shardforge.sql.plan.table_changes import Referenced
 
-Pick: TypeAlias = Callable[[Row], Sequence[Any]]
+type Pick = Callable[[Row], Sequence[Any]]
 
 
 def own_keys(catalog: CatalogSnapshot, table: Table) -> list[ForeignKey]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
@@ -24,7 +24,7 @@ from shardforge.sql.plan.changes import ChangePlanner
 from shardforge.sql.plan.table_changes import Membership
 from shardforge.sql.stored.staleness import expressions_of
 
-Test: TypeAlias = Callable[[Row], str]
+type Test = Callable[[Row], str]
 """Returns the problem of a row, or "" if it has none."""
 
 

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import aclosing
 from itertools import groupby
 from operator import itemgetter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -18,9 +18,9 @@ from shardforge.sql.execute.ordering import sort_by_first
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 
-Item: TypeAlias = tuple[Any, ...]
+type Item = tuple[Any, ...]
 """The bytes by which it is sorted, and then anything."""
-Batches: TypeAlias = AsyncGenerator[list[Item], None]
+type Batches = AsyncGenerator[list[Item]]
 
 _FIRST: Final = itemgetter(0)
 _BATCH_ITEMS: Final = 1024

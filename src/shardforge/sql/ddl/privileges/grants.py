@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from itertools import chain
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from msgspec.structs import replace
 
@@ -51,7 +51,6 @@ KINDS: Final = {
 }
 _OPEN_TO_ALL: Final = {"OBJECT_TABLE": "r", "OBJECT_FUNCTION": "X", "OBJECT_ROUTINE": "X"}
 """The right that PUBLIC has on the built-in objects of each kind."""
-_Secured = TypeVar("_Secured", bound=Securable)
 _WORDS: Final = {"r": "relation", "S": "sequence", "f": "function", "n": "schema", "d": "database", "T": "type"}
 
 
@@ -248,7 +247,9 @@ async def _locked(ddl: Ddl, found: Securable) -> Securable:
     return await ddl.hold(found, mode)
 
 
-def _changed(ddl: Ddl, found: _Secured, change: Change, whole: str, columns: Mapping[str, str]) -> _Secured:
+def _changed[Secured: Securable](
+    ddl: Ddl, found: Secured, change: Change, whole: str, columns: Mapping[str, str]
+) -> Secured:
     """The object with its new rights; itself if they are the same."""
     letters = whole or ("" if columns else all_privileges(ddl, kind_of(found), change, found.owner))
     if isinstance(found, Sequence) and set(letters) - set(OWNER_RIGHTS["S"]):
@@ -271,7 +272,7 @@ def _changed(ddl: Ddl, found: _Secured, change: Change, whole: str, columns: Map
         raise QueryError("column privileges are only valid for relations", "0LP01")
     if made is not found and isinstance(made, (Table, View, Sequence)):
         made = replace(made, version=made.version + 1)
-    return cast("_Secured", made)
+    return cast("Secured", made)
 
 
 def _change_columns(

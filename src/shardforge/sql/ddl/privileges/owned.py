@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterator
 from itertools import chain
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -40,7 +40,6 @@ from shardforge.sql.ddl.privileges.large_objects import drop_large_objects, larg
 from shardforge.sql.ddl.routines.operators import leave_operators
 from shardforge.sql.parse.options import options_by_name
 
-_Secured = TypeVar("_Secured", bound=Securable)
 _PLURALS: Final = {"r": "relation", "S": "sequence", "f": "function", "n": "schema", "T": "type"}
 
 
@@ -192,7 +191,7 @@ async def drop_owned(ddl: Ddl, node: Node) -> str:
     return "DROP OWNED"
 
 
-def _stripped(found: _Secured, roles: set[int], version: int) -> _Secured:
+def _stripped[Secured: Securable](found: Secured, roles: set[int], version: int) -> Secured:
     """An object without the rights of these roles, and without the policies for them."""
     for role in roles:
         if found.acl is not None:

@@ -7,7 +7,7 @@ Source: PostgreSQL 15, src/backend/catalog/aclchk.c; the pages of the SQL comman
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
 
 InSchema = Table | View | Sequence | Routine | UserType | NamedObject
-_Kind = TypeVar("_Kind", bound=Securable)
 
 
 def check(access: Access, old: Descriptor | None, new: Descriptor | None) -> None:
@@ -162,7 +161,7 @@ def with_rights(catalog: CatalogSnapshot, old: Descriptor | None, new: Descripto
     return made
 
 
-def _begun(catalog: CatalogSnapshot, new: _Kind) -> _Kind:
+def _begun[Kind: Securable](catalog: CatalogSnapshot, new: Kind) -> Kind:
     kind = kind_of(new)
     schema = new.schema_id if isinstance(new, InSchema) else 0
     usual = defaults(kind, new.owner)

@@ -11,7 +11,7 @@ is sent whole. A partition that is detached and attached again counts as never h
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import each
@@ -86,7 +86,7 @@ class _Names(NamedTuple):
     """Whether another column has one of these."""
 
 
-_Event: TypeAlias = _Write | Retirement | Departure | _Names
+_Event = _Write | Retirement | Departure | _Names
 
 
 class History:

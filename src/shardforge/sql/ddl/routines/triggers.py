@@ -6,7 +6,7 @@ Source: PostgreSQL 15, src/backend/commands/trigger.c (CreateTriggerFiringOn, En
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -35,7 +35,6 @@ from shardforge.sql.stored.former.writer import former_text
 from shardforge.sql.stored.triggers import bind_condition
 from shardforge.sql.types import oids
 
-Owner = TypeVar("Owner", bound=Table | View)
 _EVENTS: Final = {4: "i", 8: "d", 16: "u", 32: "t"}
 _TIMINGS: Final = {0: "a", 2: "b", 64: "i"}
 
@@ -274,7 +273,7 @@ def _transitions(node: Node) -> Iterable[dict[str, Any]]:
         yield transition
 
 
-async def _put(ddl: Ddl, relation: Owner, triggers: Iterable[Trigger]) -> Owner:
+async def _put[Owner: Table | View](ddl: Ddl, relation: Owner, triggers: Iterable[Trigger]) -> Owner:
     return await ddl.revise(relation, triggers=tuple(triggers))
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.tree import OutputColumn
@@ -161,10 +161,9 @@ class Definition:
         self.exclusions = _merged(self.exclusions, _is_same_exclusion)
 
 
-Indexed = TypeVar("Indexed", KeyDefinition, ExclusionDefinition)
-
-
-def _merged(written: list[Indexed], is_same: Callable[[Indexed, Indexed], bool]) -> list[Indexed]:
+def _merged[Indexed: (KeyDefinition, ExclusionDefinition)](
+    written: list[Indexed], is_same: Callable[[Indexed, Indexed], bool]
+) -> list[Indexed]:
     kept: list[Indexed] = []
     for one in written:
         earlier = next((other for other in kept if is_same(other, one)), None)

@@ -6,7 +6,7 @@ Source: PostgreSQL 15, src/backend/access/common/reloptions.c (names and message
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError
@@ -29,7 +29,7 @@ class _Real(NamedTuple):
     highest: float
 
 
-_Kind: TypeAlias = _Integer | _Real | tuple[str, ...] | None
+type _Kind = _Integer | _Real | tuple[str, ...] | None
 """The values that a parameter takes: numbers, some words, or any text."""
 
 _TOAST: Final[dict[str, _Kind]] = {

@@ -119,7 +119,7 @@ async def is_as_truncated(ddl: Ddl, table: Table) -> bool:
         # After a recovery, an entry may be there without its row, so all indexes are asked.
         stored = await amount_in(coordinator, sorted({span for one in spaces for span in one.storage()}), enough=1)
         return not stored.versions and not await has_rows(ddl, table)
-    except (StorageError, ConsensusError, NoLeaderError):  # a new storage needs none of the table's shards
+    except StorageError, ConsensusError, NoLeaderError:  # a new storage needs none of the table's shards
         return False
 
 

@@ -6,7 +6,7 @@ Source: PostgreSQL 15, src/backend/commands/typecmds.c.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import (
@@ -28,8 +28,6 @@ from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.reverse_index import Mentions, field_types
 from shardforge.sql.ddl.names import schema_or_temporary, split_name, strings
 from shardforge.sql.types.registry import type_by_oid, type_named
-
-Kind = TypeVar("Kind", Enum, Domain, RangeType, CompositeType)
 
 
 async def creation_place(ddl: Ddl, names: Sequence[str]) -> tuple[Schema, str]:
@@ -103,7 +101,9 @@ def _changeable(found: UserType) -> UserType:
     return found
 
 
-async def altered_type(ddl: Ddl, names: Sequence[str], kind: type[Kind] | None = None) -> Kind:
+async def altered_type[Kind: (Enum, Domain, RangeType, CompositeType)](
+    ddl: Ddl, names: Sequence[str], kind: type[Kind] | None = None
+) -> Kind:
     """The enum or domain that an ALTER or COMMENT names, locked. Raises: 42704, 42809, 0A000."""
     oid = type_oid(ddl, names)
     if not oid:
@@ -180,7 +180,9 @@ def composites_over(ddl: Ddl, types: set[int]) -> set[int]:
     return found
 
 
-async def rename_type(ddl: Ddl, names: Sequence[str], name: str, kind: type[Kind] | None = None) -> None:
+async def rename_type[Kind: (Enum, Domain, RangeType, CompositeType)](
+    ddl: Ddl, names: Sequence[str], name: str, kind: type[Kind] | None = None
+) -> None:
     """ALTER TYPE or DOMAIN ... RENAME TO."""
     found: UserType = await altered_type(ddl, names, kind)
     schema = ddl.catalog.schema_by_id(found.schema_id)
@@ -189,7 +191,9 @@ async def rename_type(ddl: Ddl, names: Sequence[str], name: str, kind: type[Kind
     await ddl.revise(found, name=name)
 
 
-async def move_type(ddl: Ddl, names: Sequence[str], schema_name: str, kind: type[Kind] | None = None) -> None:
+async def move_type[Kind: (Enum, Domain, RangeType, CompositeType)](
+    ddl: Ddl, names: Sequence[str], schema_name: str, kind: type[Kind] | None = None
+) -> None:
     """ALTER TYPE or DOMAIN ... SET SCHEMA."""
     found: UserType = await altered_type(ddl, names, kind)
     schema = ddl.catalog.schema_for_lookup(schema_name, ddl.search_path)
@@ -202,13 +206,17 @@ async def move_type(ddl: Ddl, names: Sequence[str], schema_name: str, kind: type
     await ddl.revise(found, schema_id=schema.id)
 
 
-async def own_type(ddl: Ddl, names: Sequence[str], owner: int, kind: type[Kind] | None = None) -> None:
+async def own_type[Kind: (Enum, Domain, RangeType, CompositeType)](
+    ddl: Ddl, names: Sequence[str], owner: int, kind: type[Kind] | None = None
+) -> None:
     """ALTER TYPE or DOMAIN ... OWNER TO."""
     found: UserType = await altered_type(ddl, names, kind)
     await ddl.revise(found, owner=owner)
 
 
-async def comment_on_type(ddl: Ddl, names: Sequence[str], text: str | None, kind: type[Kind] | None = None) -> None:
+async def comment_on_type[Kind: (Enum, Domain, RangeType, CompositeType)](
+    ddl: Ddl, names: Sequence[str], text: str | None, kind: type[Kind] | None = None
+) -> None:
     """COMMENT ON TYPE or DOMAIN."""
     found: UserType = await altered_type(ddl, names, kind)
     await ddl.revise(found, comment=text)

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Container, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from shardforge import limits
 from shardforge.errors import QueryError
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 CHECKED_MAX: Final = limits.declare(__name__, "CHECKED_MAX", 16_000, small=2)
 """This many rows are checked at once. Their locks and guards cannot leave the memory meanwhile."""
 
-_Due: TypeAlias = tuple[bytes, Row, int]
+type _Due = tuple[bytes, Row, int]
 """A row that waits for its check, between its entry and its ticket of `EarlyChecks`."""
 
 

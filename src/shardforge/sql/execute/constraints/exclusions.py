@@ -237,7 +237,7 @@ class Exclusion(GuardedIndex):
 
     async def _around(
         self, ordered: Sequence[NewRow], own: Container[bytes], doubtful: Container[bytes], run: Run
-    ) -> AsyncGenerator[_Stored, None]:
+    ) -> AsyncGenerator[_Stored]:
         """All rows that may overlap some new ranges. One scan finds them, unless too many lie between these."""
         async for other in self._near(ordered[0], None, own, doubtful, run):
             yield other
@@ -257,7 +257,7 @@ class Exclusion(GuardedIndex):
 
     async def _near(
         self, new: NewRow, since: NewRow | None, skipped: Container[bytes], doubtful: Container[bytes], run: Run
-    ) -> AsyncGenerator[_Stored, None]:
+    ) -> AsyncGenerator[_Stored]:
         """The rows that may exclude a new one. Ranges are read backwards, up to the first that begins before it."""
         are_ranges, key = self._comparison.in_order, self._comparison.key
         spans = self._spans(new, since)
@@ -285,7 +285,7 @@ class Exclusion(GuardedIndex):
             high = None if end is None else Limit(Range(LOWER_INC | UPPER_INF, end, None), inclusive=True)
         return entries.space.spans(equal, low, high, shard, not_null=comparison.in_order)
 
-    async def _rows_in(self, span: Bounds, skipped: Container[bytes], run: Run) -> AsyncGenerator[_Stored, None]:
+    async def _rows_in(self, span: Bounds, skipped: Container[bytes], run: Run) -> AsyncGenerator[_Stored]:
         """The rows of a span's entries. Of ranges the first is usually enough, so few are read at first."""
         step = 1 if self._comparison.in_order else READ_AT_ONCE
         async with aclosing(run.transaction.scan(*span, reverse=self._comparison.in_order)) as chunks:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Container, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from shardforge import limits
 from shardforge.errors import QueryError, serialization_failure
@@ -26,7 +26,7 @@ from shardforge.txn.claims import Claims, is_staying, release, wait_for
 from shardforge.txn.coordinator import Isolation
 from shardforge.txn.read_views import PresentView
 
-Values: TypeAlias = Sequence[Any]
+type Values = Sequence[Any]
 PAIRS_MAX: Final = limits.declare(__name__, "PAIRS_MAX", 100_000, small=4)
 """New rows wait for the others' claims in their group, rather than make more comparisons than this."""
 _UNWRITTEN: Final = b""
@@ -58,7 +58,7 @@ class Blocked(NamedTuple):
     key: bytes
 
 
-Groups: TypeAlias = dict[bytes, list[NewRow]]
+type Groups = dict[bytes, list[NewRow]]
 """New rows by their guards."""
 
 

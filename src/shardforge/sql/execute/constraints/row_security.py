@@ -6,7 +6,7 @@ Source: PostgreSQL 15, src/backend/executor/execMain.c (ExecWithCheckOptions).
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
 
 
-Shown: TypeAlias = Callable[[Row, Run], str]
+type Shown = Callable[[Row, Run], str]
 
 
 class RowValues:

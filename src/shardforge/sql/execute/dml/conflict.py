@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 _INTERRUPTIONS: Final = ("40", "53", "55", "57")
 """The classes of SQLSTATEs that say nothing about a row: deadlocks, resources, lock timeouts, cancellation."""
 
-_Stored: TypeAlias = tuple[int, Row, Row | None]
+type _Stored = tuple[int, Row, Row | None]
 """The offset of a proposed row, the row that it has stored, and the row that this has replaced."""
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from shardforge.errors import DatabaseError
 from shardforge.scheduler.yielding import yield_point
@@ -20,7 +20,7 @@ from shardforge.sql.execute.write_guard import check_encoding
 from shardforge.sql.plan import nodes
 from shardforge.txn.bulk.loaded import Source
 
-Blame: TypeAlias = Callable[[int, DatabaseError], None]
+type Blame = Callable[[int, DatabaseError], None]
 """It is told the offset of the row that an error is about."""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Container, Sequence
 from itertools import dropwhile
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from shardforge.scheduler.yielding import each
 from shardforge.shard.calls.locks import PLAIN
@@ -21,7 +21,7 @@ from shardforge.txn.locking import is_worth_locking_ahead, lock_in_turn, set_bac
 from shardforge.txn.rows import HeldLock, Locked
 from shardforge.txn.statement_locks import NEW, ask_ahead
 
-GivenBack: TypeAlias = dict[bytes, HeldLock]
+type GivenBack = dict[bytes, HeldLock]
 
 
 class KeyChange(NamedTuple):

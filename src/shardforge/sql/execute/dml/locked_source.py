@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from shardforge.scheduler.yielding import each, parts
 from shardforge.sql.bind import walk
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 RUN_ROWS: Final = 2 * BATCH_ROWS
 """A batch is locked by one call, which takes about a millisecond. Only a longer one than this is divided."""
 
-ChangePortion: TypeAlias = Callable[[Sequence[tuple[bytes, Row]], Run], Awaitable[None]]
+type ChangePortion = Callable[[Sequence[tuple[bytes, Row]], Run], Awaitable[None]]
 
 
 async def _full_batch(source: Cursor) -> list[Row]:

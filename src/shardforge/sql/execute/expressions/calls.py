@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache, lru_cache, partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
@@ -21,7 +21,7 @@ from shardforge.sql.functions.routines import Use, stored_routine, stored_set
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
 
-Comparer: TypeAlias = Callable[[EvalContext, Any, Any], Any]
+type Comparer = Callable[[EvalContext, Any, Any], Any]
 _STRICT_WITH_CONTEXT: dict[int, Callable[..., Function]] = {
     1: common_forms.strict1_with_context,
     2: common_forms.strict2_with_context,

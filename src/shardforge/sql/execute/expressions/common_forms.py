@@ -6,10 +6,10 @@ They are lambdas because a compiled function within a function is a reference cy
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any
 
-_Function: TypeAlias = Callable[[Any, Any], Any]
-_Call: TypeAlias = Callable[..., Any]
+type _Function = Callable[[Any, Any], Any]
+type _Call = Callable[..., Any]
 
 
 def constant(value: Any) -> _Function:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import yield_point
@@ -13,10 +13,9 @@ from shardforge.sql.execute.expressions import common_forms
 from shardforge.sql.execute.expressions.dependence import Dependence, dependence
 from shardforge.sql.plan.lazy import LazyColumn
 
-Layout: TypeAlias = Mapping[ColumnId, int]
-Function: TypeAlias = Callable[[Any, Any], Any]
-Compiler: TypeAlias = Callable[[Any, Layout], Function]
-C = TypeVar("C", bound=Compiler)
+type Layout = Mapping[ColumnId, int]
+type Function = Callable[[Any, Any], Any]
+type Compiler = Callable[[Any, Layout], Function]
 
 _COMPILERS: dict[type, Compiler] = {}
 _WITHOUT_WORK: Final = frozenset((tree.Const, tree.Param, tree.ColumnRef, tree.Relabel))
@@ -26,7 +25,7 @@ _AMID_ROWS: Final[Layout] = {}
 """The layout within an expression that has no columns of its own, but differs from call to call."""
 
 
-def compiles(kind: type) -> Callable[[C], C]:
+def compiles[C: Compiler](kind: type) -> Callable[[C], C]:
     """Register the decorated function as the compiler of one kind of expression."""
 
     def register(compiler: C) -> C:

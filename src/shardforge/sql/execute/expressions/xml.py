@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import yield_point
@@ -18,7 +18,7 @@ from shardforge.sql.functions.xml.values import attribute, element_text, joined,
 from shardforge.sql.types import oids
 from shardforge.sql.types.xml import parse_xml, problem_of
 
-Make: TypeAlias = Callable[[tree.XmlValue, Sequence[Any], Sequence[Any]], Any]
+type Make = Callable[[tree.XmlValue, Sequence[Any], Sequence[Any]], Any]
 
 
 def _element(node: tree.XmlValue, named: Sequence[Any], given: Sequence[Any]) -> str:

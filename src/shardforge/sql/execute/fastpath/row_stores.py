@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import TypeAlias
 
 from shardforge.scheduler.yielding import DeclinedError
 from shardforge.shard.leader.local import Draft
@@ -16,7 +15,7 @@ from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 
 INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
 
-Writes: TypeAlias = list[tuple[bytes, bytes | None]]
+type Writes = list[tuple[bytes, bytes | None]]
 
 
 class RowStore(ABC):

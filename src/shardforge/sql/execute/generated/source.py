@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache
-from typing import Any, TypeAlias
+from typing import Any
 
-Generated: TypeAlias = Callable[..., Any]
+type Generated = Callable[..., Any]
 
 
 class Source:

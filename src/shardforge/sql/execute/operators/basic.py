@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from mypy_extensions import mypyc_attr
 
@@ -38,7 +38,7 @@ from shardforge.txn.coordinator import LockStrength
 if TYPE_CHECKING:
     from shardforge.sql.execute.fastpath.onerow import OneRow
 
-Expectant: TypeAlias = Callable[[list[Row], Run], Awaitable[None]]
+type Expectant = Callable[[list[Row], Run], Awaitable[None]]
 """It is given rows that later executions of an operator will probably give."""
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
@@ -23,8 +23,6 @@ from shardforge.sql.execute.rows import row_key_function
 from shardforge.sql.execute.spilling.seen_keys import SeenKeys
 from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.types.collation.values import Order
-
-T = TypeVar("T")
 
 _CHANGES: Final = "changes in WITH"
 """In `Run.memo`: the names of these, and the queries beside them, which last to the statement's end."""
@@ -144,7 +142,7 @@ async def _next(source: Cursor, goal: int, run: Run, memo: dict[Any, Any]) -> li
         run.memo = outside
 
 
-async def with_changes(work: Callable[[Run], Awaitable[T]], run: Run) -> T:
+async def with_changes[T](work: Callable[[Run], Awaitable[T]], run: Run) -> T:
     """Run a statement, and then those changes in its WITH whose rows nobody has asked for, the last one first."""
     changes: list[int] = []
     with ExitStack() as queries:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import ROWS, yield_point
@@ -20,7 +20,7 @@ from shardforge.txn.scan import Scan
 
 SPANS_MAX: Final = 2 * BATCH_ROWS
 """A batch of left rows ends with the row that brings its spans to this number."""
-Partners: TypeAlias = dict[bytes | None, Row | None]
+type Partners = dict[bytes | None, Row | None]
 
 
 class IndexJoin(Operator):

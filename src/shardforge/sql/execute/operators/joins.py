@@ -10,7 +10,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, MutableMapping, Sequence
 from itertools import chain, islice
-from typing import Any, TypeAlias
+from typing import Any
 
 from shardforge import limits
 from shardforge.scheduler.chunks import Pile
@@ -39,7 +39,7 @@ PARTNERS_MAX = limits.declare(__name__, "PARTNERS_MAX", 64, small=2)
 KEY_BYTES = 110
 """What a table takes for each key: an entry, and a list of rows."""
 
-Table: TypeAlias = MutableMapping[Any, list[Row]]
+type Table = MutableMapping[Any, list[Row]]
 """The right side by key."""
 Pairing = Callable[[Row, Sequence[Row], Any], list[Row]]
 

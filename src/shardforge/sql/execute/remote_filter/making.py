@@ -80,7 +80,7 @@ class RemoteFilterMaker:
                     self._owner,
                 )
             )
-        except (DatabaseError, ValueError, ArithmeticError, struct.error):
+        except DatabaseError, ValueError, ArithmeticError, struct.error:
             return b""  # a value that nothing stores, such as a text with half a surrogate pair
         return data if len(data) <= REMOTE_FILTER_BYTES_MAX else b""
 

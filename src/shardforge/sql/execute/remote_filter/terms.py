@@ -8,7 +8,6 @@ Values of all types travel as a row of the codec that stores them, which keeps e
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeAlias
 
 import msgspec
 
@@ -19,7 +18,7 @@ DEPTH_MAX = 64
 WEIGHT_MAX = 16_384
 """Terms in all, each counted as often as it is evaluated for a row."""
 
-Place: TypeAlias = int
+type Place = int
 """The position of another term."""
 
 

@@ -11,7 +11,7 @@ from array import array
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, MutableMapping, Sequence
 from heapq import merge
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 from shardforge.scheduler.chunks import in_order
 from shardforge.scheduler.hashtables import ENTRY_BYTES, roomy
@@ -20,8 +20,7 @@ from shardforge.sql.execute.spilling.accounts import Account, Allowance
 from shardforge.sql.execute.spilling.sizes import size_of, size_of_rows
 from shardforge.storage.spill import Piece, SpillFile
 
-T = TypeVar("T")
-Key: TypeAlias = Any
+type Key = Any
 """A row or a single value, which can be hashed and pickled."""
 
 BLOCK_BYTES: Final = 16 * 1024
@@ -94,7 +93,7 @@ class SeenKeys:
         self._filter = bytearray()
         self._filter_account = Account(allowance)
 
-    def fresh(self, keys: Sequence[Key], rows: Sequence[T]) -> list[T]:
+    def fresh[T](self, keys: Sequence[Key], rows: Sequence[T]) -> list[T]:
         """The rows whose keys are new. These are seen from now on."""
         newest, new_keys = self._newest, self._uncounted
         stored = self._stored(keys) if self._files else ()

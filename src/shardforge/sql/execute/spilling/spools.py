@@ -11,7 +11,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakSet, finalize
 
 from shardforge.scheduler.budget import Budget
@@ -21,8 +21,6 @@ from shardforge.sql.execute.spilling.accounts import Account, Allowance
 from shardforge.sql.execute.spilling.seen_keys import SeenKeys
 from shardforge.sql.execute.spilling.spool import FEW_ITEMS, Spool
 from shardforge.storage.spill import Spill
-
-T = TypeVar("T")
 
 LOOKUP_PART: Final = 4
 """A set of keys, or a group, has a quarter of the limit to itself: it gets slow where lists have left it no room."""
@@ -41,11 +39,11 @@ class Spools:
         self._accounts: list[Account] = []
         self._open: WeakSet[Any] | None = None
 
-    def of(self, items: Iterable[T]) -> Sequence[T]:
+    def of[T](self, items: Iterable[T]) -> Sequence[T]:
         """`list(items)`. Raises 53100, 53400 and StorageError."""
         return self.extended([], items)
 
-    def extended(self, items: Sequence[T], more: Iterable[T]) -> Sequence[T]:
+    def extended[T](self, items: Sequence[T], more: Iterable[T]) -> Sequence[T]:
         """`items += more`, where `items` is a list or comes from here. Raises as `of`."""
         if not isinstance(items, list):
             assert isinstance(items, Spool), "it comes from here"
@@ -68,11 +66,11 @@ class Spools:
         spool.extend(left)
         return spool
 
-    def groups(self, items: Sequence[T], most: int) -> Iterable[Sequence[T]]:
+    def groups[T](self, items: Sequence[T], most: int) -> Iterable[Sequence[T]]:
         """The items, as many at a time as fit into memory, up to about `most`."""
         return [items] if len(items) <= FEW_ITEMS else self._groups(items, most)
 
-    def _groups(self, items: Sequence[T], most: int) -> Iterator[Sequence[T]]:
+    def _groups[T](self, items: Sequence[T], most: int) -> Iterator[Sequence[T]]:
         account = Account(self._for_lookups())
         group: list[T] = Pile()
         for start in range(0, len(items), FEW_ITEMS):
@@ -143,7 +141,7 @@ class KeySet:
         for key in keys:
             self.add(key)
 
-    def absent(self, keys: Sequence[T]) -> list[T]:
+    def absent[T](self, keys: Sequence[T]) -> list[T]:
         """Those of a batch of keys that it does not have. Its files are read once for all of them."""
         found = [key for key in keys if key not in self._newest]
         if self._earlier is None:
@@ -151,7 +149,7 @@ class KeySet:
         known = self._earlier.among(found)
         return [key for key in found if key not in known]
 
-    def fresh(self, keys: Iterable[T]) -> list[T]:
+    def fresh[T](self, keys: Iterable[T]) -> list[T]:
         """Add a batch of keys, and return the new ones, each once."""
         found = self.absent(list(dict.fromkeys(keys)))
         self.update(found)

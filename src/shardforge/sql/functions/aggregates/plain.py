@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from decimal import Decimal
 from functools import reduce
 from itertools import chain
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler import sliced
@@ -54,7 +54,7 @@ class AggregateImplementation:
     """Applies `step` to a state and several values in order. None of the values is NULL."""
 
 
-AggregateFactory: TypeAlias = Callable[[tuple[int, ...], int], AggregateImplementation | None]
+type AggregateFactory = Callable[[tuple[int, ...], int], AggregateImplementation | None]
 _factories: dict[str, AggregateFactory] = {}
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Sequence
 from decimal import Decimal
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.sql.functions.aggregates.moments import REGRESSIONS, Moments, Regression
@@ -17,8 +17,6 @@ from shardforge.sql.functions.numbers.numeric import numeric_div
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import float_arithmetic
 from shardforge.sql.types.values import Array
-
-S = TypeVar("S", Moments, Regression)
 
 _FIELDS: Final = {Moments: ("count", "sum", "squares"), Regression: ("count", "sum_x", "xx", "sum_y", "yy", "xy")}
 """The elements of the arrays that hold these states."""
@@ -30,7 +28,7 @@ def _elements(state: Array, size: int) -> Sequence[Any]:
     return state.elements
 
 
-def _read(kind: type[S], state: Array) -> S:
+def _read[S: (Moments, Regression)](kind: type[S], state: Array) -> S:
     made = kind()
     for field, value in zip(_FIELDS[kind], _elements(state, len(_FIELDS[kind])), strict=True):
         setattr(made, field, value)
@@ -106,7 +104,9 @@ for _name, (_rows_min, _value) in REGRESSIONS.items():
     implements(f"float8_{_name}")(_final(_rows_min, _value))
 
 
-def _combined(kind: type[S], products: dict[str, tuple[str, str]], first: Array, second: Array) -> Array:
+def _combined[S: (Moments, Regression)](
+    kind: type[S], products: dict[str, tuple[str, str]], first: Array, second: Array
+) -> Array:
     """The state of the rows of two states. `products` names the two sums whose deviations each other field adds up."""
     a, b, made = _read(kind, first), _read(kind, second), kind()
     if not a.count or not b.count:

@@ -10,7 +10,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, lru_cache
 from itertools import chain
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from shardforge.encoding.letters import (
     bracketed,
@@ -29,8 +29,6 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.values import Array
-
-T = TypeVar("T")
 
 _REGEX_PART: Final = re.compile(
     r"""(?P<sign>[|^$])
@@ -261,7 +259,7 @@ def _operators(name: str, likeness: Callable[[str, str], float], ctype: str) -> 
         implements(f"{name}_dist_commutator_op{ctype}")(lambda a, b: distance(b, a))
 
 
-def _under_c(function: Callable[..., T]) -> Callable[..., T]:
+def _under_c[T](function: Callable[..., T]) -> Callable[..., T]:
     """A function of texts for LC_CTYPE C, where characters beyond ASCII separate words."""
     return lambda *texts: function(*(within_ascii(text, " ") for text in texts))
 

@@ -180,7 +180,7 @@ def dearmor(text: str) -> bytes:
     _, symbols, checksum = _armored(text)
     try:
         data = base64.b64decode(symbols) if len(symbols) <= sliced.PIECE else decode_base64(symbols)
-    except (ValueError, QueryError):
+    except ValueError, QueryError:
         raise _corrupt() from None
     if checksum and base64.b64decode(checksum) != _checksum(data):
         raise _corrupt()

@@ -68,7 +68,7 @@ class _Session(NamedTuple):
 def _library_errors() -> Iterator[None]:
     try:
         yield
-    except (ValueError, OverflowError, EOFError, OSError, InvalidTag, InvalidUnwrap, zlib.error):
+    except ValueError, OverflowError, EOFError, OSError, InvalidTag, InvalidUnwrap, zlib.error:
         raise corrupt() from None
     except UnsupportedAlgorithm:
         raise unsupported("this algorithm of OpenPGP") from None

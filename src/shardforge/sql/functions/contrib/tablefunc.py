@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby, islice
 from operator import itemgetter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
@@ -22,8 +22,8 @@ from shardforge.sql.types.registry import apply_typmod, input_function
 
 TEXT_ROWS: Final = 15751
 """crosstab(text), whose place the function takes that runs a query and gives each row as an array of texts."""
-Texts: TypeAlias = Sequence[str | None]
-Read: TypeAlias = Callable[..., Iterator[tuple[Any, ...]]]
+type Texts = Sequence[str | None]
+type Read = Callable[..., Iterator[tuple[Any, ...]]]
 
 
 @implements("normal_rand", context=True)

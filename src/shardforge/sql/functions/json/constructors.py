@@ -6,7 +6,7 @@ Source: PostgreSQL 18, section 9.16.1.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
@@ -19,7 +19,7 @@ from shardforge.sql.types.json.codecs import ordered_object, parse_json, quote
 from shardforge.sql.types.json.text import SPACE, Node, scan
 from shardforge.sql.types.values import Jsonb
 
-Constructor: TypeAlias = Callable[[TypeSettings, Sequence[Any]], str | Jsonb]
+type Constructor = Callable[[TypeSettings, Sequence[Any]], str | Jsonb]
 
 
 def member_maker(oid: int, result: int) -> Callable[[TypeSettings, Any], Any]:

@@ -9,7 +9,7 @@ Source: PostgreSQL 15, section 9.16, and populate_record of jsonfuncs.c.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.chunks import frozen
@@ -93,7 +93,7 @@ class _TextItem:
         return {name: _TextItem(item, self._document) for name, item in self._node.fields if name in names}
 
 
-_Item: TypeAlias = _TreeItem | _TextItem
+_Item = _TreeItem | _TextItem
 
 
 def _read(value: str | Jsonb) -> _Item:

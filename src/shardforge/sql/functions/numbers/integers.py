@@ -92,7 +92,7 @@ def int8mul(a: int, b: int) -> int:
 def _register_width(prefix: str, low: int, high: int, name: str) -> None:
     """Arithmetic of one integer type; the names are pg_proc's."""
     bits = high.bit_length() + 1
-    wrap = 2**bits
+    wrap = 1 << bits
 
     def within(value: int) -> int:
         if low <= value <= high:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from functools import cached_property, lru_cache
-from typing import Any, AnyStr, Final, Protocol, TypeVar
+from typing import Any, AnyStr, Final, Protocol
 
 import re2
 import regex
@@ -35,7 +35,6 @@ _NOWHERE: Final = (-1, -1)
 _CONTINUATIONS: Final = bytes(range(0x80, 0xC0))
 """The bytes of UTF-8 that begin no character."""
 
-T = TypeVar("T")
 Span = tuple[int, int]
 
 
@@ -127,7 +126,7 @@ class Subject:
         return place
 
 
-def _between(value: AnyStr, start: int, end: int) -> Iterable[AnyStr]:
+def _between[AnyStr: (bytes, str)](value: AnyStr, start: int, end: int) -> Iterable[AnyStr]:
     """`value[start:end]` in pieces."""
     if end - start <= sliced.SMALL:
         return (value[start:end],)
@@ -139,7 +138,7 @@ def compiled(source: str, flags: int) -> re.Pattern[str]:
     return _read(re.compile, source, flags)
 
 
-def _read(compiler: Callable[[str, int], T], source: str, flags: int = 0) -> T:
+def _read[T](compiler: Callable[[str, int], T], source: str, flags: int = 0) -> T:
     """The compilers of `re` and `regex` are written in Python, so a thread that runs one lets the interpreter go."""
     return compiler(source, flags) if len(source) <= LONG_SOURCE else on_thread(compiler, source, flags)
 

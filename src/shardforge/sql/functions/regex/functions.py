@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
@@ -22,10 +22,8 @@ from shardforge.sql.functions.strings.text import concatenate
 from shardforge.sql.types.regex_parser import UNDER_C
 from shardforge.sql.types.values import Array
 
-F = TypeVar("F", bound=Callable[..., Any])
 
-
-def matching(*keys: str) -> Callable[[F], F]:
+def matching[F: Callable[..., Any]](*keys: str) -> Callable[[F], F]:
     """`implements` for a function of a text and an expression, together with its variant for COLLATE "C"."""
 
     def register(function: F) -> F:

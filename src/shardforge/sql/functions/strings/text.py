@@ -91,7 +91,7 @@ def repeat(text: str, count: int) -> str:
     return text * count if len(text) * count <= PIECE else sliced.grown(cycled(text, len(text) * count))
 
 
-def cycled(text: AnyStr, length: int) -> Iterator[AnyStr]:
+def cycled[AnyStr: (bytes, str)](text: AnyStr, length: int) -> Iterator[AnyStr]:
     """The first `length` characters or bytes of the endlessly repeated text, in pieces with a yield after each."""
     block = text * (min(length, PIECE) // len(text) or 1)
     for at in range(0, length, len(block)):

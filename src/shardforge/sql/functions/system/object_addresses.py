@@ -7,7 +7,7 @@ Source: PostgreSQL 15, section 9.26.5.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
@@ -18,7 +18,7 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import input_function
 from shardforge.sql.types.values import Array
 
-Address: TypeAlias = tuple[str, int, int]
+type Address = tuple[str, int, int]
 """The object's table of pg_catalog, its oid, and the number of a column."""
 
 _WITHOUT_SCHEMA: Final = {

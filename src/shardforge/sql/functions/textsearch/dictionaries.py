@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from shardforge.encoding.letters import lower
 from shardforge.errors import QueryError, unsupported
@@ -20,10 +20,10 @@ from shardforge.sql.functions.textsearch.ispell import Reading, Spelling
 from shardforge.sql.functions.textsearch.stemmers import stemmer
 from shardforge.sql.pgdata import stop_words
 
-Options: TypeAlias = tuple[tuple[str, str], ...]
-Files: TypeAlias = tuple[tuple[str, str], ...]
+type Options = tuple[tuple[str, str], ...]
+type Files = tuple[tuple[str, str], ...]
 """(name, contents) of the files that options name, but for those that PostgreSQL brings."""
-Definition: TypeAlias = tuple[str, Options, Files]
+type Definition = tuple[str, Options, Files]
 """(template, options, files)."""
 
 
@@ -45,9 +45,9 @@ class Found(NamedTuple):
         return (self.lexeme,) if self.lexeme else ()
 
 
-Fold: TypeAlias = Callable[[str], str]
+type Fold = Callable[[str], str]
 """How a word gets its lower case. It differs by the revision of the database."""
-Dictionary: TypeAlias = Callable[[str], "Found | None"]
+type Dictionary = Callable[[str], Found | None]
 """A dictionary maps a word to its lexeme, or to None when it does not know the word."""
 
 _LEFT_OUT: Final = Found("")

@@ -74,8 +74,9 @@ def ts_debug(context: EvalContext, configuration: int, text: str) -> Iterator[_R
         yield_point()
         dictionaries = used.get(token.kind, ())
         found = [(oid, ts_lexize(context, oid, token.text)) for oid in dictionaries]
-        known = next((pair for pair in found if pair[1] is not None), found[0] if found else (None, None))
-        yield *_DESCRIPTIONS[token.kind], token.text, Array(dictionaries), *known
+        dictionary, lexemes = next((pair for pair in found if pair[1] is not None), found[0] if found else (None, None))
+        alias, description = _DESCRIPTIONS[token.kind]
+        yield alias, description, token.text, Array(dictionaries), dictionary, lexemes
 
 
 @implements("ts_debug(text)", context=True)

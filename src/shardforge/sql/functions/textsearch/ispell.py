@@ -10,7 +10,7 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from functools import cache
 from itertools import groupby
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge.encoding.letters import lower
 from shardforge.scheduler.chunks import in_order
@@ -27,7 +27,7 @@ from shardforge.sql.functions.textsearch.affix_files import (
     lines_in,
 )
 
-Reading: TypeAlias = tuple[str, ...]
+type Reading = tuple[str, ...]
 """The stems that make up a word. Only a compound has several."""
 
 _ENTRY: Final = re.compile(r"([^\s/]+)[^/]*/?([!-~]*)")

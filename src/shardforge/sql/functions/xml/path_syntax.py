@@ -9,7 +9,7 @@ import re
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
@@ -97,7 +97,7 @@ class Variable:
     """A variable. SQL has no way to give it a value."""
 
 
-Term: TypeAlias = str | float | Path | Root | Filter | Union | Chain | Call | Variable
+Term = str | float | Path | Root | Filter | Union | Chain | Call | Variable
 
 _ALL_BELOW: Final = Step("descendant-or-self", "node")
 

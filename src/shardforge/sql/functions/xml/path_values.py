@@ -9,7 +9,7 @@ import math
 import operator
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from shardforge.errors import QueryError
 from shardforge.scheduler import sliced
@@ -19,7 +19,7 @@ from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.xml.document import XML_NAMESPACE, Document, Name
 from shardforge.sql.functions.xml.path_syntax import NUMBER, number_of
 
-Value: TypeAlias = list[int] | str | float | bool
+type Value = list[int] | str | float | bool
 """A list holds different nodes, in document order."""
 
 _BLANKS: Final = " \t\r\n"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import chain
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from shardforge import limits
 from shardforge.sql.bind import tree, walk
@@ -40,7 +40,7 @@ _OVER_THEIR_INPUT: Final = (
     nodes.Window,
 )
 
-_Measure: TypeAlias = tuple[nodes.TableScan, ...]
+type _Measure = tuple[nodes.TableScan, ...]
 """Scans whose entries together are a bound on the work of a plan: one, or one for each partition."""
 
 

@@ -195,7 +195,9 @@ class Step:
         rows: float | None = None,
     ) -> Node:
         building = right.cost + right.rows * costs.KEEP
-        common = self._common(left, right) | ({} if rows is None else {"rows": rows})
+        common = self._common(left, right)
+        if rows is not None:
+            common["rows"] = rows
         return nodes.HashJoin(
             startup=building + left.startup,
             cost=building + left.cost + left.rows * costs.PASS + common["rows"] * self._tests,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from dataclasses import dataclass
-from typing import Final, Literal, TypeAlias, cast
+from typing import Final, Literal, cast
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
@@ -27,7 +27,7 @@ _CONTROLS: Final = "".join(map(chr, range(ord(" ") + 1)))
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _SURROGATES: Final = range(0xD800, 0xE000)
 
-Syntax: TypeAlias = Literal["plain", "like", "regex"]
+type Syntax = Literal["plain", "like", "regex"]
 _SYNTAXES: Final[dict[str, Syntax]] = {"text_starts_with": "plain", "textlike": "like", "textregexeq": "regex"}
 
 

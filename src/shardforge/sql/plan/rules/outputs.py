@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import replace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
@@ -29,7 +29,7 @@ from shardforge.sql.plan.logical import (
     substitute,
 )
 
-Outputs: TypeAlias = dict[ColumnId, Expression]
+type Outputs = dict[ColumnId, Expression]
 """The outputs that have been taken out of a relation, as expressions over the columns that it has now."""
 
 _COPIED_MAX: Final = 2000

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.effects import has_effects
@@ -38,13 +38,11 @@ from shardforge.sql.plan.logical import (
 from shardforge.sql.plan.rules.cheap_first import evaluation_cost
 from shardforge.sql.plan.rules.pushdown import for_sides
 
-T = TypeVar("T")
-
 _SCAN: Final = 3_000.0
 """The cost of a subquery that reads a table for each row. That of an operator is 1, and that of a function 100."""
 
 
-def effects_in_turn(value: T, catalog: CatalogSnapshot) -> T:
+def effects_in_turn[T](value: T, catalog: CatalogSnapshot) -> T:
     """The rule, for a relation or for expressions."""
     return (
         _Turns(catalog).everywhere(value) if walk.has(value, tree.Filter, tree.Join) and has_effects(value) else value
@@ -55,7 +53,7 @@ class _Turns:
     def __init__(self, catalog: CatalogSnapshot) -> None:
         self._catalog = catalog
 
-    def everywhere(self, value: T) -> T:
+    def everywhere[T](self, value: T) -> T:
         return walk.transformed(value, self._changed)
 
     def _changed(self, node: Any) -> Any:

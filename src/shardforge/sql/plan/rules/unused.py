@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
 from dataclasses import replace
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
@@ -31,8 +31,7 @@ from shardforge.sql.plan.logical import (
 )
 from shardforge.sql.plan.uniqueness import has_one_partner
 
-T = TypeVar("T")
-Needed: TypeAlias = AbstractSet[ColumnId] | None
+type Needed = AbstractSet[ColumnId] | None
 """The columns that are used above; None: all of them."""
 
 
@@ -133,7 +132,7 @@ class _Pruner:
         if needed is not None and operation.all and operation.op.lower() == "union":
             kept = [column in needed for column in operation.columns]
 
-            def some(items: tuple[T, ...]) -> tuple[T, ...]:
+            def some[T](items: tuple[T, ...]) -> tuple[T, ...]:
                 return tuple(item for item, keep in zip(items, kept, strict=False) if keep)
 
             operation = replace(
@@ -151,7 +150,7 @@ def _with(needed: Needed, users: Any) -> Needed:
     return None if needed is None else needed | walk.references(users)
 
 
-def _used(outputs: tuple[tuple[ColumnId, T], ...], needed: Needed) -> tuple[tuple[ColumnId, T], ...]:
+def _used[T](outputs: tuple[tuple[ColumnId, T], ...], needed: Needed) -> tuple[tuple[ColumnId, T], ...]:
     if needed is None:
         return outputs
     return tuple(pair for pair in outputs if pair[0] in needed or walk.is_volatile(pair[1]))

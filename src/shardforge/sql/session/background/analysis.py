@@ -46,5 +46,5 @@ async def _evaluate(session: Session, table: Table, analysis: Analysis) -> None:
     try:
         async with asyncio.timeout(EXPRESSIONS_SECONDS):
             await run_preemptible(add_computed_indexes, ddl, table, analysis)
-    except (QueryError, TimeoutError):
+    except QueryError, TimeoutError:
         return  # the columns and the plain indexes have their statistics

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -53,7 +53,6 @@ _LASTING: Final = ("0A", "22", "23", "2B", "2F", "38", "39", "42", "54", "P0")
 """The classes of SQLSTATE that rows and definitions cause. Somebody has to change those."""
 _NAMED_MAX: Final = 10
 
-T = TypeVar("T")
 log = logging.getLogger("shardforge.catalog")
 
 
@@ -69,7 +68,7 @@ class _Steps:
         self._store, self._clock = instance.catalog, instance.clock
         self._seconds = timeout_ms / 1000
 
-    async def run(self, work: Callable[[Ddl], Awaitable[T]]) -> T:
+    async def run[T](self, work: Callable[[Ddl], Awaitable[T]]) -> T:
         """Raises: 55P03 if it has given way to a user's DDL, behind which other statements queue.
 
         Raises 54000 if a function does not return, so that the other tables get their turn.

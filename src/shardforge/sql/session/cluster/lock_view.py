@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each, wait_here
@@ -23,8 +23,6 @@ from shardforge.txn.store import Store
 LISTED_MAX = 1000
 SENT_MAX: Final = 50_000
 """A process sends all its waiters to another, but at most this number of held row locks, and of advisory ones."""
-
-L = TypeVar("L", bound=tuple[Any, ...])
 
 
 class Locks(NamedTuple):
@@ -127,7 +125,7 @@ def document(instance: Instance) -> dict[str, Any]:
     }
 
 
-def _most_wanted(locks: Iterable[L], held_max: int) -> Iterator[L]:
+def _most_wanted[L: tuple[Any, ...]](locks: Iterable[L], held_max: int) -> Iterator[L]:
     """Every waiter, and the first holders."""
     held = 0
     for lock in locks:

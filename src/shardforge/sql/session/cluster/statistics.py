@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Final, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple
 
 from shardforge.rpc.calls import NOTHING
 from shardforge.rpc.questions import Question
@@ -23,9 +23,8 @@ from shardforge.telemetry.usage import Counts, DatabaseCounts
 _LOG_VIEW: Final = "wal"
 _PARTS_MAX: Final = 4
 
-V = TypeVar("V")
-_Values: TypeAlias = tuple[int, int, int, int, int]
-Others: TypeAlias = Callable[[], Iterable[int] | None]
+type _Values = tuple[int, int, int, int, int]
+type Others = Callable[[], Iterable[int] | None]
 """Gives the numbers that a statement will probably ask for next, which are fetched at once. None means all."""
 
 
@@ -60,7 +59,7 @@ def _sums(rows: Iterable[Sequence[int]], zeros: Sequence[int]) -> list[int]:
     return [sum(column) for column in zip(zeros, *rows, strict=True)]
 
 
-class _Fetched(Generic[V]):
+class _Fetched[V]:
     """Values by a number, of which a statement fetches only those that it wants.
 
     A statement that keeps asking for others gets all of them, so that it does not wait for other processes in each row.

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.catalog.descriptors import Table
@@ -23,8 +22,6 @@ from shardforge.sql.ddl.privileges import statement_rights
 from shardforge.sql.ddl.tables.alter_locks import detaches_concurrently
 from shardforge.sql.session.ddl.context import begin_ddl
 from shardforge.sql.session.state import SessionState
-
-T = TypeVar("T")
 
 
 async def run(session: SessionState, statement: Node, text: str) -> str | None:
@@ -43,7 +40,7 @@ async def run(session: SessionState, statement: Node, text: str) -> str | None:
     return None
 
 
-async def _step(session: SessionState, work: Callable[[Ddl], Awaitable[T]], *, midway: bool = False) -> T:
+async def _step[T](session: SessionState, work: Callable[[Ddl], Awaitable[T]], *, midway: bool = False) -> T:
     """Do some work in a transaction of its own. With `midway`, a cancel that arrives during its commit is raised."""
     with session.transaction().as_of_now():
         ddl = Ddl(begin_ddl(session))

@@ -11,7 +11,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.environment import BindEnvironment, BindSettings
 from shardforge.sql.bind.expressions.regtypes import lookup_reg_literal, split_name
 from shardforge.sql.bind.scope import Shared
-from shardforge.sql.catalog.named_objects import Kind, NamedObject, SearchConfiguration, SearchDictionary
+from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.object_names import is_visible, object_by_id, object_name, object_named
 from shardforge.sql.catalog.quoting import quote_qualified
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -86,7 +86,7 @@ class SearchObjects:
 
     # ---- words -----------------------------------------------------------------------------------
 
-    def _object(self, kind: type[Kind], oid: int) -> Kind | None:
+    def _object[Kind: NamedObject](self, kind: type[Kind], oid: int) -> Kind | None:
         found: NamedObject | None = object_by_id(self.snapshot, oid)
         return found if isinstance(found, kind) else None
 

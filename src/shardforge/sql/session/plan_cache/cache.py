@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from shardforge.scheduler.waiting import Signal
 from shardforge.sql.catalog.snapshot import StoredRelation
@@ -15,7 +15,6 @@ from shardforge.sql.session.plan_cache.tenants.shapes import Shape, shape_of
 
 CALLS_MAY_YIELD = False  # all sessions share its state
 
-T = TypeVar("T")
 
 SHARED_TEXT_MAX: Final = 1 << 20
 """The plan of a longer statement is not looked for, and not kept: to hash 50 MB takes 25 ms."""
@@ -26,7 +25,7 @@ PARTITION_PLANS_FACTOR: Final = 4
 _EVICTIONS_NOTED: Final = 10_000
 
 
-class Recent(Generic[T]):
+class Recent[T]:
     """At most `size_max` values, of which the least recently used goes first."""
 
     def __init__(self, size_max: int) -> None:

@@ -81,7 +81,7 @@ class Signature:
         """None: they are large, or a caller inside this process has given a value of another type."""
         try:
             data: bytes = self._codec.encode([params[place] for place in self._places])
-        except (struct.error, OverflowError):
+        except struct.error, OverflowError:
             return None
         return data if len(data) <= REQUEST_BYTES_MAX else None
 

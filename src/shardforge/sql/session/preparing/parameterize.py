@@ -91,7 +91,7 @@ def _shared_plan(session: SessionState, request: Request, attempt: Parameterizat
             found = replace(attempt, statement=parse(filled(lifted.template, lifted.values))[0]).plan()
         else:
             found = attempt.plan()
-    except (QueryError, RecursionError, _DependsOnNowError):
+    except QueryError, RecursionError, _DependsOnNowError:
         return None  # other values may succeed, and only the statement's own text gives an error its position
     if found is None:
         forms.put(key, Form(None, dependencies))

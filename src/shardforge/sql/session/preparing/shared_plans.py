@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.scheduler.waiting import Signal
@@ -25,8 +25,6 @@ from shardforge.sql.session.preparing.recording import RecordingCatalog
 from shardforge.sql.session.preparing.statements import carried_query, is_planned, prepare_statement
 from shardforge.sql.session.settings.names import Names
 from shardforge.sql.session.state import SessionState
-
-T = TypeVar("T")
 
 _UNDEFINED: Final = ("3F000", "42703", "42704", "42883", "42P01")
 """The SQLSTATEs for a schema, column, object, function or table that does not exist."""
@@ -86,7 +84,7 @@ def prepare_unshared(
     return prepared
 
 
-def record(session: SessionState, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:
+def record[T](session: SessionState, bind: Callable[[BindEnvironment], T]) -> tuple[T, Dependencies]:
     """Call `bind` over the session's catalog. Return its result, and what it has read from the catalog."""
 
     def make(catalog: RecordingCatalog, path: tuple[str, ...]) -> tuple[T, Dependencies]:
@@ -203,7 +201,7 @@ def _counted(
     return prepared
 
 
-def _recorded(
+def _recorded[T](
     session: SessionState,
     names: Names,
     catalog: CatalogSnapshot,

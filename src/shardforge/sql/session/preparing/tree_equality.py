@@ -93,7 +93,7 @@ def folded(general: Any, conversions: Sequence[tree.Expression], first: int, lim
 def _is_value(exact: tree.Const, general: Any, params: Sequence[Any]) -> bool:
     try:
         value = _value(general, params)
-    except (DatabaseError, _NotConstantError):
+    except DatabaseError, _NotConstantError:
         return False
     # Some values are equal and yet not shown alike, such as 1.0 and 1.00.
     return (

@@ -27,7 +27,7 @@ from shardforge.txn.coordinator import Isolation, Transaction
 class Stream:
     """The batches of a query. `open` is true until they have all been taken, or were given up."""
 
-    def __init__(self, batches: AsyncGenerator[list[Row], None]) -> None:
+    def __init__(self, batches: AsyncGenerator[list[Row]]) -> None:
         self._batches = batches
         self.open = True
 
@@ -225,7 +225,7 @@ class StaleReading:
             hint=f"SET {LEVEL} = 'eventual' reads it all the same. Connect again to be served by another node.",
         )
 
-    def stream(self, batches: AsyncGenerator[list[Row], None]) -> Stream:
+    def stream(self, batches: AsyncGenerator[list[Row]]) -> Stream:
         """Wrap the batches of the statement that has just begun.
 
         The transaction keeps its timestamp while they are open.

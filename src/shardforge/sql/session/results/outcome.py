@@ -51,7 +51,7 @@ class CopyOut(Protocol):
     columns: int
     binary: bool
 
-    def pieces(self) -> AsyncGenerator[bytes | list[bytes], None]:
+    def pieces(self) -> AsyncGenerator[bytes | list[bytes]]:
         """Yield one piece for each row or batch. A piece with a row of many megabytes is a list of parts."""
         ...
 

@@ -481,7 +481,7 @@ def _checked(found: Parameter, value: str) -> str:
         return found.normalize(value)
     except NoSwitchError:
         raise QueryError(f'parameter "{found.name}" requires a Boolean value', "22023") from None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise QueryError(f'invalid value for parameter "{found.name}": "{value}"', "22023") from None
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -24,7 +24,7 @@ from shardforge.shard.locks.waits import LockWaits
 LOCKS_MAX: Final = 1_000_000
 """The most numbers that may be locked in the cluster."""
 
-Held: TypeAlias = dict[TxnId, dict[bytes, LockStrength]]
+type Held = dict[TxnId, dict[bytes, LockStrength]]
 """The locks of a process's sessions. The holder of a lock is the negated process id of its session."""
 
 
@@ -91,7 +91,7 @@ class Taken(_Message, tag=5):
     """The message, SQLSTATE, detail and hint."""
 
 
-Message: TypeAlias = LockReclaim | Hold | Reported | Take | Taken
+Message = LockReclaim | Hold | Reported | Take | Taken
 
 
 def note(held: Held, session: TxnId, key: bytes, strength: LockStrength | None) -> None:

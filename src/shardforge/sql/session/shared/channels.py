@@ -19,7 +19,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from functools import partial
 from itertools import chain
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.session.shared.commit_order import HOLD_SECONDS, CommitOrder
@@ -37,7 +37,7 @@ INBOX_BYTES_MAX: Final = 16 * 1024 * 1024
 _OVERHEAD_BYTES: Final = 64
 """The cost of a notification beside its texts."""
 
-Deliveries: TypeAlias = list[asyncio.Future[None]]
+type Deliveries = list[asyncio.Future[None]]
 """Each future is done when another process has what it was sent."""
 
 

@@ -10,15 +10,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Hashable
 from heapq import heappop, heappush
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 HOLD_SECONDS: Final = 10.0
 """The longest wait for earlier commits. A silent sender is declared dead well before it ends."""
 
 
-class CommitOrder(Generic[T]):
+class CommitOrder[T]:
     """The announced commits of one process, and those that have arrived and wait for them. Times are in seconds."""
 
     def __init__(self) -> None:

@@ -17,7 +17,7 @@ import asyncio
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import count
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -73,7 +73,7 @@ class Goodbye(msgspec.Struct, array_like=True, tag=3):
     """The sender has sent all its notifications, and commits no more."""
 
 
-Message: TypeAlias = Listens | Piece | Goodbye
+Message = Listens | Piece | Goodbye
 
 NOTIFY: Final = Method("session.notify", tuple[int, list[Message]], NOTHING, BATCH_SECONDS)
 

@@ -7,15 +7,12 @@ give it out again.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from shardforge.sql.catalog.descriptors import Sequence
 from shardforge.sql.catalog.sequences import defined
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode, TableLocks
 from shardforge.sql.session.process import Process
-
-T = TypeVar("T")
 
 
 class SequenceUse:
@@ -35,7 +32,7 @@ class SequenceUse:
         """Return the sequence as the session's catalog defines it now, or None if there is none."""
         return self._catalog().sequence_by_id(oid)
 
-    async def locked(self, oid: int, use: Callable[[Sequence], Awaitable[T]]) -> T:
+    async def locked[T](self, oid: int, use: Callable[[Sequence], Awaitable[T]]) -> T:
         """Call `use` with the sequence's definition, under a lock that keeps DDL from changing it.
 
         PostgreSQL keeps this lock until the transaction ends. Here it is released at once, since most values are taken

@@ -7,18 +7,16 @@ The protocol decides whether the statement was alone, and whether the client has
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from shardforge.errors import DatabaseError, NoLeaderError, TransactionError
 from shardforge.sql.session.transaction.control import TransactionControl
 from shardforge.txn.coordinator import Isolation
 
-T = TypeVar("T")
-
 REPETITIONS_MAX: Final = 8
 
 
-async def repeated(
+async def repeated[T](
     session: TransactionControl,
     failure: DatabaseError,
     take_back: Callable[[], bool],

@@ -5,7 +5,7 @@ The sessions of a database share the texts. Any DDL invalidates them, since it m
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.sql.catalog.expressions.places import Place
 from shardforge.sql.stored.printer.state import Style
@@ -16,7 +16,7 @@ SCOPES_MAX: Final = 8
 TEXTS_MAX: Final = 32_768
 """The texts that each of them keeps."""
 
-Texts: TypeAlias = dict[tuple[str, int, Style], tuple[Place, str]]
+type Texts = dict[tuple[str, int, Style], tuple[Place, str]]
 """By the stored string, the oid of its table and the style: the place in which it was printed, and the result."""
 
 

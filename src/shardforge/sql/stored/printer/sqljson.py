@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
 
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.scope import Node
@@ -17,10 +16,8 @@ from shardforge.sql.stored.printer.state import HALF_STEP, Printer, prints
 from shardforge.sql.stored.printer.terms import Kind, Term
 from shardforge.sql.stored.shown import plain_strings
 
-T = TypeVar("T")
 
-
-def _bound(p: Printer, node: Node, kind: type[T]) -> T:
+def _bound[T](p: Printer, node: Node, kind: type[T]) -> T:
     found = p.meanings.values[id(node)]
     assert isinstance(found, kind), "each kind of node is bound in one way"
     return found

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import yield_point
@@ -58,7 +58,7 @@ class _ExactFormats(StoredTextSettings):
     catalog: Any = None
 
 
-Handler: TypeAlias = Callable[["Printer", Node], Term]
+type Handler = Callable[[Printer, Node], Term]
 _handlers: dict[str, Handler] = {}
 
 

@@ -62,7 +62,7 @@ def _of_system(file: str) -> Library | None:
     try:
         library = Library(ctypes.CDLL(file), _SYSTEM_FILES[file])
         library.function("ucol_open")
-    except (OSError, AttributeError):  # it is not installed, or was built with other names for its functions
+    except OSError, AttributeError:  # it is not installed, or was built with other names for its functions
         return None
     return library
 

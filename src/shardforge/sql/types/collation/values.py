@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 from types import SimpleNamespace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from shardforge.encoding.keys import key_encoder
 from shardforge.encoding.letters import lower, lower_keeping_dotted_i
@@ -20,8 +20,8 @@ from shardforge.sql.types.record import field_types
 from shardforge.sql.types.registry import sort_key
 from shardforge.sql.types.values import Array, Record
 
-Key: TypeAlias = Callable[[Any], Any]
-Order: TypeAlias = "str | tuple[Order, ...]"
+type Key = Callable[[Any], Any]
+type Order = str | tuple[Order, ...]
 """The name of an order (`orders`), or that of each field of a row. One name for a row is that of all its texts."""
 
 BYTEA_ARRAY: Final = 1001

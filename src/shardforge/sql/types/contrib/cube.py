@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import struct
 from functools import total_ordering
-from typing import Final, NoReturn, TypeAlias
+from typing import Final, NoReturn
 
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler import sliced
@@ -21,8 +21,8 @@ from shardforge.sql.types.floats import parse_float8
 from shardforge.sql.types.registry import codec
 from shardforge.sql.types.tokens import TokenPattern, group_of
 
-Corner: TypeAlias = tuple[float, ...]
-Cube: TypeAlias = tuple[Corner, ...]
+type Corner = tuple[float, ...]
+type Cube = tuple[Corner, ...]
 
 DIMENSIONS_MAX: Final = 100
 TOO_MANY: Final = f"A cube cannot have more than {DIMENSIONS_MAX} dimensions."

@@ -10,7 +10,7 @@ import struct
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from operator import itemgetter
-from typing import Final, TypeAlias
+from typing import Final
 
 from shardforge.encoding.json_texts import pairs_text
 from shardforge.errors import QueryError
@@ -25,7 +25,7 @@ from shardforge.sql.types.json.codecs import ordered_object
 from shardforge.sql.types.json.long_trees import list_of
 from shardforge.sql.types.tokens import TokenPattern, group_of
 
-Hstore: TypeAlias = Sequence[tuple[str, str | None]]
+type Hstore = Sequence[tuple[str, str | None]]
 """The pairs are `frozen`, in the order of the keys of jsonb."""
 
 _QUOTED: Final = r'"((?:[^"\\]++|\\.)*)"'

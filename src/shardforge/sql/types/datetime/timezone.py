@@ -161,7 +161,7 @@ def _posix_zone(spec: str) -> Zone | None:
     footer = spec if "," in rest else spec + ",M3.2.0,M11.1.0"
     try:
         rules = zoneinfo.ZoneInfo.from_file(io.BytesIO(_footer_only(-west, footer)), spec)
-    except (ValueError, UnicodeEncodeError):
+    except ValueError, UnicodeEncodeError:
         return None
     return NamedZone(spec, rules)
 

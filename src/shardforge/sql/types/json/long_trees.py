@@ -15,12 +15,10 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from operator import itemgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import ROWS, free_tree_later, yield_point
-
-T = TypeVar("T")
 
 MANY: Final = 1024
 """A container with more items is long, unless a short text has it."""
@@ -31,7 +29,7 @@ def json_key_order(key: str) -> tuple[int, str]:
     return len(key) if key.isascii() else len(sliced.encoded(key)), key
 
 
-class LongList(list[T]):
+class LongList[T](list[T]):
     """A list of many items, or of large ones."""
 
     __slots__ = ()
@@ -133,14 +131,14 @@ def is_long(tree: object) -> bool:
     return type(tree) is LongList or type(tree) is LongObject
 
 
-def list_of(items: Iterable[T]) -> list[T]:
+def list_of[T](items: Iterable[T]) -> list[T]:
     """`list(items)`."""
     left = iter(items)
     first = list(islice(left, MANY + 1))
     return first if len(first) <= MANY else LongList(chain(first, left))
 
 
-def like(tree: object, items: Iterable[T]) -> list[T]:
+def like[T](tree: object, items: Iterable[T]) -> list[T]:
     """`list(items)`, for items that are made of those of a container."""
     return LongList(items) if is_long(tree) else list(items)
 
@@ -152,12 +150,12 @@ def object_of(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return LongObject(LongList(map(itemgetter(0), pairs)), LongList(map(itemgetter(1), pairs)))
 
 
-def spliced(items: list[T], start: int, end: int, *new: T) -> list[T]:
+def spliced[T](items: list[T], start: int, end: int, *new: T) -> list[T]:
     """A copy with other items in the place of `items[start:end]`."""
     if type(items) is LongList:
         return _long_spliced(items, start, end, new)
     return [*items[:start], *new, *items[end:]]
 
 
-def _long_spliced(items: list[T], start: int, end: int, new: Iterable[T]) -> LongList[T]:
+def _long_spliced[T](items: list[T], start: int, end: int, new: Iterable[T]) -> LongList[T]:
     return LongList(chain(islice(items, start), new, islice(items, end, None)))

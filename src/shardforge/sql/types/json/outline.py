@@ -59,7 +59,7 @@ def member(text: str, key: str) -> str | None:
     if len(text) <= sliced.STRETCH and text.startswith("{") and not has_odd_escape(text):
         try:
             raw = _members(text).get(key)
-        except (RecursionError, msgspec.DecodeError):
+        except RecursionError, msgspec.DecodeError:
             pass  # the outline decides what is an error, and has the words for it
         else:
             return None if raw is None else bytes(raw).decode()

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal
 from itertools import chain
-from typing import Any, TypeAlias
+from typing import Any
 
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import ROWS, each
 from shardforge.sql.types.json.long_trees import is_long
 
-JsonTree: TypeAlias = "dict[str, JsonTree] | list[JsonTree] | str | Decimal | bool | None"
+type JsonTree = dict[str, JsonTree] | list[JsonTree] | str | Decimal | bool | None
 
 _NULL, _STRING, _NUMBER, _BOOLEAN, _ARRAY, _OBJECT = range(6)
 

@@ -122,7 +122,7 @@ class RoutedChange(Parked):
             if rows is None:
                 return False
             self._returned = self._route.encode_returned(rows[0])
-        except (DatabaseError, DeclinedError):  # the ordinary way may meet a duplicate key before this error
+        except DatabaseError, DeclinedError:  # the ordinary way may meet a duplicate key before this error
             return False
         shard = coordinator.lone_shard(new.key)
         if shard is None or size_of(new.writes) > REQUEST_BYTES_MAX:

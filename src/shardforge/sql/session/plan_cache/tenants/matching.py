@@ -16,7 +16,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -48,7 +48,7 @@ from shardforge.sql.statistics.differences import are_alike, outdates_plans
 from shardforge.sql.stored.references import Kind, references
 from shardforge.sql.types import oids
 
-ShapeOf: TypeAlias = Callable[[StoredRelation, str], Shape | None]
+type ShapeOf = Callable[[StoredRelation, str], Shape | None]
 
 _BY_SCHEMA_AND_NAME: Final = ("_by_name", "user_types._named")
 _BY_OID: Final = ("_schemas", "_relations", "_indexes", "_row_types", "user_types._by_id", "user_types._committed")

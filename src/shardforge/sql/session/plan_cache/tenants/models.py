@@ -42,7 +42,7 @@ class Model:
             try:
                 is_known = self._names_only_as_qualifier(schema)
                 self._patterns[schema] = Pattern(self.prepared.dependencies, schema, catalog) if is_known else None
-            except (NotRebindableError, DatabaseError):
+            except NotRebindableError, DatabaseError:
                 self._patterns[schema] = None
         return self._patterns[schema]
 
@@ -71,7 +71,7 @@ class Model:
                     raise NotRebindableError
                 plans = executable.plan, executable.compiled
                 self._rebinders[schema] = Rebinder(plans, replaced, kept, pattern.numbers, schema)
-            except (NotRebindableError, RecursionError):
+            except NotRebindableError, RecursionError:
                 self._patterns[schema] = None
         return self._rebinders.get(schema)
 
