@@ -349,7 +349,7 @@ def _make_library(folder: Path, library: Path) -> None:
 def _with_modern_throw(sources: list[str], folder: Path) -> list[str]:
     """The files of mypyc's runtime, changed so that an exception is thrown into a coroutine as one argument.
 
-    From Python 3.12 on three arguments cause a warning. Where warnings are errors, it would replace each cancellation.
+    Three arguments cause a warning. Where warnings are errors, it would replace each cancellation.
     """
     texts = {source: Path(source).read_text(encoding="utf-8") for source in sources}
     mended = {source: text.replace(OLD_THROW, MODERN_THROW) for source, text in texts.items() if OLD_THROW in text}

@@ -1,7 +1,7 @@
 # From the root of the repository: docker build -f deploy/Dockerfile -t shardforge .
-FROM debian:12-slim AS build
+FROM python:3.14-slim AS build
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends gcc python3-dev python3-venv \
+    && apt-get install -y --no-install-recommends gcc libc6-dev \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 COPY requirements-run.lock ./
@@ -12,11 +12,8 @@ COPY src src
 # With this variable, a build that cannot compile fails instead of being plain.
 RUN HATCH_BUILD_HOOK_ENABLE_CUSTOM=true /opt/shardforge/bin/pip install --no-cache-dir --no-deps --no-build-isolation .
 
-FROM debian:12-slim
-RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates python3 \
-    && rm -rf /var/lib/apt/lists/* \
-    && useradd --uid 10001 --home-dir /var/lib/shardforge --create-home shardforge
+FROM python:3.14-slim
+RUN useradd --uid 10001 --home-dir /var/lib/shardforge --create-home shardforge
 COPY --from=build /opt/shardforge /opt/shardforge
 ENV PATH=/opt/shardforge/bin:$PATH \
     SHARDFORGE_CLUSTER_BIND_ADDRESS=0.0.0.0:5432 \

@@ -105,7 +105,7 @@ class LocalNetwork:
         if isinstance(answer, bytes):
             return answer
         answering = asyncio.ensure_future(answer)
-        try:  # not by asyncio.wait_for, which loses a cancellation that comes with the answer (CPython 3.11)
+        try:
             await asyncio.wait({answering}, timeout=seconds)
             if not answering.done():
                 raise NetworkError(f"node {node} does not answer", "08006")

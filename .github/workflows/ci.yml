@@ -20,7 +20,7 @@ jobs:
     timeout-minutes: 90
     container:
       # Debian packages Chromium, which Ubuntu has only as a snap.
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       # Some tests make network namespaces and mount small disks. The init process reaps the children of killed nodes.
       options: --privileged --init
     steps:
@@ -30,5 +30,8 @@ jobs:
           persist-credentials: false
       - name: Let root read the history of a checkout that another user owns
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v4 # for the linter of the Dockerfile
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2 # for Helm and Docker Compose
       - run: .ci/run

@@ -23,7 +23,7 @@ jobs:
           - SOAK=chaos .ci/run soak
           - SOAK=standby .ci/run soak
     container: # as in ci.yml
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
@@ -32,27 +32,20 @@ jobs:
           persist-credentials: false
       - name: Let root read the history of a checkout that another user owns
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       - run: ${{ matrix.command }}
 
-  versions:
-    name: make ${{ matrix.target }} on ${{ matrix.python }}
+  lowest:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
-    strategy:
-      fail-fast: false
-      matrix:
-        include:
-          - { python: "3.11", target: test }
-          - { python: "3.12", target: test }
-          - { python: "3.13", target: test }
-          - { python: "3.14", target: test }
-          - { python: "3.11", target: test-lowest }
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: ${{ matrix.python }}
-      - run: make ${{ matrix.target }} PYTHON=python
+          python-version-file: .python-version
+      - run: make test-lowest

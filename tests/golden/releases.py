@@ -134,8 +134,6 @@ def _kept(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
 def unpack(archive: Path, folder: Path) -> None:
     """Put the content of an archive into a folder."""
     with tarfile.open(archive) as packed:
-        if hasattr(tarfile, "data_filter"):  # since Python 3.11.4
-            packed.extraction_filter = staticmethod(tarfile.data_filter)
         packed.extractall(folder)
 
 

@@ -108,7 +108,7 @@ class Alarm:
 
     def _set(self, seconds: float = LOOK_SECONDS) -> None:
         self._scheduler.watch = None
-        # It repeats, because Python 3.11 does not notice a signal that the kernel gives to another thread.
+        # It repeats, because Python may not notice a signal that the kernel gives to another thread.
         signal.setitimer(signal.ITIMER_REAL, seconds, REPEAT_SECONDS)
 
     def _ring(self, _number: int, frame: FrameType | None) -> None:

@@ -7,7 +7,6 @@ That does no harm: the collector frees only what nothing refers to, and the next
 
 from __future__ import annotations
 
-import _asyncio
 import gc
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
@@ -69,8 +68,6 @@ def free_frozen_cycles(roots: Iterable[object]) -> int:
 def reached_from(roots: Iterable[object]) -> Marks:
     """All tracked objects that can be reached from the roots."""
     marks, left = Marks(), list(roots)
-    # In early releases of Python 3.12 this module's referents include freed objects, which would be freed twice.
-    marks.add([_asyncio])
     while left:
         some = left[-_STEP:]
         del left[-_STEP:]

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import re
 import string
-import unicodedata
 from array import array
 from collections.abc import Iterable
 from functools import cache
@@ -179,11 +178,6 @@ def lower_keeping_dotted_i(text: str) -> str:
 # ---------------------------------------------------------------- the interpreter's own tables
 
 
-def interpreter_agrees(text: str) -> bool:
-    """Whether the interpreter surely classifies the characters of a text as Unicode 14 does."""
-    return unicodedata.unidata_version == UNICODE_VERSION or text.isascii()
-
-
 @cache
 def _unassigned() -> re.Pattern[str]:
     """Finds the runs of characters that Unicode 14 does not have."""
@@ -198,6 +192,6 @@ def are_assigned(text: str) -> bool:
 
 def without_newer(text: str) -> str:
     """The text with `NEWER` for each character of a later Unicode, so that `\\w` is the same on every node."""
-    if interpreter_agrees(text):
+    if text.isascii():
         return text
     return sliced.changed(text, lambda piece: _unassigned().sub(lambda run: NEWER * len(run[0]), piece))

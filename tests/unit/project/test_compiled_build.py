@@ -273,7 +273,7 @@ def test_a_failed_patch_fails_our_checks_while_a_user_gets_a_node_that_says_why(
 
 
 def test_an_exception_is_thrown_on_as_one_argument(monkeypatch: pytest.MonkeyPatch) -> None:
-    """From Python 3.12 on, three arguments cause a warning."""
+    """Three arguments cause a warning."""
     thrown = []
 
     class Awaited:

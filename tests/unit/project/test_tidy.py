@@ -240,7 +240,7 @@ def test_a_module_that_says_pure_has_no_coroutine() -> None:
 
 
 def test_only_tasks_wait_with_a_timeout_of_asyncio() -> None:
-    """From Python 3.12 on, `wait_for` fails outside a task, and statements run in flows."""
+    """`wait_for` fails outside a task, and statements run in flows."""
     users = {name_of(file) for file in FILES if "asyncio.wait_for(" in file.read_text(encoding="utf-8")}
     assert users <= {"cli/backup.py", "txn/stale/store.py"}
 

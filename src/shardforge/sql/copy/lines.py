@@ -31,7 +31,6 @@ class _CsvLine:
             if quote == escape
             else f"[^{quote}{escape}]*+(?:{escape}[{quote}{escape}]?[^{quote}{escape}]*+)*+"
         )
-        # Not `(...)*+`: after a quote that is not closed, Python 3.11.4 goes on from the text's end.
         self._whole = re.compile(f"[^{quote}\r\n]*+(?>(?:{quote}{inside}{quote}[^{quote}\r\n]*+)*)")
         self._outside = re.compile(f"[^{quote}\r\n]*+")
         self._inside = re.compile(inside)

@@ -41,7 +41,6 @@ _BETWEEN = rf"""(?>(?:
   | --[^\n\r]*+
   | /\*(?>(?:[^*/]++|\*++(?!/)|/++(?!\*))*)\*++/
 )*)"""
-"""Groups that may fail behind their first character are not repeated by `*+`: Python 3.11.4 goes on from there."""
 _NUMBER = rf"""
     (?:[0-9]++(?:\.[0-9]*+)?+|\.[0-9]++)(?>(?:[eE][+-]?[0-9]++)?)(?![{_LETTER}0-9.$])
 """

@@ -95,10 +95,7 @@ class TokenPattern:
         if len(text) <= sliced.SMALL:
             return self._pattern.sub(replacement, text)
         made, at = "", 0
-        while True:  # with a condition here, Python 3.11 would not let the text grow in place
-            found = _token(self._patient.search, text, at)
-            if found is None:
-                break
+        while (found := _token(self._patient.search, text, at)) is not None:
             made += text[at : found.start()]
             made += replacement(found)
             at = found.end()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import re
-import unicodedata
 
 import pytest
 
@@ -69,8 +68,7 @@ def test_stored_keys_keep_the_dotted_capital_i() -> None:
     assert (letters.lower("İÄΣ"), letters.lower_keeping_dotted_i("İÄΣ")) == ("iäσ", "İäσ")
 
 
-def test_characters_of_a_later_unicode_are_no_letters(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(unicodedata, "unidata_version", "16.0.0")
+def test_characters_of_a_later_unicode_are_no_letters() -> None:
     text = "é\ua7cbe\u0301"
     assert letters.lower(text) == text
     assert letters.without_newer(text) == "é\uffffe\u0301"

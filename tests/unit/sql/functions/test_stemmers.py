@@ -1,5 +1,6 @@
 """The stemmers in Python give the lexemes of those in C, which PostgreSQL 15 has and which stored data came from."""
 
+import hashlib
 import random
 from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
@@ -26,15 +27,18 @@ def words(language, count):
     ]
 
 
-@pytest.mark.parametrize("count", [40, pytest.param(10_000, marks=pytest.mark.slow)])
-def test_each_language_and_its_codes_stem_as_in_c(count):
-    reference = pytest.importorskip("Stemmer")
-    assert sorted(LANGUAGES) == reference.algorithms()
+@pytest.mark.parametrize(
+    ("count", "in_c"), [(40, "10b6e182c52ca857"), pytest.param(10_000, "4feffa019d4d594c", marks=pytest.mark.slow)]
+)
+def test_each_language_and_its_codes_stem_as_in_c(count, in_c):
+    """The digests are those of PyStemmer 2.2.0.3's stems. That release has no wheel for this Python."""
+    stems = hashlib.sha256()
     for language, codes in LANGUAGES.items():
         sample = words(language, count)
         for name in (language, *codes.split()):
             some = sample if name == language else sample[:40]
-            assert list(map(stemmer(name), some)) == reference.Stemmer(name).stemWords(some), name
+            stems.update(" ".join([name, *map(stemmer(name), some)]).encode())
+    assert stems.hexdigest().startswith(in_c)
 
 
 def test_dutch_counts_the_start_of_a_word_in_bytes():

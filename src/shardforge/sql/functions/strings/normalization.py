@@ -34,7 +34,7 @@ def _form(name: str) -> Any:
 def normalize(text: str, name: str) -> str:
     """The text in a normalization form."""
     form = _form(name)
-    if letters.interpreter_agrees(text):
+    if text.isascii():
         return _normalized(text, form)
     return sliced.grown(part if newer else _normalized(part, form) for part, newer in _by_age(text))
 

@@ -64,7 +64,6 @@ def _pattern(*, hidden: bool, comments: bool) -> re.Pattern[str]:
 
 
 def _compiled(hidden: bool, comments: bool) -> re.Pattern[str]:
-    # A group that can fail halfway is atomic, not possessive: Python before 3.11.5 would keep what that half has read.
     signs = _characters("No")  # such as a raised 2: no part of a word
     marks = f"[{_characters('Mn', 'Mc', 'Me')}]"
     letter, alnum = rf"[^\W0-9_{signs}]", rf"[^\W_{signs}]"
@@ -170,7 +169,7 @@ def _whole_match(pattern: re.Pattern[str], text: str, at: int) -> re.Match[str]:
 
 def tokens(text: str) -> Iterator[Token]:
     """The tokens of a text in order; parts of one follow it."""
-    if letters.interpreter_agrees(text):
+    if text.isascii():
         return _tokens(text)
     found = _tokens(letters.without_newer(text))
     return (token._replace(text=text[token.start : token.end]) for token in found)
