@@ -6,8 +6,10 @@ Source: PostgreSQL's manual, "Parameter Key Words" and "SSL Client File Usage".
 
 from __future__ import annotations
 
+import ctypes
 import os
 import stat
+import sys
 from pathlib import Path
 from typing import IO, Final
 
@@ -20,6 +22,7 @@ _FILES: Final = {
 }
 """Each parameter with its environment variable and its default."""
 FILE_BYTES_MAX: Final = 64 << 20
+_MFD_CLOEXEC: Final = 1
 
 
 class LibpqFiles:
@@ -43,9 +46,9 @@ class LibpqFiles:
             return f"{os.devnull}/{name}"
         except OSError:  # libpq decides whether it needs the file
             return ""
-        if len(content) == FILE_BYTES_MAX or not stat.S_ISREG(status.st_mode) or not hasattr(os, "memfd_create"):
+        if len(content) == FILE_BYTES_MAX or not stat.S_ISREG(status.st_mode) or sys.platform != "linux":
             return ""
-        copy = os.fdopen(os.memfd_create(name), "wb")
+        copy = _file_in_memory(name)
         self._copies.append(copy)
         copy.write(content)
         copy.flush()
@@ -64,6 +67,14 @@ class LibpqFiles:
         """Free the copies."""
         for copy in self._copies:
             copy.close()
+
+
+def _file_in_memory(name: str) -> IO[bytes]:
+    """Portable builds of Python, such as conda-forge's, lack `os.memfd_create`."""
+    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(name.encode(), _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return os.fdopen(descriptor, "wb")
 
 
 def _paths(parameters: dict[str, str]) -> dict[str, str]:

@@ -39,7 +39,7 @@ from shardforge.node.shard_leaders import ShardLeaders
 from shardforge.node.stale_reads import StaleReads
 from shardforge.scheduler.cleanup import outlast
 from shardforge.scheduler.jobs import Job, Lifetime
-from shardforge.scheduler.waiting import Tasks, spawn
+from shardforge.scheduler.waiting import Tasks, shielded, spawn
 from shardforge.server.sessions import Sessions
 from shardforge.shard.services import ShardServices
 from shardforge.storage.layout import DataDirectory
@@ -164,7 +164,7 @@ class Lifecycle:
 
     async def first_incarnation(self) -> None:
         """Return when this node serves for the first time. Raises DatabaseError when it cannot."""
-        failure = await asyncio.shield(self._first)
+        failure = await shielded(self._first)
         if failure is not None:
             raise failure
 
@@ -277,7 +277,7 @@ class Lifecycle:
             log.info("the sessions end, because %s", why)
             self._closing = spawn(self._close(incarnation, why), name="end of incarnation")
         if self._closing is not None and not self._closing.done():
-            await asyncio.shield(self._closing)
+            await shielded(self._closing)
 
     async def _close(self, incarnation: Incarnation, why: str) -> None:
         await self._sessions.end_incarnation(

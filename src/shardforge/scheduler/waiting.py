@@ -29,6 +29,16 @@ async def ended(task: asyncio.Task[Any], seconds: float | None) -> None:
     await end.wait(seconds)
 
 
+async def shielded[T](future: asyncio.Future[T]) -> T:
+    """The result of a future that a cancellation leaves alone.
+
+    After a cancellation `asyncio.shield` would log the future's error, even an expected one that quotes a row.
+    """
+    if not future.done():
+        await asyncio.wait([future])
+    return future.result()
+
+
 async def finished(tasks: Iterable[asyncio.Future[Any] | None]) -> None:
     """Return when tasks have ended, and drop their errors. A cancellation is passed on to them, and waits for them."""
     await asyncio.gather(*[task for task in tasks if task is not None], return_exceptions=True)

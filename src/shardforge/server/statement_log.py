@@ -12,7 +12,7 @@ from shardforge.server.redaction import logged_message, redacted
 from shardforge.server.statement_texts import counted_as
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.routines.conditions import standard_states
-from shardforge.sql.session.commands.explain import example_of
+from shardforge.sql.session.commands.examples import example_of
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.session import Session
 from shardforge.telemetry import ways

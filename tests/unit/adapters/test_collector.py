@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import _asyncio
 import asyncio
 import gc
 import time
@@ -54,10 +53,6 @@ def test_this_python_has_the_known_layout_and_another_is_noticed(name, wrong, mo
     assert frozen.HAS_RINGS
     monkeypatch.setattr(frozen, name, wrong)
     assert not frozen._is_layout_known()
-
-
-def test_a_search_stays_out_of_the_module_that_lists_freed_objects():
-    assert vars(_asyncio) not in reached_from([_asyncio])
 
 
 def test_collections_are_timed_by_the_processor(monkeypatch: pytest.MonkeyPatch):

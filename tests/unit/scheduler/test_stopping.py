@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 
 from shardforge.scheduler.cleanup import outlast
-from shardforge.scheduler.waiting import Tasks, cancel_all, finished, spawn
+from shardforge.scheduler.waiting import Tasks, cancel_all, finished, shielded, spawn
 
 
 async def swallowing(cancellations):
@@ -49,3 +49,19 @@ async def test_the_crash_of_a_task_that_is_only_stopped_later_is_logged(caplog):
     await cancel_all([task])
     await asyncio.sleep(0)  # Python 3.14 does not wait a turn for a task that has ended, so its callback comes now
     assert "TypeError" in caplog.text
+
+
+async def test_an_error_that_follows_the_cancellation_of_its_waiter_is_not_logged():
+    loop, logged = asyncio.get_running_loop(), []
+    loop.set_exception_handler(lambda _, context: logged.append(context))
+    work = loop.create_future()
+
+    async def wait():
+        await shielded(work)
+
+    waiter = spawn(wait())
+    await asyncio.sleep(0)
+    await cancel_all([waiter])
+    work.set_exception(error := ValueError("a row's value"))
+    await asyncio.sleep(0)
+    assert (work.exception(), logged) == (error, [])

@@ -27,6 +27,7 @@ from shardforge.node.controller.boundaries import cut_keys
 from shardforge.node.controller.digests import begin_in_worker, digest_of, flush_ahead
 from shardforge.ports import Blocking
 from shardforge.rpc.calls import NOTHING, PATIENT_SECONDS, Calls, Method
+from shardforge.scheduler.waiting import shielded
 from shardforge.shard.host.host import Host
 from shardforge.shard.replica.replica import Replica
 from shardforge.sql.bulk.choice import Chooser
@@ -180,7 +181,7 @@ class Verification:
         del self._kept[wanted.shard]  # or another comparison would close the state while it is being read
         try:
             async with asyncio.timeout(ARRIVE_SECONDS):
-                state = await asyncio.shield(kept.state)
+                state = await shielded(kept.state)
             return Digest(*await digest_of(state, kept.in_worker, self._blocking))
         except TimeoutError as error:
             message = f"node {self._host.node} has not applied entry {wanted.index}"

@@ -19,6 +19,7 @@ from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.ids import NodeId, ShardId
 from shardforge.node.controller.overview import ShardSight
 from shardforge.node.shard_leaders import ShardLeaders
+from shardforge.scheduler.waiting import shielded
 
 if TYPE_CHECKING:
     from shardforge.node.controller.loop import ClusterController
@@ -59,7 +60,7 @@ class ShardMoves:
         self._asked[move] = over = asyncio.get_running_loop().create_future()
         controller.history.asked.append(move)
         controller.wake()
-        if not await asyncio.shield(over):
+        if not await shielded(over):
             raise ConsensusError(
                 f"shard {shard} did not move: its nodes or the controller changed meanwhile",
                 "55000",

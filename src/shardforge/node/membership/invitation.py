@@ -23,6 +23,7 @@ from shardforge.ids import NodeId
 from shardforge.node.membership.discovery import WHO
 from shardforge.node.membership.identity import LocalIdentity
 from shardforge.rpc.calls import Method, pack, unpack
+from shardforge.scheduler.waiting import shielded
 from shardforge.server.peer.endpoint import Endpoint
 from shardforge.server.peer.network import KEY_HINT
 from shardforge.server.peer.opening import Standing
@@ -118,11 +119,11 @@ class Invitations:
         self._check(standing, invitation)
         async with self._answering:
             if self._attempt is not None:  # its caller may have gone
-                await asyncio.shield(self._attempt)
+                await shielded(self._attempt)
             if self._accepted is None:
                 self._attempt = attempt = asyncio.get_running_loop().create_future()
                 self._offered.put_nowait((invitation, attempt))
-                if (error := await asyncio.shield(attempt)) is not None:
+                if (error := await shielded(attempt)) is not None:
                     raise error
             elif not self._repeats(invitation, self._accepted):
                 raise _nobody_waits(invitation.address, _why_not(self._accepted.cluster_id))

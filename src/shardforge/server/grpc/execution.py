@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from shardforge.errors import DatabaseError, QueryError, Reaction, TransactionError
 from shardforge.scheduler import sliced
 from shardforge.scheduler.slices import SLICE_SECONDS
-from shardforge.scheduler.waiting import spawn
+from shardforge.scheduler.waiting import shielded, spawn
 from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.server.authentication import Attempt
 from shardforge.server.calls import Call, reported_error
@@ -209,7 +209,7 @@ async def _close(call: Call) -> None:
         # A statement that interrupts itself may end before the cancellation arrives. gRPC would not answer the call.
         with suppress(asyncio.CancelledError):
             await yield_now()
-    await asyncio.shield(closing)
+    await shielded(closing)
 
 
 async def _transaction(
@@ -260,7 +260,9 @@ class _Stream:
             message = sliced.joined(_response([self._description, self._rows], self.notices()))
             self._description = b""
             self._sending = asyncio.ensure_future(self._send(message))  # noqa: TID251
-            await asyncio.shield(self._sending)
+            # A cancelled call waits for it no longer, and its failure only means that the client has left.
+            self._sending.add_done_callback(lambda sent: sent.cancelled() or sent.exception())
+            await shielded(self._sending)
         self._rows = rows
 
     def finish(self, tag: str) -> list[bytes]:

@@ -122,4 +122,4 @@ class Pipe:
 
     async def wait_closed(self) -> None:
         """Return when nothing is passed on any more."""
-        await asyncio.shield(self._ended)
+        await shielded(self._ended)

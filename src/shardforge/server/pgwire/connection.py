@@ -24,7 +24,7 @@ from shardforge.errors import DatabaseError, NetworkError, QueryError, Transacti
 from shardforge.rpc.refusals import encode_error
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.metering import POLL_SECONDS
-from shardforge.scheduler.waiting import spawn
+from shardforge.scheduler.waiting import shielded, spawn
 from shardforge.server.authentication import Attempt, log_logout, origin_of
 from shardforge.server.begun import PARK
 from shardforge.server.formats import LARGE_BYTES
@@ -567,7 +567,7 @@ class Connection(asyncio.Protocol):
 
     async def wait_closed(self) -> None:
         """Return when nothing runs for this connection any more."""
-        await asyncio.shield(self.closed)
+        await shielded(self.closed)
 
     @property
     def origin(self) -> Origin:

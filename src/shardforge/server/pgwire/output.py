@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from shardforge.encoding.kept import COMMITTED_BEFORE
 from shardforge.errors import DatabaseError
 from shardforge.scheduler import sliced
+from shardforge.scheduler.waiting import shielded
 from shardforge.scheduler.yielding import yield_now, yield_point
 from shardforge.server.formats import LARGE_BYTES
 from shardforge.server.pgwire import backend
@@ -189,7 +190,7 @@ class Output:
             await self._send_slowly()
         self.flush()
         if self._writable is not None:
-            await asyncio.shield(self._writable)
+            await shielded(self._writable)
 
     async def _send_slowly(self) -> None:
         """Write what is queued, a part only when the client has taken those before: TLS encrypts each at once."""
@@ -203,7 +204,7 @@ class Output:
         try:
             for part in parts:
                 self._write(part)
-                await (yield_now() if self._writable is None else asyncio.shield(self._writable))
+                await (yield_now() if self._writable is None else shielded(self._writable))
         finally:  # whatever ends it, a message that has begun is whole
             for part in parts:
                 self._write(part)

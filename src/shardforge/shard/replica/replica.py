@@ -29,7 +29,7 @@ from shardforge import unpatched
 from shardforge.errors import ConsensusError, DatabaseError
 from shardforge.raft.messages import Entry, EntryKind, Message, Snapshot
 from shardforge.raft.ready import Ready
-from shardforge.scheduler.waiting import settle, spawn
+from shardforge.scheduler.waiting import settle, shielded, spawn
 from shardforge.shard.disk.files import ShardFiles, fork
 from shardforge.shard.disk.full_disk import is_damage, stores_values
 from shardforge.shard.disk.split import Division, division
@@ -209,7 +209,7 @@ class Replica:
         """Finish the work under way, and close log and engine. All callers share one task, which none can cancel."""
         if self._end is None:
             self._end = spawn(self._close(), name=f"end of shard-{self.id}")
-        await asyncio.shield(self._end)
+        await shielded(self._end)
 
     async def _close(self) -> None:
         self._closing = True

@@ -12,7 +12,7 @@ from itertools import count
 from shardforge.errors import StorageError
 from shardforge.ids import NodeId
 from shardforge.ports import Blocking
-from shardforge.scheduler.waiting import Tasks, spawn
+from shardforge.scheduler.waiting import Tasks, shielded, spawn
 from shardforge.shard.snapshot.transfer import END, PIECE_BYTES, packed_bytes, packed_pieces
 from shardforge.storage.engine import Engine, Snapshot
 from shardforge.storage.file_sets import Export, ListedFile
@@ -98,7 +98,7 @@ class Pins:
             return []
         if pinned.export is None:
             pinned.export = spawn(_exported(pinned.exporter, kind))
-        export = await asyncio.shield(pinned.export)
+        export = await shielded(pinned.export)
         return [] if export is None else list(export.files)
 
     def place(self, number: int, node: NodeId, now: float) -> str:

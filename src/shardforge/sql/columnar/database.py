@@ -17,6 +17,7 @@ from shardforge import limits
 from shardforge.config import ColumnsConfig
 from shardforge.ports import Blocking
 from shardforge.scheduler.cleanup import outlast
+from shardforge.scheduler.waiting import shielded
 from shardforge.sql.columnar import aggregates, averages, constant_arguments, functions
 from shardforge.sql.columnar.overlays import NotCopiedError, Overlay
 from shardforge.sql.columnar.table_copy import CATALOG, Stored, stored_tables
@@ -194,7 +195,7 @@ class Database:
         """The result of a call on a thread, which ends soon when the caller is cancelled."""
         running = asyncio.ensure_future(self._blocking.run(partial(self._watched, call)))  # noqa: TID251
         try:
-            return await asyncio.shield(running)
+            return await shielded(running)
         except asyncio.CancelledError:
             while not running.done():  # DuckDB forgets an interrupt that comes before a query begins to execute
                 cursor.interrupt()
@@ -208,7 +209,7 @@ async def _finished[T](blocking: Blocking, call: Callable[[], T], unwanted: Call
     """The result of a call on a thread. DuckDB refuses to close what is being used, so a cancel waits for its end."""
     running = asyncio.ensure_future(blocking.run(call))  # noqa: TID251
     try:
-        return await asyncio.shield(running)
+        return await shielded(running)
     except asyncio.CancelledError:
         with suppress(asyncio.CancelledError):  # the first one is raised below
             await outlast(running)

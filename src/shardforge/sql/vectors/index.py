@@ -29,7 +29,7 @@ from shardforge.ports import Blocking, Clock
 from shardforge.rpc.retry import Backoff
 from shardforge.scheduler.cleanup import outlast
 from shardforge.scheduler.jobs import Job, Lifetime
-from shardforge.scheduler.waiting import Tasks, cancel_all
+from shardforge.scheduler.waiting import Tasks, cancel_all, shielded
 from shardforge.scheduler.yielding import run_preemptible, yield_now
 from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.keyspace import IndexSpace
@@ -164,7 +164,7 @@ class VectorIndex:
         """The result of a call that has ended when this does, cancelled or not: it must not outlast the lock."""
         running = asyncio.ensure_future(self._around.blocking.run(call))  # noqa: TID251
         try:
-            return await asyncio.shield(running)
+            return await shielded(running)
         except asyncio.CancelledError:
             await outlast(running)
             raise

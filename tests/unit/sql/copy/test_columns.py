@@ -299,7 +299,7 @@ def test_row_groups_may_have_more_categories_than_their_index_type_counts():
 async def test_a_corrupt_parquet_page_is_refused(session):
     exported, _ = await copy_out(session, "COPY (SELECT 1234605616436508552 id) TO STDOUT (FORMAT parquet)")
     value = (1234605616436508552).to_bytes(8, "little")
-    plain = parquet(pa.table({"id": [7, 8]}), use_dictionary=False, write_page_checksum=True)
+    plain = parquet(pa.table({"id": [7, 8]}), use_dictionary=False, write_page_checksum=True, data_page_version="1.0")
     skipped_page = plain.replace(b"PAR1\x15\0", b"PAR1\x15\2")
     for data in (exported.replace(value, b"\0" + value[1:], 1), skipped_page):
         with pytest.raises(DatabaseError, match="corrupt"):

@@ -125,10 +125,10 @@ class RowRules:
         """Raises: 23502, 23514 for a row that breaks a constraint of the table."""
         for offset in self.not_null_offsets:
             if row[offset] is None:
-                raise self._null(dict(self._not_null)[offset], row, ctx)
+                raise self._null_violation(dict(self._not_null)[offset], row, ctx)
         for column, value in self._virtual_not_null:
             if value(row, ctx) is None:
-                raise self._null(column, row, ctx)
+                raise self._null_violation(column, row, ctx)
         for name, check in self._checks:
             if check(row, ctx) is False:
                 raise self._failed(name, row, ctx)
@@ -157,7 +157,7 @@ class RowRules:
         change = self._change
         return current_viewer(ctx.eval).failing_row(change.table, self._writer.attnums, row, change.given)
 
-    def _null(self, column: Column, row: Row, ctx: Any) -> QueryError:
+    def _null_violation(self, column: Column, row: Row, ctx: Any) -> QueryError:
         table = self._change.table
         return QueryError(
             f'null value in column "{column.name}" of relation "{table.name}" violates not-null constraint',

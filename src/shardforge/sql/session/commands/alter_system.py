@@ -5,7 +5,6 @@ Source: PostgreSQL 15, src/backend/utils/misc/guc.c (AlterSystemSetConfigFile).
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -13,6 +12,7 @@ from shardforge.config import ConfigError, SecurityConfig
 from shardforge.config.live import SYSTEM_KEYS, altered
 from shardforge.config.login_rules import CERTIFICATE, PASSWORD, REJECT, Login, rule_for
 from shardforge.errors import DatabaseError, QueryError, TransactionError
+from shardforge.scheduler.waiting import shielded
 from shardforge.sql.ddl.set_clauses import value_of
 from shardforge.sql.routines.host import TRANSACTION_MODES
 from shardforge.sql.session.cluster.system_settings import change_settings
@@ -63,7 +63,7 @@ async def run(session: SessionState, node: dict[str, Any], prepared: Prepared, p
             failures.append(error)
 
     session.has_committed = True
-    await asyncio.shield(instance.tasks.spawn(store()))  # once it is committed, all processes must hear of it
+    await shielded(instance.tasks.spawn(store()))  # once it is committed, all processes must hear of it
     if failures:
         raise failures[0]
     return Outcome("ALTER SYSTEM")

@@ -9,17 +9,15 @@ from typing import Any
 from shardforge.errors import QueryError, serialization_failure
 from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.expressions.former import visible_names
-from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
 from shardforge.sql.ddl.tables.storage_options import option_text
 from shardforge.sql.parse import parse
 from shardforge.sql.parse.options import flag
-from shardforge.sql.parse.statements import range_vars
 from shardforge.sql.parse.without_effect import ignored_options
 from shardforge.sql.plan.explain import Audience
+from shardforge.sql.session.commands.examples import innermost
 from shardforge.sql.session.commands.explain_formats import FORMATS, NOTHING, UTILITY, without_costs
 from shardforge.sql.session.commands.prepared_sql import executed, written_types
 from shardforge.sql.session.plan_cache.prepared import Prepared
-from shardforge.sql.session.preparing.statements import carried_query, is_planned
 from shardforge.sql.session.results.outcome import Outcome
 from shardforge.sql.session.state import SessionState
 from shardforge.sql.session.transaction.admission import Replanner, admit, require_recent_catalog
@@ -107,38 +105,12 @@ async def run(session: SessionState, node: Node, prepared: Prepared, params: Seq
     return Outcome("EXPLAIN", columns, rows=[(line,) for line in lines])
 
 
-def example_of(session: SessionState, prepared: Prepared) -> Example | None:
-    """What another session needs to plan a statement that has just run; None if it has no plan there."""
-    if not (prepared.has_plan or is_planned(_innermost(prepared.node))) or _uses_temporary(session, prepared):
-        return None
-    return Example(prepared.text, session.settings.binding_values(), prepared.declared_types)
-
-
-def _innermost(node: Node) -> Node:
-    """The query that a command contains; any other statement itself."""
-    query = node["PrepareStmt"]["query"] if "PrepareStmt" in node else carried_query(node)
-    return node if query is None else _innermost(query)
-
-
-def _uses_temporary(session: SessionState, prepared: Prepared) -> bool:
-    """Whether it uses a temporary relation. Another session would advise an index on a permanent one of that name."""
-    catalog = session.overlay or session.instance.catalog.snapshot_of(session.database_id)
-    if catalog is None or (own := catalog.schema_by_name(f"{TEMPORARY_PREFIX}{session.process_id}")) is None:
-        return False
-    if prepared.executable is not None:  # a cached plan keeps no tree
-        names = [name for schema, name in prepared.dependencies.relation_names() if schema == own.id]
-    else:
-        named = range_vars(_innermost(prepared.parsed().node), targets=True)
-        names = [one["relname"] for one in named if "schemaname" not in one]
-    return any(catalog.relation_in(own, name) is not None for name in names)
-
-
 def plan_of_example(session: SessionState, example: Example, audience: Audience) -> list[str]:
     """The plan that a statement gets now, for any values of its parameters. Nothing runs. Raises DatabaseError."""
     statement = parse(example.text)[0]
     named = statement.node.get("PrepareStmt")
     types = example.parameter_types if named is None else written_types(session, named, example.text)
-    prepared = session.runner.prepare_parsed(replace(statement, node=_innermost(statement.node)), types)
+    prepared = session.runner.prepare_parsed(replace(statement, node=innermost(statement.node)), types)
     session.check_privileges(prepared)
     lines = _explain_prepared(session, prepared, audience)
     return [visible_names(line, session.catalog, session.search_path) for line in lines]

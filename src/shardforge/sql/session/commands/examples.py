@@ -1,0 +1,36 @@
+"""What is kept of a statement's run, so that the console can show its plan later."""
+
+from __future__ import annotations
+
+from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX
+from shardforge.sql.parse.statements import Node, range_vars
+from shardforge.sql.session.plan_cache.prepared import Prepared
+from shardforge.sql.session.preparing.statements import carried_query, is_planned
+from shardforge.sql.session.state import SessionState
+from shardforge.telemetry.statement_metrics import Example
+
+
+def example_of(session: SessionState, prepared: Prepared) -> Example | None:
+    """What another session needs to plan a statement that has just run; None if it has no plan there."""
+    if not (prepared.has_plan or is_planned(innermost(prepared.node))) or _uses_temporary(session, prepared):
+        return None
+    return Example(prepared.text, session.settings.binding_values(), prepared.declared_types)
+
+
+def innermost(node: Node) -> Node:
+    """The query that a command contains; any other statement itself."""
+    query = node["PrepareStmt"]["query"] if "PrepareStmt" in node else carried_query(node)
+    return node if query is None else innermost(query)
+
+
+def _uses_temporary(session: SessionState, prepared: Prepared) -> bool:
+    """Whether it uses a temporary relation. Another session would advise an index on a permanent one of that name."""
+    catalog = session.overlay or session.instance.catalog.snapshot_of(session.database_id)
+    if catalog is None or (own := catalog.schema_by_name(f"{TEMPORARY_PREFIX}{session.process_id}")) is None:
+        return False
+    if prepared.executable is not None:  # a cached plan keeps no tree
+        names = [name for schema, name in prepared.dependencies.relation_names() if schema == own.id]
+    else:
+        named = range_vars(innermost(prepared.parsed().node), targets=True)
+        names = [one["relname"] for one in named if "schemaname" not in one]
+    return any(catalog.relation_in(own, name) is not None for name in names)
