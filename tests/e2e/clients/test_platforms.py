@@ -33,6 +33,7 @@ for module, names in {ONLY_LINUX!r}.items():
         vars(importlib.import_module(module)).pop(name, None)
 errno.errorcode = {{number: name for number, name in errno.errorcode.items() if hasattr(errno, name)}}
 
+os.process_cpu_count = os.cpu_count
 fcntl.F_FULLFSYNC = 51
 fsync, other_fcntl, getrlimit, setrlimit = os.fsync, fcntl.fcntl, resource.getrlimit, resource.setrlimit
 

@@ -144,7 +144,6 @@ DOORS = {
     "uvloop": {"adapters/datasync.py", "cli/serve.py", "embedded.py", "testing/cluster.py"},
     "grpc": {
         "server/grpc/service.py",
-        "client/__init__.py",
         "client/calls.py",
     },
 }

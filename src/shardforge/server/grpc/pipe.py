@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final, cast
 
+from shardforge.scheduler.waiting import shielded
+
 LARGE_READ: Final = 32 * 1024
 """After a read of this many bytes, the event loop serves others before it reads this end again."""
 
