@@ -91,8 +91,7 @@ def pairs_in(blocks: Sequence[bytes]) -> Pairs:
 
 def _gathered(data: npt.NDArray[np.uint8], kind: str, at: Places) -> npt.NDArray[Any]:
     size = np.dtype(kind).itemsize
-    everywhere: npt.NDArray[Any] = np.ndarray((len(data) - size + 1,), kind, data, strides=(1,))
-    return everywhere[at]
+    return np.asarray(np.ndarray((len(data) - size + 1,), kind, data, strides=(1,))[at])
 
 
 def _stretches(data: npt.NDArray[np.uint8], ends: Places) -> tuple[Places, Places]:
