@@ -16,6 +16,7 @@ from typing import Final
 import uvloop
 
 from shardforge import unpatched
+from shardforge.adapters.recursion import start_with_deep_stack
 from shardforge.client import Client, connect
 from shardforge.client.addresses import DEFAULT_USER, is_connection_string
 from shardforge.client.calls import Target
@@ -79,7 +80,7 @@ class EmbeddedClient(Client):
         config = replace(config, cluster=cluster, sql=sql, storage=storage, monitoring=monitoring)
         # The timers of uvloop do not read Python's clocks, which tests freeze.
         self._thread = threading.Thread(target=uvloop.run, args=(self._run(config),), name="shardforge", daemon=True)
-        self._thread.start()
+        start_with_deep_stack(self._thread)
         host, port = self._node.result().address
         super().__init__(Target(f"{host}:{port}", user, self._secret, database, tls=False))
 

@@ -23,6 +23,7 @@ from urllib.parse import quote
 import uvloop
 
 from shardforge import unpatched
+from shardforge.adapters.recursion import start_with_deep_stack
 from shardforge.client.addresses import OWN_SECRETS
 from shardforge.cluster.key import ClusterKey
 from shardforge.config import Config
@@ -54,7 +55,7 @@ class Cluster:
         self._running: dict[int, Node] = {}
         self._loop = uvloop.new_event_loop()  # its timers do not read Python's clocks, which tests freeze
         self._thread = threading.Thread(target=self._loop.run_forever, name="cluster", daemon=True)
-        self._thread.start()
+        start_with_deep_stack(self._thread)
 
     def _do[T](self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(READY_SECONDS)
