@@ -312,7 +312,7 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
             go_on_alone(engine, log, node, [above] if one.shard.id == META_SHARD else [])
         home.write_metadata(metadata_of(replace(one.shard, voters=(node,))))
     for shard in survey.missing:
-        if home.shard(shard.id).path.exists():
+        if home.files.exists(home.shard(shard.id).path):
             home.put_aside(shard.id, "no replica of the shard was whole")
         if not survey.is_split_again(shard.id):  # a split would take an empty child for its own, and drop the rows
             home.create_shard(metadata_of(replace(shard, voters=())))  # an empty member would count as damaged

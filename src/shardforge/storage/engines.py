@@ -11,6 +11,7 @@ from typing import Protocol
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, Engine
 from shardforge.storage.file_sets import Export, Import
+from shardforge.storage.files import OS_FILES, matching
 from shardforge.storage.rocksdb.engine import RocksEngine
 from shardforge.storage.rocksdb.engine_folders import new_folder
 from shardforge.storage.rocksdb.memory import SharedMemory
@@ -91,7 +92,7 @@ class RocksEngines:
     def make_manifest(self, damaged: Path, folder: Path) -> list[str]:
         """Link the tables into the folder, and have RocksDB list them."""
         folder.mkdir(mode=0o700)
-        for file in damaged.glob("*.sst"):
+        for file in matching(OS_FILES, damaged, "*.sst"):
             (folder / file.name).hardlink_to(file)
         try:
             return make_manifest(folder)

@@ -196,8 +196,12 @@ class OsFiles:
         os.link(source, target)
 
     def exists(self, path: Path) -> bool:
-        """Whether a file or folder has this name."""
-        return path.exists()
+        """Whether a file or folder has this name. `Path.exists` would also say no if the disk fails."""
+        try:
+            path.stat()
+        except FileNotFoundError, NotADirectoryError:
+            return False
+        return True
 
     def entries(self, folder: Path) -> list[Path]:
         """The files and folders in a folder, by name."""
@@ -274,7 +278,10 @@ def whole_file(path: Path) -> Iterator[BinaryIO]:
 
 
 def matching(files: Files, folder: Path, pattern: str) -> list[Path]:
-    """The entries of a folder whose names match a shell's pattern; none if the folder is missing."""
+    """The entries of a folder whose names match a shell's pattern; none if the folder is missing.
+
+    Raises OSError where `Path.glob` would find nothing, as when the process has no descriptor left.
+    """
     try:
         return [path for path in files.entries(folder) if fnmatchcase(path.name, pattern)]
     except FileNotFoundError, NotADirectoryError:

@@ -88,7 +88,10 @@ def clear_after_leave(path: Path) -> Path | None:
     with closing(DataDirectory.take(path)) as directory:
         directory.found_no_more()  # after a crash half way, a founder without shards would make them anew
         kept = directory.retire()
-    if any(kept.rglob("shard_*")) or not all(_DISPOSABLE.fullmatch(entry.name) for entry in kept.iterdir()):
+    unreadable: list[OSError] = []
+    names = (name for _, folders, files in kept.walk(on_error=unreadable.append) for name in folders + files)
+    may_hold_replicas = any(name.startswith("shard_") for name in names) or bool(unreadable)
+    if may_hold_replicas or not all(_DISPOSABLE.fullmatch(entry.name) for entry in kept.iterdir()):
         return kept
     try:
         remove(kept)

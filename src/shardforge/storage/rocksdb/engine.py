@@ -20,7 +20,7 @@ from shardforge.storage.batches import Batch, Versions, pairs_of, size_of
 from shardforge.storage.checks import Check
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import Compression, DataFile, EngineError, Removals, Write
-from shardforge.storage.files import FULL_SYNC, OS_FILES, no_space
+from shardforge.storage.files import FULL_SYNC, OS_FILES, matching, no_space
 from shardforge.storage.rocksdb import waits
 from shardforge.storage.rocksdb.checks import FileChecks
 from shardforge.storage.rocksdb.engine_folders import link_flushed, new_anchor, remove_anchor, remove_logs
@@ -91,8 +91,11 @@ class RocksEngine(RocksReader):
         """
         self._shared = shared
         memory = shared.write_buffer_size * (ROOMY if roomy else 1)
-        tables = len(list(path.glob("*.sst")))
-        if tables and not (path / "CURRENT").exists():  # else RocksDB starts empty, and deletes them
+        try:
+            tables, has_list = len(matching(OS_FILES, path, "*.sst")), OS_FILES.exists(path / "CURRENT")
+        except OSError as error:
+            raise failure(error, f"open {path}") from error
+        if tables and not has_list:  # else RocksDB starts empty, and deletes them
             raise DamageError(f'data is damaged: "{path / "CURRENT"}" is missing')
         self._pooled = shared.files.take_for_shard(tables)
         try:

@@ -20,7 +20,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from shardforge.storage.files import Files, matching
+from shardforge.storage.files import OS_FILES, Files, matching
 
 DATA: Final = "data"
 _READY: Final = "data.ready"
@@ -41,7 +41,7 @@ def new_folder(shard: Path) -> Path:
 
 def new_anchor(folder: Path) -> Path:
     """Make the anchor for an instance of RocksDB, and the folder if need be. Earlier instances lose their anchors."""
-    for earlier in folder.glob(f"{_ANCHOR}.*"):
+    for earlier in matching(OS_FILES, folder, f"{_ANCHOR}.*"):
         remove_anchor(earlier)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     anchor = folder / f"{_ANCHOR}.{next(_numbers)}"
@@ -57,7 +57,7 @@ def remove_anchor(anchor: Path) -> None:
 
 def remove_logs(folder: Path) -> None:
     """Remove RocksDB's own logs. They lack the writes that no mirror wanted, so nothing may be recovered from them."""
-    for log in folder.glob("*.log"):
+    for log in matching(OS_FILES, folder, "*.log"):
         log.unlink(missing_ok=True)
 
 
@@ -72,7 +72,7 @@ def link_flushed(folder: Path, copy: Path, is_open: Callable[[], bool]) -> bool:
         current = (folder / "CURRENT").read_bytes()
         manifest = folder / current.decode("ascii", "replace").strip()
         listed = manifest.read_bytes()
-        for file in folder.glob("*.sst"):
+        for file in matching(OS_FILES, folder, "*.sst"):
             with suppress(FileNotFoundError):  # it was on the list no more
                 (copy / file.name).hardlink_to(file)
         if manifest.stat().st_size == len(listed) and (folder / "CURRENT").read_bytes() == current and is_open():

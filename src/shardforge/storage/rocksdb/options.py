@@ -9,6 +9,7 @@ from typing import Any, Final
 import rocksdict
 
 from shardforge.storage.engine import Compression
+from shardforge.storage.files import OS_FILES, matching
 from shardforge.storage.rocksdb.engine_folders import remove_logs
 from shardforge.storage.rocksdb.memory import SharedMemory
 from shardforge.storage.space import COMPACTED_FILES
@@ -129,11 +130,11 @@ def make_manifest(folder: Path) -> list[str]:
     Raises whatever RocksDB says.
     """
     remove_logs(folder)
-    before = {file.name for file in folder.glob("*.sst")}
+    before = {file.name for file in matching(OS_FILES, folder, "*.sst")}
     options = rocksdict.Options(raw_mode=True)
     options.set_block_based_table_factory(table_options())
     rocksdict.Rdict.repair(str(folder), options)
-    return sorted(before & {file.name for file in folder.glob("lost/*.sst")})
+    return sorted(before & {file.name for file in matching(OS_FILES, folder / "lost", "*.sst")})
 
 
 def read_only(folder: Path) -> closing[rocksdict.Rdict]:

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 from google_crc32c import value as crc32c
 
 from shardforge.storage.engine import Pair
-from shardforge.storage.files import OS_FILES
+from shardforge.storage.files import OS_FILES, matching
 from shardforge.storage.rocksdb.large_values import MARK, MissingPieceError, is_stub, stub_of
 
 PIECES: Final = b"f"
@@ -88,7 +88,7 @@ class PieceFiles:
         self._folder = folder
         self._files = OS_FILES
         self._lock = Lock()
-        self._known = {int(path.stem) for path in folder.glob(f"*{_SUFFIX}")}
+        self._known = {int(path.stem) for path in matching(self._files, folder, f"*{_SUFFIX}")}
         self._last = max(self._known, default=0)
         self._writing: set[int] = set()
         """The files with a piece whose stub is not written yet."""
@@ -169,7 +169,7 @@ class PieceFiles:
 
     def link_into(self, folder: Path) -> None:
         """Give all files second names in a checkpoint's folder, durably. Raises OSError."""
-        found = list(self._folder.glob(f"*{_SUFFIX}"))
+        found = matching(self._files, self._folder, f"*{_SUFFIX}")
         for path in found:
             with suppress(FileNotFoundError):  # it was given up before the checkpoint
                 os.link(path, folder / path.name)
