@@ -25,6 +25,8 @@ _ODD_ESCAPE: Final = r"\\u(0000|[dD][89a-fA-F])"
 """No text has a null character, or half of a surrogate pair. Python's reader takes both."""
 _KEYS_MAX: Final = 64
 """The order of more keys is not remembered."""
+_LEVELS_MAX: Final = 500
+"""C reads and writes far deeper documents than the type's functions, so those decide about deeper ones."""
 _BLANKS: Final = " \t\n\r"
 
 
@@ -69,9 +71,21 @@ def stored_documents(texts: pa.Array) -> tuple[pa.Array, pa.Array]:
     return found, pc.and_(pc.equal(pc.binary_length(found), 0), texts.is_valid())
 
 
+def _is_deep(tree: Any, text: str) -> bool:
+    if len(text) <= 2 * _LEVELS_MAX or text.count("[") + text.count("{") <= _LEVELS_MAX:
+        return False
+    level = [tree] if type(tree) in (dict, list) else []
+    for _ in range(_LEVELS_MAX):
+        members = (member for one in level for member in (one.values() if type(one) is dict else one))
+        level = [member for member in members if type(member) in (dict, list)]
+        if not level:
+            return False
+    return True
+
+
 def _stored(text: str) -> bytes:
     try:
         tree, end = _read(text)
-        return _write(tree) if end == len(text) else b""
+        return _write(tree) if end == len(text) and not _is_deep(tree, text) else b""
     except ValueError, RecursionError, DatabaseError:
         return b""

@@ -224,7 +224,7 @@ class TextReader:
                 if fit is not None:
                     made = fit(made)
                 found.append(made if encode is None else encode(made))
-        except (DatabaseError, KeyError) as error:
+        except (DatabaseError, KeyError, RecursionError) as error:
             raise DoubtError from error
         if width is None:
             return pa.array(found, pa.binary())

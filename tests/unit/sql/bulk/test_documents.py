@@ -46,3 +46,8 @@ def test_what_the_type_refuses_is_left_to_it() -> None:
         with pytest.raises(DatabaseError):
             parse_jsonb(text)
     assert stored_documents(pa.array([*WRONG, "{}"]))[1].to_pylist() == [True] * len(WRONG) + [False]
+
+
+def test_a_document_that_is_too_deep_to_be_written_again_is_left_to_the_type() -> None:
+    texts = ["[" * 10_000 + "]" * 10_000, '{"a":' * 10_000 + "1" + "}" * 10_000, json.dumps([[{}]] * 2000)]
+    assert stored_documents(pa.array(texts))[1].to_pylist() == [True, True, False]
