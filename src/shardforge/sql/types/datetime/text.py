@@ -109,6 +109,7 @@ def _fast_timestamp(text: str) -> tuple[int, int | None] | None:
         and text[13:14] == ":"
         and text[16:17] == ":"
         and text[10] in " T"
+        and text[11:13] != "24"  # Python checks only the day after, so it would take the day 0 and the year 0
         and text.isascii()
     ):
         # As servers and dumps write it, and Python reads it; it reads other forms as well, hence the look at this one.
