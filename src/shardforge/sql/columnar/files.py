@@ -56,7 +56,8 @@ class ParquetWriter:
     def __init__(self, schema: pa.Schema) -> None:
         self._schema = schema
         self._sink = _Sink()
-        self._writer = pq.ParquetWriter(self._sink, schema, write_page_checksum=True)
+        # By default pyarrow writes data pages of version 2, which not all readers know.
+        self._writer = pq.ParquetWriter(self._sink, schema, write_page_checksum=True, data_page_version="1.0")
         self._batches: list[pa.RecordBatch] = []
         self._size = 0
 

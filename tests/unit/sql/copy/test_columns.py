@@ -12,7 +12,7 @@ import pytest
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.columnar.batches import BATCH_BYTES, bounded
-from shardforge.sql.columnar.files import STEP_ROWS, FileReader
+from shardforge.sql.columnar.files import STEP_ROWS, FileReader, ParquetWriter
 from tests.asynchronous import async_fixture
 from tests.inprocess import MEMORY, run, running_node, session_of
 from tests.three_nodes import until
@@ -362,3 +362,11 @@ async def test_a_stream_that_is_cut_between_two_batches_is_refused(session):
         await copied(session, "COPY cut FROM STDIN (FORMAT arrow)", first)
     await copied(session, "COPY cut FROM STDIN (FORMAT arrow)", sink.getvalue())
     assert await run(session, "SELECT count(*) FROM cut") == [(2,)]
+
+
+def test_parquet_is_written_with_the_data_pages_that_all_readers_know():
+    batch = pa.record_batch({"id": [7, 8]})
+    writer = ParquetWriter(batch.schema)
+    data = writer.write(batch) + writer.end()
+    start = pq.read_metadata(io.BytesIO(data)).row_group(0).column(0).data_page_offset
+    assert data[start : start + 2] == b"\x15\0"  # the header's first field is the type: DATA_PAGE, not DATA_PAGE_V2
