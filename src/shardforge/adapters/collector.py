@@ -102,8 +102,7 @@ def collect_some(times: CollectionTimes) -> None:
     if times.aging < AGED_SECONDS:
         gc.collect(1 if gc.get_count()[1] > gc.get_threshold()[1] else 0)  # the generation that it would choose itself
         return
-    # A full collection stops tracking dictionaries of plain values, such as the row cache's, so they are not frozen.
-    # Their next item makes them young again. So a collection that has found nothing is left out the next time.
+    # A full collection is the longest pause, so one that has found nothing is left out the next time.
     is_full = times.aging <= AGED_SECONDS_MAX and not times.was_in_vain
     times.was_in_vain = not gc.collect(2 if is_full else 1) and is_full
     gc.freeze()

@@ -67,7 +67,7 @@ def _portions_before(current: object) -> Iterator[list[object]]:
 def thaw(objects: Sequence[object]) -> None:
     """Make objects young again. Each of them must be tracked by the collector, or have been so before."""
     addresses, was_enabled = list(map(id, objects)), gc.isenabled()
-    # Tracking an object twice is fatal, and another thread tracks a dictionary by adding to it. So no Python code may
+    # Tracking an object twice is fatal, and other code may track one that it finds untracked. So no Python code may
     # run between the two calls: neither a loop nor the finalizers of a collection.
     gc.disable()
     deque(zip(map(_untrack, addresses), map(_track, addresses), strict=True), maxlen=0)
