@@ -63,13 +63,12 @@ def _announce_stack() -> int:
     Returns the size; 0 if the earlier bounds stay.
     """
     libc, python = ctypes.CDLL(None), ctypes.PyDLL(None)
-    protect = getattr(python, "PyUnstable_ThreadState_SetStackProtection", None)  # Python 3.14.0 lacks it
     attributes = (ctypes.c_size_t * 32)()  # more than any pthread_attr_t
-    if protect is None or libc.pthread_getattr_np(ctypes.c_ulong(threading.get_ident()), attributes):
+    if libc.pthread_getattr_np(ctypes.c_ulong(threading.get_ident()), attributes):
         return 0
     lowest, size = ctypes.c_void_p(), ctypes.c_size_t()
     libc.pthread_attr_getstack(attributes, ctypes.byref(lowest), ctypes.byref(size))
     libc.pthread_attr_destroy(attributes)
     python.PyThreadState_Get.restype = ctypes.c_void_p
-    protect(ctypes.c_void_p(python.PyThreadState_Get()), lowest, size)
+    python.PyUnstable_ThreadState_SetStackProtection(ctypes.c_void_p(python.PyThreadState_Get()), lowest, size)
     return size.value
