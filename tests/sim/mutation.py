@@ -70,4 +70,5 @@ def note_crash(error: Exception) -> None:
 
 
 def _inner(code: CodeType, name: str) -> CodeType:
-    return next(one for one in code.co_consts if isinstance(one, CodeType) and one.co_name == name)
+    named = {one.co_name: one for one in code.co_consts if isinstance(one, CodeType)}
+    return named.get(name) or _inner(named[f"<generic parameters of {name}>"], name)

@@ -71,8 +71,8 @@ def test_frames_survive_any_cut(sent: list[tuple[int, bytes]], cuts: list[int]) 
 @given(st.binary(min_size=1, max_size=200), st.data())
 def test_a_damaged_frame_is_refused(payload: bytes, data: st.DataObject) -> None:
     whole = bytearray(frames.frame(frames.FRAME, payload))
-    at = data.draw(st.integers(4, len(whole) - 1), "byte")  # a wrong length would make it wait
-    whole[at] ^= 1 << data.draw(st.integers(0, 7), "bit")
+    at = data.draw(st.integers(4, len(whole) - 1), label="byte")  # a wrong length would make it wait
+    whole[at] ^= 1 << data.draw(st.integers(0, 7), label="bit")
     with pytest.raises(NetworkError) as caught:
         frames.FrameReader().feed(bytes(whole))
     assert caught.value.sqlstate == "08P01"
