@@ -317,7 +317,7 @@ MUTANTS = {
         matching.Pattern.match,
         "if self.enums and",
         "if False and",
-        "SELECT min('high'::mood::text)",
+        "SELECT 'high'::mood::text",  # a call would depend on all casts, and so hide the mutant
         DIFFERENCES[29],
     ),
     "common view": (matching.Pattern._note_common, "if self._name:", "if False:", OWN[12], ""),

@@ -123,7 +123,8 @@ def test_nothing_is_left_of_a_call(caplog: pytest.LogCaptureFixture) -> None:
 
     with caplog.at_level(logging.WARNING):
         check(body)
-    assert not caplog.records
+    # grpcio may hand over a cancelled call only while the node stops.
+    assert [record for record in caplog.records if "due to server stop" not in record.getMessage()] == []
 
 
 @pytest.mark.interpreted
