@@ -90,5 +90,8 @@ def _first_rounded(connection: Connection, values: list[str], type_name: str, ch
         return value
     values = list(filterfalse(re.compile(check.exact).fullmatch, values))
     query = sql.SQL(f"SELECT v FROM unnest(%s::text[]) v WHERE v::{{wider}} NOT IN ({check.stored}) LIMIT 1")
-    found = connection.execute(query.format(type=sql.SQL(type_name), wider=sql.SQL(check.wider)), (values,)).fetchone()
+    statement = query.format(type=sql.SQL(type_name), wider=sql.SQL(check.wider))
+    with connection.transaction():
+        connection.execute("SET LOCAL extra_float_digits = 1")  # the check reads floats' texts, which must be exact
+        found = connection.execute(statement, (values,)).fetchone()
     return None if found is None else str(found[0])

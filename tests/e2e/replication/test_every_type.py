@@ -320,14 +320,15 @@ def test_export_and_import(origin, empty_twin, tmp_path, suffix):
         for column, mark in (("v", ""), ("a", "[]"))
     )
     expected = contents(origin.dsn)
-    query = f"SELECT n AS id, {columns} FROM generate_series(0, {max(map(len, expected.values()))}) n"
+    ids = {name: sorted({int(row[0]) for row in rows}) for name, rows in expected.items()}
+    query = f"SELECT n AS id, {columns} FROM unnest(ARRAY{sorted(set().union(*ids.values()))}) n"
     file = tmp_path / f"wide.{suffix}"
     accepting({"formulas"} if suffix == "csv" else set(), "export", file, "--query", query, "--from", origin.dsn)
     with empty_twin.connect() as connection:
         connection.execute(f"CREATE TABLE wide AS {query} WITH NO DATA")
         accepting(set(), "import", file, "--append", "--decimal", "point", "--to", empty_twin.dsn)
         for name in VALUES:
-            rows = f'SELECT id, "{name}", "{name}[]" FROM wide WHERE id < {len(expected[name])}'
+            rows = f'SELECT id, "{name}", "{name}[]" FROM wide WHERE id = ANY (ARRAY{ids[name]})'
             connection.execute(f"INSERT INTO {table_of(name)} {rows}")
     assert contents(empty_twin.dsn) == expected
 
