@@ -242,11 +242,10 @@ def failure_of(error: grpc.RpcError, *, is_login: bool) -> DatabaseError:
     code, details = error.code(), error.details() or ""
     if (ours := dict(error.trailing_metadata() or ()).get(DETAILS)) and (found := error_of(ours)):
         return found
-    if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
+    # An overloaded grpcio cancels calls by itself. A statement that the node has cancelled comes with details.
+    if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED):
         is_unsent = is_login or (code is grpc.StatusCode.UNAVAILABLE and details.startswith(_NEVER_SENT))
         return not_connected(details) if is_unsent else unanswered(details)
-    if code is grpc.StatusCode.CANCELLED:
-        return QueryError("the call was cancelled", "57014")
     if code is grpc.StatusCode.RESOURCE_EXHAUSTED:
         return QueryError(details, "54000")
     return NetworkError(f"{code.name}: {details}", "08P01")

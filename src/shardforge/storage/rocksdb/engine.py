@@ -93,8 +93,8 @@ class RocksEngine(RocksReader):
         memory = shared.write_buffer_size * (ROOMY if roomy else 1)
         try:
             tables, has_list = len(matching(OS_FILES, path, "*.sst")), OS_FILES.exists(path / "CURRENT")
-        except OSError as error:
-            raise failure(error, f"open {path}") from error
+        except OSError as unlisted:
+            raise failure(unlisted, f"open {path}") from unlisted
         if tables and not has_list:  # else RocksDB starts empty, and deletes them
             raise DamageError(f'data is damaged: "{path / "CURRENT"}" is missing')
         self._pooled = shared.files.take_for_shard(tables)
