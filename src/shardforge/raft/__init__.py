@@ -1,21 +1,23 @@
-"""This package implements one member of a Raft group, without any I/O. The host drives it:
+"""Implements one member of a Raft group as a state machine without I/O.
+
+The host, which is the code that embeds the member, drives it:
 
     node = RawNode(config)
-    node.tick()                           from time to time
-    node.step(message)                    for each message of another member
-    node.propose(data)                    for each entry that a client wants
+    node.tick()                           at regular intervals
+    node.step(message)                    for each message from another member
+    node.propose(data)                    for each entry that a client submits
     while node.has_ready():
         ready = node.ready()
         send(ready.messages)
         write(ready.storage_append)       then node.stored(ready.storage_append), and send what it returns
         apply(ready.storage_apply)        then node.applied(ready.storage_apply)
 
-So every order of events can be tried in a test. `core` handles messages by role (`follower`, `election`, `leader`),
-`log` and `tracker` know what is stored where, `confchange` and `quorum` do the arithmetic of membership, and
-`messages` defines the messages.
+Tests can therefore explore any order of events. `core` dispatches messages by role (`follower`, `election`, `leader`),
+`log` and `tracker` track which entries are stored where, `confchange` and `quorum` compute configurations and
+majorities, and `messages` defines the messages.
 
-Invariant: nothing here waits, reads a clock, draws an unseeded number or touches a disk.
-Source: etcd-io/raft (its shape and its test scripts), Ongaro's thesis (the rules).
+Invariant: nothing here blocks, reads a clock, uses unseeded randomness or accesses a disk.
+Source: etcd-io/raft (the structure and the test scripts), Ongaro's thesis (the rules).
 
 PURE, and so is every module of the package.
 """

@@ -1,10 +1,13 @@
-"""Membership changes: what may be asked, and the configuration that results.
+"""Validates membership changes and computes the resulting configuration.
 
-Pure functions of a configuration: a change either yields a new one or raises `ConfChangeError`; nothing is
-changed in place. Leaving a majority set and entering another goes through a joint configuration, in which
-both majorities decide.
-Invariants: a member is a voter or a learner, not both; `learners_next` are outgoing voters; an outgoing half
-exists only in a joint configuration. Source: thesis section 4.3, etcd-io/raft confchange.
+These are pure functions: a change either returns a new configuration or raises `ConfChangeError`, and nothing is
+modified in place. Moving from one set of voters to another goes through a joint configuration, in which every decision
+needs a majority of both sets.
+
+Invariants: a member is a voter or a learner, never both. `learners_next` contains only outgoing voters. Only a joint
+configuration has outgoing voters.
+
+Source: thesis section 4.3, etcd-io/raft confchange.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from shardforge.raft.messages import NO_NODE, ConfState
 
 
 class ConfChangeError(Exception):
-    """The change cannot be made to the configuration at hand."""
+    """The change is not valid for the current configuration."""
 
 
 class ChangeKind(enum.IntEnum):
@@ -34,22 +37,22 @@ class Transition(enum.IntEnum):
     """How a joint configuration is entered and left."""
 
     AUTO = 0
-    """One change: at once. Several: joint, left automatically."""
+    """Apply a single change directly. For several, use a joint configuration and leave it automatically."""
     JOINT_IMPLICIT = 1
-    """Joint, left automatically."""
+    """Use a joint configuration and leave it automatically."""
     JOINT_EXPLICIT = 2
-    """Joint, left when an empty change is proposed."""
+    """Use a joint configuration and leave it when an empty change is proposed."""
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):
-    """One node's part in a membership change."""
+    """The part of a membership change that affects one node."""
 
     kind: ChangeKind
     node: int
 
 
 class ConfChange(msgspec.Struct, frozen=True, array_like=True):
-    """A proposed membership change. Without changes: leave the joint configuration."""
+    """A proposed membership change. An empty one leaves the joint configuration."""
 
     changes: tuple[Change, ...] = ()
     transition: Transition = Transition.AUTO
@@ -71,12 +74,12 @@ _decoder = msgspec.msgpack.Decoder(ConfChange)
 
 
 def encode_conf_change(change: ConfChange) -> bytes:
-    """The data of a conf-change entry. Leaving a joint configuration is empty data."""
+    """Encode a change as the data of a conf-change entry. Leaving a joint configuration is encoded as empty data."""
     return _encoder.encode(change) if change != ConfChange() else b""
 
 
 def decode_conf_change(data: bytes) -> ConfChange:
-    """The change in a conf-change entry."""
+    """Decode the data of a conf-change entry."""
     return _decoder.decode(data) if data else ConfChange()
 
 
@@ -91,17 +94,17 @@ class Configuration(msgspec.Struct, frozen=True):
 
     @property
     def joint(self) -> bool:
-        """Whether two majorities decide."""
+        """Whether decisions need a majority of both the incoming and the outgoing voters."""
         return bool(self.outgoing)
 
     @property
     def voters(self) -> frozenset[int]:
-        """Everyone whose vote counts in either half."""
+        """The incoming and the outgoing voters."""
         return self.incoming | self.outgoing
 
     @property
     def members(self) -> frozenset[int]:
-        """Everyone who receives the log."""
+        """All nodes that receive the log: voters and learners."""
         return self.incoming | self.outgoing | self.learners
 
     def conf_state(self) -> ConfState:
@@ -116,7 +119,7 @@ class Configuration(msgspec.Struct, frozen=True):
 
 
 def restore(state: ConfState) -> Configuration:
-    """The configuration that `conf_state` was taken from."""
+    """Rebuild a configuration from its stored form. The inverse of `Configuration.conf_state`."""
     configuration = Configuration(
         frozenset(state.voters),
         frozenset(state.voters_outgoing),
@@ -129,7 +132,7 @@ def restore(state: ConfState) -> Configuration:
 
 
 def apply(configuration: Configuration, change: ConfChange) -> Configuration:
-    """The configuration after a committed change."""
+    """Return the configuration that results from a committed change."""
     if change.leaves_joint:
         return leave_joint(configuration)
     if change.enters_joint:
@@ -139,7 +142,7 @@ def apply(configuration: Configuration, change: ConfChange) -> Configuration:
 
 
 def simple(configuration: Configuration, changes: Sequence[Change]) -> Configuration:
-    """Change at most one voter at once: the old and the new majority overlap."""
+    """Apply changes without a joint configuration. At most one voter may change, so the majorities overlap."""
     if configuration.joint:
         raise ConfChangeError("can't apply simple config change in joint config")
     changed = _change(configuration, changes)
@@ -149,7 +152,7 @@ def simple(configuration: Configuration, changes: Sequence[Change]) -> Configura
 
 
 def enter_joint(configuration: Configuration, changes: Sequence[Change], *, auto_leave: bool) -> Configuration:
-    """Make the present voters the outgoing half and apply the changes to the incoming one."""
+    """Make the current voters the outgoing half and apply the changes to the incoming half."""
     if configuration.joint:
         raise ConfChangeError("config is already joint")
     if not configuration.incoming:

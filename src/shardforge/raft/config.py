@@ -1,4 +1,4 @@
-"""How one voter behaves, checked once at start."""
+"""Defines the settings of a Raft member, which are validated once at startup."""
 
 from __future__ import annotations
 
@@ -14,27 +14,29 @@ NO_LIMIT = 2**63 - 1
 
 @dataclass(slots=True, frozen=True)
 class Config:
-    """`node_id` is 1 or more; ticks are the unit of the timeouts; sizes are bytes of entry data."""
+    """The settings of one member. `node_id` is at least 1. Timeouts are in ticks, and sizes in bytes of entry data."""
 
     node_id: int
     storage: LogStorage
     random: random.Random
     applied: int = 0
-    """The state machine's applied index at start; nothing at or below it is handed out again."""
+    """The state machine's applied index at startup. Entries at or below it are not applied again."""
     election_ticks: int = 10
     heartbeat_ticks: int = 1
     pre_vote: bool = True
     check_quorum: bool = True
     election_timeout_us: int = 0
-    """How long, on its own clock, a follower that has heard the leader helps nobody else to lead. With it the
-    leader has a lease, and answers reads alone while it lasts. Voters may differ. 0: reads always ask a quorum."""
+    """The duration of a follower's promise: after hearing from the leader, it neither votes nor campaigns for this
+    long, by its own clock. These promises give the leader a lease, during which it serves reads without contacting a
+    quorum. Voters may use different values. 0 disables leases, so every read needs a quorum.
+    """
     now_us: int = 0
-    """The host's clock at start: a restarted voter does not know whom it heard before."""
+    """The host's clock at startup. A restarted voter has forgotten its last promise, so it starts a new one here."""
     promised_until_us: int = 0
-    """The end of a longer promise that it may have made before its start."""
+    """The end of any extended promise that the voter may have made before it restarted."""
     surroundings: Surroundings = field(default_factory=Surroundings)
     clock_drift: float = 0.05
-    """The lease ends before the election timeout by this share of it."""
+    """The allowance for clock drift: the lease is shorter than the election timeout by this fraction."""
     async_storage_writes: bool = True
     message_bytes_max: int = 1 << 20
     applying_bytes_max: int = 64 << 20
@@ -42,10 +44,13 @@ class Config:
     inflight_messages_max: int = 256
     inflight_bytes_max: int = NO_LIMIT
     forward_proposals: bool = False
-    """A follower passes proposals on to the leader. Off: an entry is never proposed twice unknowingly."""
+    """Whether a follower forwards proposals to the leader. If not, an entry is never proposed twice by accident."""
     told_every_us: int = 0
-    """How long a leader waits before it tells a member again what is committed: then with entries, by a heartbeat or
-    `tell_commit`. That saves half of the messages, and members apply many entries together. 0: it tells at once."""
+    """The minimum interval between commit index updates to a member.
+
+    An update is then sent with the next entries, with a heartbeat, or by `tell_commit`. This halves the number of
+    messages and lets members apply entries in batches. With 0, the leader sends every update immediately.
+    """
     validate_conf_changes: bool = True
     step_down_on_removal: bool = True
 
@@ -61,13 +66,13 @@ class Config:
         if self.election_timeout_us and not self.check_quorum:
             raise ValueError("a lease needs check_quorum")
         if not 0 <= self.clock_drift < 1:
-            raise ValueError("clock drift is a share of the election timeout")
+            raise ValueError("clock drift must be a fraction of the election timeout")
 
     @property
     def lease_us(self) -> int:
-        """How long after its sending a round that a quorum answered lets the leader read alone."""
+        """The lease duration, measured from when the leader sent the messages that a quorum acknowledged."""
         return self.trusted_us(self.election_timeout_us)
 
     def trusted_us(self, promised_us: int) -> int:
-        """How much of a time on another node's clock has surely not passed when that much has passed here."""
+        """Shorten a duration on another node's clock to one that is safe on this node's clock, allowing for drift."""
         return int(promised_us * (1 - self.clock_drift))

@@ -1,7 +1,8 @@
-"""Detects a leader whose log contradicts an entry that is committed here. PURE.
+"""Detects a leader whose log contradicts a locally committed entry. PURE.
 
-Raft rules that out as long as no voter forgets what it has stored. A disk that goes back in time breaks this assumption
-(docs/internals/rollbacks.md). Each check rests on leader completeness alone, so no crash or delay can make it fail.
+Raft rules this out as long as no voter loses what it has persisted. A disk that is rolled back to an earlier state
+breaks that assumption (docs/internals/rollbacks.md). Each check relies only on leader completeness, so a crash or a
+delay cannot cause a false alarm.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ class ConflictError(ConsensusError):
 
 
 def check_append(log: RaftLog, message: Message) -> None:
-    """Check an append that the log does not take. Raises ConflictError."""
+    """Check an append that the log did not accept against the committed entries. Raises ConflictError."""
     check_entry(log, message.sender, message.index, message.log_term)
     for entry in message.entries:
         if entry.index > log.committed:
@@ -44,7 +45,7 @@ def check_entry(log: RaftLog, leader: int, index: int, term: int) -> None:
 
 
 def beyond_the_log(follower: int, index: int) -> ConflictError:
-    """The error of a leader whose follower has committed more entries than the leader has."""
+    """Build the error for a follower that has committed entries beyond the end of its leader's log."""
     return ConflictError(
         f"node {follower} has committed entry {index}, which its leader lacks: a voter's disk went back in time"
     )

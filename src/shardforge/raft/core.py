@@ -1,7 +1,9 @@
-"""The step function: terms first, then the handler of the message's kind in the present role.
+"""Implements the step function, which checks a message's term and dispatches it by role and kind.
 
-Every message carries its sender's term. A higher one makes this node a follower of that term, except that
-pre-votes, and requests that come while a leader is heard, change nothing. Lower ones are stale.
+Every message carries its sender's term. A higher term makes this node a follower in that term. The exceptions are
+pre-votes, and vote requests that arrive while the current leader is still active: these change nothing. Messages with a
+lower term are stale.
+
 Source: thesis section 3.3; etcd-io/raft Step.
 """
 
@@ -18,7 +20,7 @@ _Handler = Callable[[Raft, Message], object]
 
 
 def tick(raft: Raft) -> None:
-    """Let one tick pass."""
+    """Advance the logical clock by one tick."""
     if raft.role is Role.LEADER:
         leader.tick(raft)
     else:
@@ -26,7 +28,7 @@ def tick(raft: Raft) -> None:
 
 
 def step(raft: Raft, message: Message) -> None:
-    """Take one message."""
+    """Process one message."""
     term = message.term
     if (term == raft.term or not term or _settle_term(raft, message)) and (
         handler := _HANDLERS[raft.role].get(message.kind)
@@ -35,7 +37,7 @@ def step(raft: Raft, message: Message) -> None:
 
 
 def _settle_term(raft: Raft, message: Message) -> bool:
-    """Whether a message of another term is to be handled, after entering its term where that is due."""
+    """Handle a message from another term, stepping down if required. Returns whether to dispatch the message."""
     kind = message.kind
     if message.term < raft.term:
         _answer_stale(raft, message)
@@ -52,16 +54,16 @@ def _answer_stale(raft: Raft, message: Message) -> None:
     kind = message.kind
     config = raft.config
     if kind in (MessageKind.HEARTBEAT, MessageKind.APPEND):
-        # A node that raised its term while cut off could neither win nor rejoin: tell the leader of it.
+        # A node that raised its term while partitioned could neither win nor rejoin, so report its term to the leader.
         if config.check_quorum or config.pre_vote:
             raft.respond_to_append(message.sender, 0)
     elif kind is MessageKind.PRE_VOTE:
-        # Silence could leave a group without a leader when a node with a higher term cannot win.
+        # Ignoring the request could leave the group leaderless if the node with the higher term cannot win.
         raft.after_append.append(
             Message(MessageKind.PRE_VOTE_RESPONSE, message.sender, raft.id, raft.term, reject=True)
         )
     elif kind is MessageKind.STORAGE_APPEND_RESPONSE and message.snapshot is not None:
-        # Entries written in an older term may have been replaced since; a snapshot stays true.
+        # Entries written in an older term may have been overwritten since, but a snapshot remains valid.
         _on_snapshot_stored(raft, message.snapshot.index)
 
 

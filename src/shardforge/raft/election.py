@@ -1,7 +1,10 @@
-"""Leader election: campaigns, votes, and the pre-vote that keeps a returning node from disturbing.
+"""Implements leader election, including the pre-vote that stops a rejoining node from disrupting the group.
 
-A candidate's own vote is counted, like everyone's, only once it is durable. A transfer skips the pre-vote and
-overrides promises made to the leader, which has given up its lease before.
+A candidate's own vote, like any other, counts only once it is durable. A leadership transfer skips the pre-vote and
+overrides the followers' lease promises, which is safe because the leader has already given up its lease.
+
+To "stand" is to campaign for election. A voter on a sick node "abstains": it still votes, but avoids campaigning.
+
 Source: thesis sections 3.4, 3.10, 4.2.3, 9.6; etcd-io/raft.
 """
 
@@ -16,13 +19,15 @@ from shardforge.raft.state import HURRY_TICKS, Raft, Role
 from shardforge.raft.surroundings import FIRST_PROMISE_US
 
 _FORCED = b"transfer"
-"""The context of a vote request that overrides promises."""
+"""The context of a vote request that overrides lease promises."""
 ABSTAINED_TIMEOUTS = 6
-"""A voter that abstains stands after this many election timeouts without a leader. It may have the only whole log."""
+"""An abstaining voter campaigns anyway after this many election timeouts without a leader, because it may have the only
+complete log.
+"""
 
 
 class Campaign(enum.Enum):
-    """Why a node stands."""
+    """The kind of a campaign."""
 
     PRE_ELECTION = "pre-election"
     ELECTION = "election"
@@ -30,10 +35,10 @@ class Campaign(enum.Enum):
 
 
 def tick(raft: Raft) -> None:
-    """A follower's or candidate's tick."""
+    """Advance the election timers of a follower or candidate."""
     raft.leaderless_ticks += 1
     if raft.term > raft.stored_term:
-        return  # its vote is not on disk yet, and the others' disks may be just as slow
+        return  # its vote is not durable yet, and the other nodes' disks may be just as slow
     raft.election_elapsed += 1
     if raft.hurries and not raft.promised:
         raft.stands_in -= 1
@@ -47,11 +52,11 @@ def tick(raft: Raft) -> None:
     if stand(raft):
         raft.election_elapsed = 0
     elif raft.is_learner or _abstains(raft):
-        raft.lead = NO_NODE  # it cannot look for another, but does not follow this one any more either
+        raft.lead = NO_NODE  # it cannot campaign, but it no longer follows the unresponsive leader
 
 
 def stand(raft: Raft) -> bool:
-    """Campaign, by pre-vote first if so configured. False: this node may not, now."""
+    """Start a campaign, with a pre-vote if so configured. Returns False if this node may not campaign now."""
     if _abstains(raft):
         return False
     return _campaign_if_allowed(raft, Campaign.PRE_ELECTION if raft.config.pre_vote else Campaign.ELECTION)
@@ -63,7 +68,7 @@ def _abstains(raft: Raft) -> bool:
 
 
 def on_timeout_now(raft: Raft, _message: Message) -> None:
-    """The leader hands over to this node."""
+    """Campaign immediately, because the leader is transferring leadership to this node."""
     if raft.role is Role.FOLLOWER:
         _campaign_if_allowed(raft, Campaign.TRANSFER)
 
@@ -73,7 +78,7 @@ def _campaign_if_allowed(raft: Raft, campaign: Campaign) -> bool:
         return False
     if raft.promised and campaign is not Campaign.TRANSFER:
         return False
-    # A membership change not in force here yet would make the votes count wrongly.
+    # With an unapplied membership change, votes would be counted against the wrong configuration.
     if raft.log.has_unapplied_conf_change():
         return False
     _campaign(raft, campaign)
@@ -99,11 +104,13 @@ def _campaign(raft: Raft, campaign: Campaign) -> None:
 
 
 def renew_leadership(raft: Raft) -> None:
-    """Let a leader that gave up its lease, for a transfer that came to nothing, win a new term, which has one.
+    """Campaign for a new term to regain the lease that the leader gave up for a failed transfer.
 
-    In its present term the target may still be elected, whenever what it was told arrives. In the new one it cannot: a
-    quorum has voted. The promises that this campaign overrides were made to this leader.
-    A leader that abstains only steps down.
+    The TIMEOUT_NOW message may be delayed arbitrarily, so in the current term the transfer target can still get itself
+    elected. Once a quorum has voted in the new term, it cannot. The promises that this campaign overrides were made to
+    this same leader.
+
+    An abstaining leader steps down instead.
     """
     if _abstains(raft):
         raft.become_follower(raft.term, NO_NODE)
@@ -113,7 +120,7 @@ def renew_leadership(raft: Raft) -> None:
 
 
 def withholds_vote(raft: Raft, message: Message) -> bool:
-    """Whether a vote request is ignored because a leader was heard of too recently."""
+    """Whether to ignore a vote request because this node has heard from a leader too recently."""
     if message.context == _FORCED:
         return False
     if raft.promised:
@@ -123,11 +130,11 @@ def withholds_vote(raft: Raft, message: Message) -> bool:
 
 
 def on_vote_request(raft: Raft, message: Message) -> None:
-    """Grant a vote or a pre-vote, once per term and only to a log that lacks nothing of ours."""
+    """Grant or reject a vote or pre-vote. A node votes once per term, and only for an up-to-date log."""
     is_vote = message.kind is MessageKind.VOTE
     answer = MessageKind.VOTE_RESPONSE if is_vote else MessageKind.PRE_VOTE_RESPONSE
     if can_vote(raft, message) and raft.log.is_up_to_date(message.index, message.log_term):
-        # The candidate's term, not ours: a pre-vote is for a term that nobody has entered yet.
+        # Respond with the candidate's term, because a pre-vote is for a term that no node has entered yet.
         raft.after_append.append(Message(answer, message.sender, raft.id, message.term))
         if is_vote:
             raft.election_elapsed = 0
@@ -138,10 +145,10 @@ def on_vote_request(raft: Raft, message: Message) -> None:
 
 
 def _refusal(raft: Raft, answer: MessageKind, to: int) -> Message:
-    """A refused vote. A node that is no voter any more adds the newest entry that it knows to be committed.
+    """Build a vote rejection. A node that is no longer a voter includes its last committed entry.
 
-    Otherwise a remaining voter that missed the commit of a membership change, with a shorter log than those who
-    left, would ask them for votes forever: they refuse, and may not stand themselves. (raft-rs does the same.)
+    Otherwise a remaining voter that missed the commit of a membership change, and has a shorter log than the removed
+    voters, would request their votes forever: they reject it, and cannot campaign themselves. (raft-rs does the same.)
     """
     index = log_term = 0
     if raft.id not in raft.tracker.configuration.voters:
@@ -151,7 +158,7 @@ def _refusal(raft: Raft, answer: MessageKind, to: int) -> Message:
 
 
 def _learn_commit(raft: Raft, message: Message) -> bool:
-    """Take over what a refusal says is committed. Whether that is a membership change to be applied first."""
+    """Adopt the commit index from a rejection. Returns whether a membership change must now be applied first."""
     log = raft.log
     if not message.log_term or message.index <= log.committed or not log.matches(message.index, message.log_term):
         return False
@@ -160,9 +167,9 @@ def _learn_commit(raft: Raft, message: Message) -> bool:
 
 
 def can_vote(raft: Raft, message: Message) -> bool:
-    """Whether this term's vote is free, was given to the same candidate, or is not at stake.
+    """Whether this node has no vote or leader yet, voted for the same candidate, or is asked for a future pre-vote.
 
-    Learners vote when asked: the candidate may know that they have become voters before they do.
+    Learners vote when asked, because the candidate may learn of their promotion before they do.
     """
     return (
         raft.vote == message.sender
@@ -172,7 +179,7 @@ def can_vote(raft: Raft, message: Message) -> bool:
 
 
 def on_vote_response(raft: Raft, message: Message) -> None:
-    """Count a vote; stale answers of an earlier pre-vote do not count in the election."""
+    """Count a vote. Late responses to an earlier pre-vote do not count in the real election."""
     wanted = MessageKind.VOTE_RESPONSE if raft.role is Role.CANDIDATE else MessageKind.PRE_VOTE_RESPONSE
     if message.kind is not wanted:
         return
@@ -192,13 +199,13 @@ def on_vote_response(raft: Raft, message: Message) -> None:
 
 
 def inherit(raft: Raft, since_us: int) -> None:
-    """Lead the very first term of a group, without an election.
+    """Become the leader of a new group's first term without an election.
 
-    The caller knows that every first member began in this term with its vote given to this node, that none of them
-    began before `since_us`, and that this node has not led the term before: so nobody else wins it, and the
-    promise with which every member begins is a lease.
+    The caller guarantees that every initial member started in this term with its vote cast for this node, that none
+    started before `since_us`, and that this node has not led the term before. No other node can therefore win the term,
+    and the promise that every member starts with gives this node a lease.
     """
-    assert raft.vote == raft.id, "the term is another's"
+    assert raft.vote == raft.id, "the term belongs to another node"
     assert raft.log.last_index == raft.log.applied, "something was appended in the term"
     raft.role = Role.CANDIDATE
     become_leader(raft)
@@ -209,7 +216,7 @@ def inherit(raft: Raft, since_us: int) -> None:
 
 
 def become_leader(raft: Raft) -> None:
-    """Lead, and append the empty entry through which the log before it is committed."""
+    """Become leader and append an empty entry, whose commit also commits the entries of earlier terms."""
     assert raft.role is Role.CANDIDATE
     raft.leaderless_ticks = raft.leaderless_terms = 0
     raft.reset(raft.term)
@@ -218,7 +225,7 @@ def become_leader(raft: Raft) -> None:
     progress = raft.tracker.progress[raft.id]
     progress.become_replicate()
     progress.recently_active = True
-    # There may be a membership change in the log that is not applied; propose none until all of it is.
+    # The log may contain an unapplied membership change, so accept no new one until the whole log is applied.
     raft.pending_conf_index = raft.log.last_index
     raft.log.append([Entry(raft.log.last_index + 1, raft.term, b"")])
     raft.acknowledge_own(raft.log.last_index)

@@ -1,4 +1,4 @@
-"""A follower's side: taking over the leader's log, or its snapshot.
+"""Handles the appends, heartbeats and snapshots that a follower receives from its leader.
 
 Source: thesis sections 3.5 and 5; etcd-io/raft.
 """
@@ -12,7 +12,7 @@ from shardforge.raft.state import Raft, Role
 
 
 def on_append(raft: Raft, message: Message) -> None:
-    """Append what the leader sent, or say where the logs may agree. Raises ConflictError."""
+    """Append the leader's entries, or reject them with a hint of where the logs may match. Raises ConflictError."""
     _follow(raft, message)
     log = raft.log
     if message.index < log.committed:
@@ -43,9 +43,9 @@ def on_append(raft: Raft, message: Message) -> None:
 
 
 def on_heartbeat(raft: Raft, message: Message) -> None:
-    """The leader is alive, and what it calls committed is in this log."""
+    """Acknowledge a heartbeat and adopt its commit index, which the leader has capped at this log's match index."""
     if message.commit and not raft.log.last_index:
-        return  # it was sent to the replica that this empty one replaces, and was long on its way
+        return  # a delayed heartbeat for the replica that this empty one replaces
     _follow(raft, message)
     raft.log.commit_to(message.commit)
     raft.messages.append(
@@ -63,7 +63,7 @@ def on_heartbeat(raft: Raft, message: Message) -> None:
 
 
 def on_snapshot(raft: Raft, message: Message) -> None:
-    """Take the leader's state when this log cannot be carried on from the leader's. Raises ConflictError."""
+    """Restore from the leader's snapshot if this log cannot catch up by appends. Raises ConflictError."""
     _follow(raft, message)
     snapshot = message.snapshot
     if snapshot is not None:
@@ -100,7 +100,7 @@ def _restore(raft: Raft, snapshot: Snapshot) -> bool:
 
 
 def on_proposal(raft: Raft, message: Message) -> bool:
-    """Pass a proposal on to the leader, if that is wanted and there is one."""
+    """Forward a proposal to the leader, if forwarding is enabled and a leader is known."""
     if raft.lead == NO_NODE or not raft.config.forward_proposals:
         return False
     _forward(raft, message)
@@ -108,18 +108,18 @@ def on_proposal(raft: Raft, message: Message) -> bool:
 
 
 def on_read_index(raft: Raft, message: Message) -> None:
-    """Ask the leader; without one the read is dropped and must be asked again."""
+    """Forward a read to the leader. If there is none, the read is dropped and the caller must retry."""
     if raft.lead != NO_NODE:
         _forward(raft, message)
 
 
 def on_read_index_response(raft: Raft, message: Message) -> None:
-    """The leader confirmed a read of this node."""
+    """Record that the leader has confirmed one of this node's reads."""
     raft.read_states.append(ReadState(message.index, message.context))
 
 
 def on_transfer_leader(raft: Raft, message: Message) -> None:
-    """Ask the leader to hand over; without one the wish is dropped."""
+    """Forward a transfer request to the leader. If there is none, the request is dropped."""
     if raft.lead != NO_NODE:
         _forward(raft, message)
 

@@ -1,4 +1,4 @@
-"""The leader's own acts: proposals, heartbeats, the check that a quorum is there, handing over.
+"""Implements the leader's proposals, heartbeats, quorum check and leadership transfer.
 
 Source: thesis sections 3.10, 6.2, 6.4; etcd-io/raft.
 """
@@ -17,7 +17,7 @@ _NORMAL = EntryKind.NORMAL
 
 
 def tick(raft: Raft) -> None:
-    """Every election timeout: is a quorum there? Every heartbeat interval: tell everyone who leads."""
+    """Check for an active quorum once per election timeout, and send heartbeats once per heartbeat interval."""
     raft.heartbeat_elapsed += 1
     raft.election_elapsed += 1
     if raft.election_elapsed >= raft.election_ticks:
@@ -45,7 +45,7 @@ def _check_quorum(raft: Raft) -> None:
 
 
 def propose(raft: Raft, kind: EntryKind, payloads: Sequence[bytes]) -> int | None:
-    """Append proposals of one kind and send them off. The first one's index, or None: refused now."""
+    """Append and replicate proposals of one kind. Returns the first one's index, or None if they are rejected."""
     if raft.id not in raft.tracker.progress or raft.transferee != NO_NODE:
         return None
     size = sum([len(data) for data in payloads])
@@ -65,7 +65,7 @@ def propose(raft: Raft, kind: EntryKind, payloads: Sequence[bytes]) -> int | Non
 
 
 def _conf_change_entry(raft: Raft, index: int, data: bytes) -> Entry:
-    """The membership change, or an empty entry in its place when it may not be made now."""
+    """Build the entry for a membership change, or an empty entry if the change is not allowed now."""
     if raft.config.validate_conf_changes and not _is_timely(raft, decode_conf_change(data)):
         return Entry(index, raft.term, b"")
     raft.pending_conf_index = index
@@ -75,7 +75,7 @@ def _conf_change_entry(raft: Raft, index: int, data: bytes) -> Entry:
 def _is_timely(raft: Raft, change: ConfChange) -> bool:
     if raft.pending_conf_index > raft.log.applied:
         return False
-    # Nothing else is under way: the present configuration is the one that the change will meet.
+    # No other change is pending, so this one will be applied to the current configuration.
     try:
         confchange.apply(raft.tracker.configuration, change)
     except ConfChangeError:
@@ -84,7 +84,7 @@ def _is_timely(raft: Raft, change: ConfChange) -> bool:
 
 
 def on_proposal(raft: Raft, message: Message) -> bool:
-    """Proposals passed on by a follower; one refused is dropped, and its proposer hears nothing."""
+    """Handle proposals forwarded by a follower. A rejected one is dropped without notifying its proposer."""
     accepted = True
     for entry in message.entries:
         accepted = propose(raft, entry.kind, [entry.data]) is not None and accepted
@@ -92,7 +92,7 @@ def on_proposal(raft: Raft, message: Message) -> bool:
 
 
 def on_read_index(raft: Raft, message: Message) -> None:
-    """A linearizable read, from here or from a follower."""
+    """Handle a linearizable read from this node or from a follower."""
     if raft.committed_in_term:
         replication.begin_read(raft, message)
     else:
@@ -100,7 +100,7 @@ def on_read_index(raft: Raft, message: Message) -> None:
 
 
 def on_transfer_leader(raft: Raft, message: Message) -> None:
-    """Hand over to the sender: stop proposing, bring it up to date, let it campaign."""
+    """Transfer leadership to the sender: stop accepting proposals, catch it up, then have it campaign."""
     target = message.sender
     progress = raft.tracker.progress.get(target)
     if progress is None or progress.is_learner or target in (raft.id, raft.transferee):
@@ -114,14 +114,14 @@ def on_transfer_leader(raft: Raft, message: Message) -> None:
 
 
 def report_unreachable(raft: Raft, node: int) -> None:
-    """Messages to a member were lost: find out again where it stands."""
+    """Probe a member's log again after messages to it were lost."""
     progress = raft.tracker.progress.get(node)
     if raft.role is Role.LEADER and progress is not None and progress.state is ProgressState.REPLICATE:
         progress.become_probe()
 
 
 def report_snapshot(raft: Raft, node: int, *, failed: bool) -> None:
-    """A member took a snapshot or failed to: probe it again at the next heartbeat."""
+    """Record the outcome of a snapshot transfer. The member is probed again at the next heartbeat."""
     progress = raft.tracker.progress.get(node)
     if raft.role is not Role.LEADER or progress is None or progress.state is not ProgressState.SNAPSHOT:
         return

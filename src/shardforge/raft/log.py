@@ -1,13 +1,16 @@
-"""The log as the core sees it: a durable part behind `LogStorage`, and a tail in memory.
+"""Presents the Raft log as a durable prefix in `LogStorage` plus an in-memory tail.
 
     first_index ..   | offset ..         stable ..        handed ..     last_index
-    LogStorage alone | durable, kept     being written    not handed out yet
-                     | until handed on
+    LogStorage only  | durable, cached   being written    not yet passed to the host
+                     | for applying
 
-Entries stay in the tail until they are durable and handed to the state machine, so that in the ordinary course
-nothing is ever read back. Invariants: applied <= applying <= committed <= last_index; offset <= stable <= handed;
-committed entries are never replaced; the tail shadows what the storage holds at and above `offset`, which may
-be about to be overwritten. Source: etcd-io/raft log and log_unstable.
+Entries stay in the tail until they are durable and have been passed to the state machine, so normally nothing is read
+back from storage.
+
+Invariants: applied <= applying <= committed <= last_index, and offset <= stable <= handed. Committed entries are never
+replaced. The tail shadows any stored entries at or above `offset`, which may be about to be overwritten.
+
+Source: etcd-io/raft log and log_unstable.
 """
 
 from __future__ import annotations
@@ -20,16 +23,16 @@ from shardforge.raft.messages import Entry, EntryKind, Snapshot
 
 _PAGE_BYTES = limits.declare(__name__, "_PAGE_BYTES", 1 << 20, small=300)
 _KEPT_MAX = limits.declare(__name__, "_KEPT_MAX", 4096, small=4)
-"""How many durable entries may wait in memory for the state machine."""
+"""The maximum number of durable entries that stay in memory while they wait to be applied."""
 
 
 def data_size(entries: Sequence[Entry]) -> int:
-    """Bytes of data in some entries: the unit of every size limit."""
+    """The total bytes of data in the entries. All size limits use this measure."""
     return len(entries[0].data) if len(entries) == 1 else sum([len(entry.data) for entry in entries])
 
 
 class RaftLog:
-    """Entries by index, and how far they are committed, handed out and applied."""
+    """The log's entries, and the indexes up to which they are committed, being applied and applied."""
 
     __slots__ = (
         "_applying_bytes",
@@ -59,16 +62,16 @@ class RaftLog:
         self._applying_bytes = 0
         self._applying_paused = False
 
-    # What is there.
+    # Reading.
 
     @property
     def first_index(self) -> int:
-        """The oldest entry that can be read."""
+        """The index of the oldest entry that can be read."""
         return self._snapshot.index + 1 if self._snapshot is not None else self._storage.first_index()
 
     @property
     def last_index(self) -> int:
-        """The newest entry."""
+        """The index of the newest entry."""
         return self._offset + len(self._entries) - 1
 
     @property
@@ -78,7 +81,7 @@ class RaftLog:
         return entries[-1].term if entries else self._known_term(self._offset - 1)
 
     def term(self, index: int) -> int | None:
-        """The term at an index; None when it is compacted away or not there yet."""
+        """The term of the entry at `index`, or None if that entry is compacted or does not exist yet."""
         position = index - self._offset
         if position >= 0:
             return self._entries[position].term if position < len(self._entries) else None
@@ -92,15 +95,15 @@ class RaftLog:
         return term
 
     def matches(self, index: int, term: int) -> bool:
-        """Whether the entry at an index has this term, and with it the whole log up to it is the same."""
+        """Whether the entry at `index` has this term, which implies that the logs are identical up to it."""
         return self.term(index) == term
 
     def is_up_to_date(self, index: int, term: int) -> bool:
-        """Whether a log that ends so has at least everything that this one could have committed."""
+        """Whether a log that ends at this index and term is at least as up to date as this one."""
         return (term, index) >= (self.last_term, self.last_index)
 
     def slice(self, low: int, high: int, bytes_max: int) -> list[Entry]:
-        """Entries with low <= index < high, at least one, then up to `bytes_max` of data."""
+        """Return the entries with low <= index < high, limited to `bytes_max` of data but at least one entry."""
         if low >= high:
             return []
         offset = self._offset
@@ -112,13 +115,14 @@ class RaftLog:
         return entries
 
     def entries_from(self, index: int, bytes_max: int) -> list[Entry]:
-        """Entries from an index on."""
+        """Return the entries from `index` onward, limited as in `slice`."""
         return self.slice(index, self.last_index + 1, bytes_max)
 
     def conflict_hint(self, index: int, term: int) -> tuple[int, int]:
-        """The largest (index, term) here, at or below the given one, that the other log could share.
+        """Find the largest (index, term), at or below the given one, that the other log could share.
 
-        Terms never fall along a log, so an entry with a larger term cannot be in it. Term 0: unknown.
+        Terms never decrease along a log, so the other log cannot contain an entry with a larger term. A returned term
+        of 0 means that the term is unknown.
         """
         while index > 0:
             own = self.term(index)
@@ -130,7 +134,7 @@ class RaftLog:
         return 0, 0
 
     def has_unapplied_conf_change(self) -> bool:
-        """Whether a membership change is committed and not yet in force here."""
+        """Whether a membership change is committed but not yet applied."""
         low = self.applied + 1
         while low <= self.committed:
             page = self.slice(low, self.committed + 1, _PAGE_BYTES)
@@ -142,7 +146,7 @@ class RaftLog:
     # Appending and committing.
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Add entries; what is at or after the first one's index is replaced."""
+        """Append entries, replacing any existing ones at or after the first one's index."""
         first = entries[0].index
         assert first > self.committed, f"entry {first} would replace a committed one ({self.committed})"
         offset = self._offset
@@ -157,7 +161,7 @@ class RaftLog:
             self._stable = min(self._stable, first)
 
     def append_after(self, index: int, term: int, entries: Sequence[Entry], commit: int) -> int | None:
-        """Append a leader's entries if the log agrees at `index`. The last index now shared, or None."""
+        """Append the leader's entries if the log matches at `index`. Returns the last matching index, or None."""
         if not self.matches(index, term):
             return None
         for position, entry in enumerate(entries):
@@ -169,12 +173,12 @@ class RaftLog:
         return shared
 
     def commit_to(self, index: int) -> None:
-        """Entries up to `index` are committed; never goes back."""
+        """Advance the commit index to `index`. It never decreases."""
         if index > self.committed:
             assert index <= self.last_index, f"commit {index} is beyond the log's end {self.last_index}"
             self.committed = index
 
-    # The tail: handing it out and hearing that it is durable.
+    # Persisting the tail.
 
     @property
     def has_unstable(self) -> bool:
@@ -182,21 +186,21 @@ class RaftLog:
         return self._stable < self._offset + len(self._entries)
 
     def next_unstable(self) -> list[Entry]:
-        """Entries not yet handed out."""
+        """The entries that have not yet been passed to storage."""
         handed = self._handed - self._offset
         return self._entries[handed:] if handed else self._entries[:]
 
     def next_snapshot(self) -> Snapshot | None:
-        """A snapshot not yet handed out."""
+        """The snapshot that has not yet been passed to storage, if any."""
         return None if self._snapshot_handed else self._snapshot
 
     def accept_unstable(self) -> None:
-        """The tail was handed to the storage."""
+        """Record that the tail has been passed to storage."""
         self._handed = self._offset + len(self._entries)
         self._snapshot_handed = self._snapshot is not None
 
     def stable_to(self, index: int, term: int) -> None:
-        """The storage has the tail up to `index`, unless that part was replaced meanwhile."""
+        """Record that the tail is durable up to `index`, unless that entry has been replaced in the meantime."""
         position = index - self._offset
         entries = self._entries
         if index >= self._stable and position < len(entries) and entries[position].term == term:
@@ -207,7 +211,7 @@ class RaftLog:
                 self._let_go(index)
 
     def _let_go(self, index: int) -> None:
-        """Leave durable entries up to `index` to the storage alone."""
+        """Evict the durable entries up to `index` from memory."""
         count = min(index + 1, self._stable) - self._offset
         if count > 0:
             del self._entries[:count]
@@ -225,7 +229,7 @@ class RaftLog:
         return self._snapshot if self._snapshot is not None else self._storage.snapshot()
 
     def restore(self, snapshot: Snapshot) -> None:
-        """The log is what a received snapshot says; entries after it are dropped."""
+        """Reset the log to a received snapshot, discarding the entries after it."""
         self._snapshot = snapshot
         self._snapshot_handed = False
         self._entries = []
@@ -233,7 +237,7 @@ class RaftLog:
         self.committed = snapshot.index
 
     def snapshot_stable(self, index: int) -> None:
-        """The storage has the snapshot at `index`."""
+        """Record that the snapshot at `index` is durable."""
         if self._snapshot is not None and self._snapshot.index == index:
             self._snapshot = None
             self._snapshot_handed = False
@@ -245,7 +249,7 @@ class RaftLog:
         return self.committed if allow_unstable or self.committed <= stable else stable
 
     def has_work(self, *, allow_unstable: bool) -> bool:
-        """Whether anything waits to be handed to the storage or to the state machine."""
+        """Whether anything is ready to be passed to storage or to the state machine."""
         if self._handed < self._offset + len(self._entries):
             return True
         if self._snapshot is not None:
@@ -255,14 +259,14 @@ class RaftLog:
         return allow_unstable or self.applying < self._stable - 1
 
     def next_committed(self, *, allow_unstable: bool) -> list[Entry]:
-        """Committed entries not yet handed out, within the limit of bytes being applied."""
+        """The next committed entries to apply, within the limit on bytes being applied."""
         if self.applying >= self.committed or self._applying_paused or self._snapshot is not None:
             return []
         high = self._appliable(allow_unstable=allow_unstable) + 1
         return self.slice(self.applying + 1, high, self._applying_bytes_max - self._applying_bytes)
 
     def accept_applying(self, entries: Sequence[Entry], *, allow_unstable: bool) -> None:
-        """Committed entries were handed to the state machine."""
+        """Record that committed entries have been passed to the state machine."""
         self.applying = entries[-1].index
         self._applying_bytes += data_size(entries)
         self._applying_paused = self._applying_bytes >= self._applying_bytes_max or self.applying < self._appliable(
@@ -271,7 +275,7 @@ class RaftLog:
         self._let_go(self.applying)
 
     def applied_to(self, index: int, size: int) -> None:
-        """The state machine has applied everything up to `index`."""
+        """Record that the state machine has applied everything up to `index`."""
         assert self.applied <= index <= self.committed, f"applied {index} outside of what is committed"
         self.applied = index
         if self.applying < index:

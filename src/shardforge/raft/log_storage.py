@@ -1,7 +1,7 @@
-"""The port through which the core reads what the host has written. The core never writes.
+"""Defines the read-only interface through which the core reads the log that the host has persisted.
 
-Invariant the host keeps: once it steps the responses of a storage-append message, the message's entries, hard
-state and snapshot are durable and these methods answer from them.
+The host maintains this invariant: by the time it steps the responses of a storage-append message, the message's
+entries, hard state and snapshot are durable and visible through these methods.
 """
 
 from __future__ import annotations
@@ -15,25 +15,30 @@ class LogStorage(Protocol):
     """The durable log of one voter. Entry `first_index() - 1` is compacted away but keeps its term."""
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """Read once, at start. The membership is the one at `Config.applied`."""
+        """Return the persisted state. Called once, at startup. The membership is the one as of `Config.applied`."""
         ...
 
     def first_index(self) -> int:
-        """The oldest entry that `entries` can return; last_index() + 1 when there is none."""
+        """The index of the oldest entry that `entries` can return, or last_index() + 1 if the log is empty."""
         ...
 
     def last_index(self) -> int:
-        """The newest entry, or the index before the first when there is none."""
+        """The index of the newest entry, or first_index() - 1 if the log is empty."""
         ...
 
     def term(self, index: int) -> int | None:
-        """The term at an index, from first_index() - 1 to last_index(); None outside of it."""
+        """The term at an index from first_index() - 1 to last_index(), or None outside that range."""
         ...
 
     def entries(self, low: int, high: int, bytes_max: int) -> list[Entry]:
-        """Entries with low <= index < high, all of them kept: at least one, then up to `bytes_max` of data."""
+        """Return the entries with low <= index < high, limited to `bytes_max` of data but at least one entry.
+
+        The caller requests only entries that are still in the log.
+        """
         ...
 
     def snapshot(self) -> Snapshot | None:
-        """A snapshot at or above first_index() - 1 for a follower that lags behind; None: not now, ask again."""
+        """Return a snapshot at or above first_index() - 1 for a lagging follower, or None if the caller must retry
+        later.
+        """
         ...

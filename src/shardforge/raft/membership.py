@@ -1,6 +1,7 @@
-"""Putting a committed membership change in force.
+"""Applies committed membership changes.
 
-A change takes effect when it is applied, on each node for itself; one is under way at a time.
+A change takes effect on each node when that node applies it. Only one change is in progress at a time.
+
 Source: thesis chapter 4; etcd-io/raft.
 """
 
@@ -13,9 +14,9 @@ from shardforge.raft.state import Raft, Role
 
 
 def apply_conf_change(raft: Raft, entry: Entry) -> ConfState:
-    """The membership after a change is applied. Raises ConfChangeError when it does not fit the present one.
+    """Apply a change and return the membership. Raises ConfChangeError if the change is not valid.
 
-    A snapshot may have put a later membership in force while the entry was on its way to the state machine.
+    The entry is ignored if a snapshot installed a later membership while the entry was waiting to be applied.
     """
     if entry.index > raft.conf_index:
         change = confchange.decode_conf_change(entry.data)
@@ -44,10 +45,10 @@ def _switch_to(raft: Raft, configuration: Configuration) -> None:
 
 
 def applied_to(raft: Raft, index: int, size: int) -> None:
-    """The state machine has applied everything up to `index`; a joint configuration may now be left."""
+    """Record that everything up to `index` is applied, and leave a joint configuration if that is now due."""
     log = raft.log
     log.applied_to(max(log.applied, index), size)
     configuration = raft.tracker.configuration
     if configuration.auto_leave and raft.role is Role.LEADER and raft.log.applied >= raft.pending_conf_index:
-        # Refused while a transfer is under way: then the new leader does it, or this one at a later apply.
+        # This is rejected during a transfer. The new leader then proposes it, or this one retries at a later apply.
         leader.propose(raft, EntryKind.CONF_CHANGE, [b""])

@@ -1,7 +1,8 @@
-"""The messages that Raft groups send to each other, to their storage, and to themselves.
+"""Defines the messages that Raft members send to each other, to their storage and to themselves.
 
-Plain values: nothing here decides. Every message is immutable, and msgspec encodes it as an array.
-Source: etcd-io/raft raftpb, with names spelt out.
+These are plain values without logic. Every message is immutable, and msgspec encodes it as an array.
+
+Source: etcd-io/raft raftpb, with the names spelled out.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Final
 import msgspec
 
 NO_NODE: Final = 0
-"""No node: an unknown leader, a vote not cast."""
+"""The null node id, used for an unknown leader or a vote that has not been cast."""
 APPEND_THREAD: Final = 2**63 - 1
 """The host's log writer, as a recipient or sender of storage messages."""
 APPLY_THREAD: Final = 2**63 - 2
@@ -21,7 +22,7 @@ APPLY_THREAD: Final = 2**63 - 2
 
 
 class EntryKind(enum.IntEnum):
-    """The meaning of an entry's data to the core."""
+    """How the core interprets an entry's data."""
 
     NORMAL = 0
     CONF_CHANGE = 1
@@ -63,7 +64,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The state that a voter must not forget. `commit` may lag behind what is known to be committed."""
+    """The state that a voter must persist. `commit` may lag behind the known commit index."""
 
     term: int = 0
     vote: int = NO_NODE
@@ -71,7 +72,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ConfState(msgspec.Struct, frozen=True, array_like=True):
-    """A group's membership, as snapshots and state machines keep it. Sorted node ids."""
+    """A group's membership as stored in snapshots and state machines. Node ids are sorted."""
 
     voters: tuple[int, ...] = ()
     voters_outgoing: tuple[int, ...] = ()
@@ -81,7 +82,7 @@ class ConfState(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True):
-    """A state machine at an index. `data` is the host's: the state, or where to fetch it."""
+    """The state machine as of an index. `data` is opaque to the core: the state itself, or where to fetch it."""
 
     index: int
     term: int
@@ -90,12 +91,13 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True):
-    """One message; which fields count depends on its kind.
+    """A Raft message. Its kind determines which fields are used.
 
-    `term` 0 marks a local message. `index`/`log_term` name the entry before `entries`, the last entry of a
-    candidate, or the index acknowledged. `sent_at` is the leader's own clock, echoed for its lease.
-    `promised_us` is the length of the promise that comes with that echo. Release 0.6 lacks it: its leaders count
-    their own usual promise and `longer_us`, by which that to a far leader is longer.
+    `term` 0 marks a local message. `index` and `log_term` identify the entry before `entries`, a candidate's last
+    entry, or the acknowledged index. `sent_at` is the send time on the leader's clock, which followers echo so that the
+    leader can compute its lease. `promised_us` is the duration of the promise that the follower makes with that echo.
+    Release 0.6 lacks that field: its leaders assume their own default promise plus `longer_us`, the extension that a
+    follower grants to a distant leader.
     """
 
     kind: MessageKind
@@ -118,9 +120,9 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
 
 
 LEADER_MESSAGES: Final = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT})
-"""The messages that only the leader of a term sends in it."""
+"""The messages that only the leader of a term sends."""
 HOST_MESSAGES: Final = frozenset({MessageKind.BEAT, MessageKind.ECHO, MessageKind.HISTORY})
-"""Hosts exchange these for their sleeping groups and about their disks. No group takes them."""
+"""Messages that hosts exchange about their sleeping groups and their disks. They are never passed to a group."""
 PEER_RESPONSES: Final = frozenset(
     {
         MessageKind.APPEND_RESPONSE,
@@ -129,4 +131,4 @@ PEER_RESPONSES: Final = frozenset(
         MessageKind.PRE_VOTE_RESPONSE,
     }
 )
-"""Answers of members; from anyone else they are dropped."""
+"""Responses that are dropped unless the sender is a member."""

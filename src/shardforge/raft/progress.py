@@ -1,10 +1,12 @@
-"""The leader's knowledge of each member's log, and of whether the member may be sent more.
+"""Tracks the leader's view of each member's log, and the flow control for that member.
 
-    PROBE      one append at a time, to find where the logs agree
-    REPLICATE  appends are pipelined, as far as the in-flight limits allow
-    SNAPSHOT   nothing is sent until the member has taken a snapshot
+    PROBE      send one append at a time, to find where the logs match
+    REPLICATE  pipeline appends, up to the in-flight limits
+    SNAPSHOT   send nothing until the member has installed a snapshot
 
-Invariant: match < next. Entries in [match + 1, next) are on their way. Source: etcd-io/raft tracker.
+Invariant: match < next. The entries in [match + 1, next) are in flight.
+
+Source: etcd-io/raft tracker.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from collections import deque
 
 
 class ProgressState(enum.Enum):
-    """How a member is fed."""
+    """How the leader replicates to a member."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -41,18 +43,18 @@ class Inflights:
         return len(self._sent) >= self._messages_max or self._bytes >= self._bytes_max
 
     def add(self, index: int, size: int) -> None:
-        """Note an append whose last entry is at `index`."""
+        """Record an append whose last entry is at `index`."""
         assert not self.full, "an append was sent beyond the in-flight limits"
         self._sent.append((index, size))
         self._bytes += size
 
     def free_to(self, index: int) -> None:
-        """Forget the appends that an acknowledgement of `index` covers."""
+        """Release the appends that an acknowledgement of `index` covers."""
         while self._sent and self._sent[0][0] <= index:
             self._bytes -= self._sent.popleft()[1]
 
     def clear(self) -> None:
-        """Forget all of them."""
+        """Release all in-flight appends."""
         self._sent.clear()
         self._bytes = 0
 
@@ -80,19 +82,19 @@ class Progress:
         self.state = ProgressState.PROBE
         self.pending_snapshot = 0
         self.sent_commit = 0
-        """The highest commit index in messages on their way; the member may not have it."""
+        """The highest commit index sent to the member. The member may not have received it."""
         self.told_us = 0
-        """The leader's clock when it last told the member what is committed."""
+        """When the leader last sent the member a commit index update, by the leader's clock."""
         self.recently_active = False
         self.flow_paused = False
         self.is_learner = is_learner
         self.inflights = inflights
         self.lease_from = 0
-        """The leader's clock when it sent what the member last answered."""
+        """When the leader sent the latest message that the member acknowledged, by the leader's clock."""
 
     @property
     def paused(self) -> bool:
-        """Whether appends must wait for an answer."""
+        """Whether appends must wait for a response."""
         return self.flow_paused or self.state is ProgressState.SNAPSHOT
 
     def _enter(self, state: ProgressState) -> None:
@@ -102,26 +104,26 @@ class Progress:
         self.inflights.clear()
 
     def become_probe(self) -> None:
-        """Find again where the logs agree; after a snapshot, from its end."""
+        """Start probing for the index at which the logs match. After a snapshot, probing starts just past its index."""
         after_snapshot = self.pending_snapshot + 1 if self.state is ProgressState.SNAPSHOT else 0
         self._enter(ProgressState.PROBE)
         self.next = max(self.match + 1, after_snapshot)
         self.sent_commit = min(self.sent_commit, self.next - 1)
 
     def become_replicate(self) -> None:
-        """The logs agree up to `match`: send without waiting."""
+        """Start pipelining appends, now that the logs are known to match up to `match`."""
         self._enter(ProgressState.REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: int) -> None:
-        """A snapshot at `index` is on its way."""
+        """Record that a snapshot at `index` is being sent."""
         self._enter(ProgressState.SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1
         self.sent_commit = index
 
     def sent_entries(self, count: int, size: int) -> None:
-        """Note an append message with `count` entries."""
+        """Record that an append message with `count` entries was sent."""
         if self.state is ProgressState.REPLICATE:
             if count:
                 self.next += count
@@ -131,11 +133,11 @@ class Progress:
             self.flow_paused = True
 
     def can_learn_commit(self, commit: int) -> bool:
-        """Whether an empty append would tell the member of entries committed that it has been sent."""
+        """Whether an empty append would advance the member's commit index over entries already sent to it."""
         return commit > self.sent_commit and self.sent_commit < self.next - 1
 
     def acknowledge(self, index: int) -> bool:
-        """The member has everything up to `index`. False: known already."""
+        """Record that the member has all entries up to `index`. Returns False if that was already known."""
         if index <= self.match:
             return False
         self.match = index
@@ -144,7 +146,10 @@ class Progress:
         return True
 
     def reject(self, rejected: int, hint: int) -> bool:
-        """The member refused an append after `rejected`; its log may agree at `hint`. False: an old answer."""
+        """Back up after the member rejected the append that follows index `rejected`.
+
+        `hint` is an index at which the logs may match. Returns False if the rejection is stale.
+        """
         if self.state is ProgressState.REPLICATE:
             if rejected <= self.match:
                 return False

@@ -1,7 +1,9 @@
-"""Quorums: the decisions of a majority, or of two majorities at once.
+"""Computes commit indexes and vote results for majority and joint quorums.
 
-Pure arithmetic over sets of voters. An empty set of voters agrees to everything, so that a plain
-configuration is a joint one whose outgoing half is empty. Source: thesis sections 3.6 and 4.3.
+These are pure functions over sets of voters. An empty set of voters agrees to everything, so a simple configuration can
+be treated as a joint one whose outgoing half is empty.
+
+Source: thesis sections 3.6 and 4.3.
 """
 
 from __future__ import annotations
@@ -11,11 +13,11 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 EVERYTHING: Final = 2**64 - 1
-"""The index that an empty majority has committed: it needs nobody's consent."""
+"""The commit index of an empty set of voters, which agrees to everything."""
 
 
 class VoteResult(enum.Enum):
-    """Where a ballot stands."""
+    """The state of a vote."""
 
     PENDING = "pending"
     LOST = "lost"
@@ -37,7 +39,7 @@ def joint_index(incoming: Collection[int], outgoing: Collection[int], acknowledg
 
 
 def majority_vote(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResult:
-    """Whether a majority said yes, may still say yes, or cannot any more."""
+    """Whether a majority has voted yes (WON), still can (PENDING), or no longer can (LOST)."""
     if not voters:
         return VoteResult.WON
     granted = sum(votes.get(voter) is True for voter in voters)
@@ -49,7 +51,7 @@ def majority_vote(voters: Collection[int], votes: Mapping[int, bool]) -> VoteRes
 
 
 def joint_vote(incoming: Collection[int], outgoing: Collection[int], votes: Mapping[int, bool]) -> VoteResult:
-    """Won when both majorities won, lost as soon as one is."""
+    """A joint vote is won when both halves are won, and lost as soon as either is lost."""
     halves = (majority_vote(incoming, votes), majority_vote(outgoing, votes))
     if VoteResult.LOST in halves:
         return VoteResult.LOST

@@ -1,20 +1,22 @@
-"""The core as its host drives it.
+"""Defines `RawNode`, the interface through which a host drives the Raft core.
 
     node.propose(data) / node.step(message) / node.tick()
     while node.has_ready():
         ready = node.ready()
-        send ready.messages                                   at once
+        send ready.messages                                   immediately
         write ready.storage_append, durably if `must_sync` or it has responses;  then node.stored(it) -> send
         apply ready.storage_apply.entries, in order;                              then node.applied(it)
 
-Storage messages are done in the order of their readies, appends among themselves and applies among themselves;
-the next ready may be taken before they are done. A storage-append without responses need not be made durable.
-Without `async_storage_writes` the host does entries, hard state, snapshot and committed entries of the ready
-itself, durably before it sends the messages, and then calls `advance`.
+The host must process appends in the order of their `Ready`s, and likewise applies. It may take the next `Ready` before
+they finish. A storage-append without responses need not be made durable. If `async_storage_writes` is off, the host
+handles the entries, hard state, snapshot and committed entries of the `Ready` directly, makes them durable before it
+sends the messages, and then calls `advance`.
 
-A group begins with a membership and a log whose base is above 0 on its first voters: a newcomer, who has neither,
-then gets both by a snapshot. The host says of every snapshot message what became of it (`report_snapshot`).
-A conf-change entry is put in force by `apply_conf_change` while it is applied. Ticks may come late, never early.
+The initial voters of a group start with a membership and a log whose base index is above 0. A new member has neither,
+and therefore receives both in a snapshot. The host must report the outcome of every snapshot message
+(`report_snapshot`), and must call `apply_conf_change` when it applies a conf-change entry. Ticks may be late, but never
+early.
+
 Source: etcd-io/raft RawNode, and its asynchronous storage writes.
 """
 
@@ -63,11 +65,11 @@ class RawNode:
         self._role = raft.role
         self._advance: list[Message] = []
 
-    # What this node knows.
+    # State.
 
     @property
     def term(self) -> int:
-        """The present term."""
+        """The current term."""
         return self.raft.term
 
     @property
@@ -77,7 +79,7 @@ class RawNode:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads in the present term; another may lead in a later one."""
+        """Whether this node leads in its current term. Another node may already lead in a later one."""
         return self.raft.role is Role.LEADER
 
     @property
@@ -92,22 +94,22 @@ class RawNode:
 
     @property
     def lease_until_us(self) -> int:
-        """The time, by the clock given to `at`, until which this leader may serve reads alone; 0: not at all."""
+        """When the leader's lease expires, by the clock passed to `at`. 0 if this node has no lease."""
         return self.raft.lease_until_us
 
-    # What happens to it.
+    # Inputs.
 
     def at(self, now_us: int) -> RawNode:
-        """Tell the time, by a monotonic clock that runs through suspension, before a tick, step or read."""
+        """Set the time before a tick, step or read. The clock must be monotonic and keep running during suspend."""
         self.raft.now_us = now_us
         return self
 
     def tick(self) -> None:
-        """One tick has passed."""
+        """Advance the logical clock by one tick."""
         core.tick(self.raft)
 
     def step(self, message: Message) -> bool:
-        """Take a message of a peer, or a response of the storage. False: a stranger's answer, dropped."""
+        """Process a message from a peer or from storage. Returns False if it dropped a response from a non-member."""
         raft = self.raft
         if message.kind in PEER_RESPONSES and message.sender not in raft.tracker.progress and message.sender != raft.id:
             return False
@@ -115,18 +117,19 @@ class RawNode:
         return True
 
     def propose(self, data: bytes) -> int | None:
-        """Propose an entry. Its index when this node leads, 0 when passed on to the leader, None when refused.
+        """Propose an entry. Returns its index on the leader, 0 if it was forwarded, or None if it was rejected.
 
-        An entry with this index and this term is the proposal; any other term there means that it is lost.
+        The entry at that index is the proposal if it has the current term. Any other term means that the proposal was
+        lost.
         """
         return self._propose(_NORMAL, (data,))
 
     def propose_many(self, payloads: Sequence[bytes]) -> int | None:
-        """Propose several entries as one append to each member; see `propose`. The first one's index."""
+        """Propose several entries in a single append per member. Returns the first one's index, as `propose` does."""
         return self._propose(_NORMAL, payloads)
 
     def propose_conf_change(self, change: ConfChange) -> int | None:
-        """Propose a membership change; see `propose`. One that comes at a wrong time becomes an empty entry."""
+        """Propose a membership change; see `propose`. A change that is not allowed now becomes an empty entry."""
         return self._propose(EntryKind.CONF_CHANGE, (encode_conf_change(change),))
 
     def _propose(self, kind: EntryKind, payloads: Sequence[bytes]) -> int | None:
@@ -140,59 +143,65 @@ class RawNode:
         return 0
 
     def apply_conf_change(self, entry: Entry) -> ConfState:
-        """Put a committed membership change in force, as it is applied; what to keep with the applied index."""
+        """Apply a committed membership change. Returns the membership to persist with the applied index."""
         return membership.apply_conf_change(self.raft, entry)
 
     def campaign(self) -> bool:
-        """Stand for election now. False: this node leads, may not lead, or has promised not to."""
+        """Start an election now. Returns False if this node is the leader, is ineligible, or is bound by a promise."""
         return election.stand(self.raft)
 
     def suspect_leader(self) -> None:
-        """The connection to the leader's node has broken: stand soon, unless the leader is heard."""
+        """Report a broken connection to the leader's node.
+
+        This node campaigns early unless it hears from the leader.
+        """
         self.raft.suspect()
 
     @property
     def hurries(self) -> bool:
-        """Whether it stands soon for that."""
+        """Whether this node will campaign early because it suspects the leader."""
         return self.raft.hurries > 0
 
     def inherit(self, since_us: int) -> None:
-        """Lead the first term of a group that came out of another one; see `election.inherit`."""
+        """Lead the first term of a group that was split off another one; see `election.inherit`."""
         election.inherit(self.raft, since_us)
 
     def transfer_leader(self, to: int) -> None:
-        """Hand leadership over; given up after an election timeout."""
+        """Transfer leadership. The attempt is abandoned after an election timeout."""
         core.step(self.raft, Message(MessageKind.TRANSFER_LEADER, NO_NODE, to))
 
     def read_index(self, context: bytes) -> None:
-        """Ask for a linearizable read: a ReadState with this context, unique in the group, or nothing."""
+        """Request a linearizable read. `context` must be unique in the group.
+
+        The result is a ReadState with this context, unless the request is dropped.
+        """
         assert context, "a read needs a context"
         core.step(self.raft, Message(MessageKind.READ_INDEX, NO_NODE, self.raft.id, context=context))
 
     def forget_leader(self) -> None:
-        """Stop relying on the leader without campaigning: others may be voted for at once."""
+        """Forget the leader without campaigning, so that this node can vote for another one immediately."""
         raft = self.raft
-        # A lease rests on this node's promise, which does not depend on whom it believes to lead.
+        # Not with leases: a lease relies on this node's promise, whichever node it believes to be the leader.
         if raft.role is Role.FOLLOWER and not raft.config.election_timeout_us:
             raft.lead = NO_NODE
 
     def tell_commit(self, index: int, to: int = NO_NODE) -> None:
-        """Have a member, or all, know that everything up to `index` is committed; see `Config.told_every_us`."""
+        """Notify one member, or all, that the log is committed up to `index`; see `Config.told_every_us`."""
         if self.raft.role is _LEADER:
             replication.tell_commit(self.raft, index, to)
 
     def report_unreachable(self, node: int) -> None:
-        """Messages to a member were lost."""
+        """Report that messages to a member were lost."""
         leader.report_unreachable(self.raft, node)
 
     def report_snapshot(self, node: int, *, failed: bool) -> None:
-        """A snapshot sent to a member arrived, or did not."""
+        """Report whether a snapshot reached a member."""
         leader.report_snapshot(self.raft, node, failed=failed)
 
-    # What the host must do.
+    # Outputs.
 
     def has_ready(self) -> bool:
-        """Whether `ready` would hold anything."""
+        """Whether `ready` would return any work."""
         raft = self.raft
         log = raft.log
         return bool(
@@ -208,13 +217,13 @@ class RawNode:
         )
 
     def take_messages(self) -> list[Message]:
-        """The messages that may leave at once, ahead of `ready`: while the host still writes what came before."""
+        """Take the messages that can be sent immediately, while the host is still writing an earlier `Ready`."""
         raft = self.raft
         messages, raft.messages = raft.messages, []
         return messages
 
     def ready(self) -> Ready:
-        """Take the outstanding work. It counts as handed out: do all of it."""
+        """Take the outstanding work. It is returned only once, so the host must do all of it."""
         raft = self.raft
         log = raft.log
         hard = (raft.term, raft.vote, log.committed)
@@ -238,7 +247,7 @@ class RawNode:
             ready.read_states, raft.read_states = raft.read_states, []
         if log.has_snapshot:
             ready.snapshot = log.next_snapshot()
-        # What is handed out is the host's from here on: the lists are replaced even when they are empty.
+        # The host now owns the lists in the `Ready`, so replace them even if they are empty.
         raft.messages = []
         if self._sync:
             self._add_own_responses(ready)
@@ -298,10 +307,11 @@ class RawNode:
             self._advance.append(self._applied_response(ready.committed_entries))
 
     def _stored_response(self, ready: Ready) -> Message | None:
-        """The message that tells the core that its tail is durable: the whole of it, as it is in the present term.
+        """Build the response that marks the entire current tail as durable.
 
-        Not just this ready's entries: an answer is ignored when the term has changed since, because a later
-        write may be replacing what it reports, and then the next write must report for both.
+        It covers more than this `Ready`'s entries. A response is ignored if the term has changed in the meantime,
+        because a later write may be replacing the entries that it reports. The next write's response must then cover
+        both.
         """
         raft = self.raft
         log = raft.log
@@ -325,7 +335,7 @@ class RawNode:
         return Message(_STORAGE_APPLY_RESPONSE, self.raft.id, APPLY_THREAD, entries=entries)
 
     def stored(self, message: Message) -> list[Message]:
-        """A storage-append message is done, durably. The messages that may now be sent to other nodes."""
+        """Report that a storage-append is durable. Returns the messages that can now be sent to other nodes."""
         raft = self.raft
         raft.stored_term = max(raft.stored_term, message.term)
         own = raft.id
@@ -338,12 +348,12 @@ class RawNode:
         return others
 
     def applied(self, message: Message) -> None:
-        """A storage-apply message is done."""
+        """Report that a storage-apply has finished."""
         for response in message.responses:
             core.step(self.raft, response)
 
     def advance(self, _ready: Ready) -> None:
-        """Note that the ready is done. Hosts that write synchronously call this."""
+        """Report that the `Ready` has been processed. Only hosts that write synchronously call this."""
         self.raft.stored_term = self._hard[0]
         steps, self._advance = self._advance, []
         for message in steps:

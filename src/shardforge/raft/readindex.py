@@ -1,7 +1,9 @@
-"""Linearizable reads without a log entry: which ones wait for which round of heartbeats.
+"""Queues linearizable reads until a round of heartbeats confirms them, so that they need no log entry.
 
-A read at the leader's commit index is linearizable once a quorum confirms, after the read arrived, that the
-leader still leads. Confirmation of one read confirms every read before it. Source: thesis section 6.4.
+A read at the leader's commit index is linearizable once a quorum has confirmed the leadership after the read arrived.
+Confirming one read also confirms every earlier read.
+
+Source: thesis section 6.4.
 """
 
 from __future__ import annotations
@@ -33,11 +35,11 @@ class ReadIndexQueue:
         self._pending: dict[bytes, _Pending] = {}
 
     def add(self, request: Message, index: int, own_id: int) -> None:
-        """A read arrived while `index` was the commit index; asked again with its context, it keeps its place."""
+        """Queue a read at commit index `index`. A retry with the same context keeps its position in the queue."""
         self._pending.setdefault(request.context, _Pending(request, index, {own_id: True}))
 
     def confirm(self, sender: int, context: bytes) -> dict[int, bool]:
-        """The nodes that have confirmed this read so far, `sender` included."""
+        """Record a confirmation from `sender`. Returns all nodes that have confirmed this read so far."""
         pending = self._pending.get(context)
         if pending is None:
             return {}
@@ -45,7 +47,7 @@ class ReadIndexQueue:
         return pending.confirmed
 
     def release(self, context: bytes) -> list[tuple[Message, int]]:
-        """Take this read and all before it, with their indexes."""
+        """Dequeue this read and all earlier ones, and return them with their indexes."""
         if context not in self._pending:
             return []
         released = []
@@ -57,5 +59,5 @@ class ReadIndexQueue:
         return released
 
     def newest_context(self) -> bytes:
-        """The context that confirms everything waiting; empty when nothing is."""
+        """The context of the newest read, whose confirmation covers all queued reads. Empty if there are none."""
         return next(reversed(self._pending), b"")

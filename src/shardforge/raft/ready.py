@@ -1,4 +1,4 @@
-"""The work that a node asks of its host: see `rawnode`. PURE."""
+"""Defines `Ready`, the batch of work that the core passes to its host; see `rawnode`. PURE."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ class SoftState(msgspec.Struct, frozen=True):
 
 
 class Ready(msgspec.Struct):
-    """Work for the host. None and empty fields: nothing of the kind."""
+    """A batch of work for the host. A field is None or empty if there is no work of that kind."""
 
     messages: Sequence[Message]
-    """The messages to other nodes. They may leave at once, or after the writes when those are synchronous."""
+    """The messages to other nodes. Send them immediately, or after the writes if those are synchronous."""
     entries: Sequence[Entry]
     committed_entries: Sequence[Entry]
     hard_state: HardState | None = None
@@ -30,8 +30,11 @@ class Ready(msgspec.Struct):
     soft_state: SoftState | None = None
     read_states: Sequence[ReadState] = ()
     must_sync: bool = False
-    """Whether entries, term or vote must be durable before anything that rests on them."""
+    """Whether the entries, term or vote must be durable before anything that depends on them."""
     storage_append: Message | None = None
-    """Entries, snapshot and, when its term is not 0, term/vote/commit to write; `responses` to deliver then."""
+    """The entries and snapshot to write, plus term, vote and commit if its term is not 0.
+
+    Deliver its `responses` after the write.
+    """
     storage_apply: Message | None = None
-    """Committed entries to apply, all of them in the log storage already."""
+    """Committed entries to apply. All of them are already in log storage."""

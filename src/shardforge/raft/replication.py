@@ -1,7 +1,9 @@
-"""The leader's side of replication: what to send to whom, and what their answers mean.
+"""Implements the leader's side of log replication: sending appends and handling the responses.
 
-PROBE sends one append and waits; REPLICATE sends without waiting within the in-flight limits; a member whose
-next entry is compacted away gets a snapshot. Only entries of the leader's own term are committed by counting.
+In PROBE the leader sends one append and waits. In REPLICATE it pipelines appends up to the in-flight limits. A member
+whose next entry has been compacted receives a snapshot. Only entries of the leader's own term are committed by counting
+replicas.
+
 Source: thesis sections 3.5, 3.6 and 10.2.1; etcd-io/raft.
 """
 
@@ -18,9 +20,9 @@ _APPEND = MessageKind.APPEND
 
 
 def send_append(raft: Raft, to: int, *, even_empty: bool = True, tells: bool = False) -> bool:
-    """Send a member what it lacks, as far as the limits allow. False: nothing was sent.
+    """Send a member its missing entries, subject to flow control. Returns False if nothing was sent.
 
-    `tells`: what is committed, too, though it was told of that a moment ago.
+    With `tells`, the message carries the current commit index even if the member was sent an update very recently.
     """
     progress = raft.tracker.progress[to]
     if progress.paused:
@@ -30,7 +32,7 @@ def send_append(raft: Raft, to: int, *, even_empty: bool = True, tells: bool = F
     previous_term = log.term(previous)
     if previous_term is None:
         return _send_snapshot(raft, to, progress)
-    # A full pipe still lets empty appends through: their rejection shows that what filled it was lost.
+    # Empty appends are sent even if the window is full. Their rejection reveals that the earlier ones were lost.
     full = progress.state is ProgressState.REPLICATE and progress.inflights.full
     entries = [] if full else log.entries_from(progress.next, raft.config.message_bytes_max)
     if not entries and not even_empty:
@@ -70,18 +72,18 @@ def _send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
 
 
 def broadcast_append(raft: Raft, *, even_empty: bool = True) -> None:
-    """Send every other member what it lacks."""
+    """Send every other member its missing entries."""
     for node in raft.tracker.progress:
         if node != raft.id:
             send_append(raft, node, even_empty=even_empty)
 
 
 def broadcast_heartbeat(raft: Raft, context: bytes) -> None:
-    """Tell every other member who leads, and which commit index is safe for it."""
+    """Send every other member a heartbeat with the commit index that is safe for it."""
     for node, progress in raft.tracker.progress.items():
         if node == raft.id:
             continue
-        # The member may hold other entries beyond `match`: these must not be called committed.
+        # Beyond `match` the member may have divergent entries, which it must not treat as committed.
         commit = min(progress.match, raft.log.committed)
         raft.messages.append(
             Message(
@@ -98,7 +100,7 @@ def broadcast_heartbeat(raft: Raft, context: bytes) -> None:
 
 
 def advance_commit(raft: Raft) -> bool:
-    """Commit what a quorum holds, if it is of this term."""
+    """Commit the highest entry that a quorum has stored, if it is from the current term."""
     index = raft.tracker.committed()
     if index <= raft.log.committed or not counts_for_commit(raft, index):
         return False
@@ -107,9 +109,9 @@ def advance_commit(raft: Raft) -> bool:
 
 
 def _tells_at_once(raft: Raft) -> bool:
-    """Whether the leader tells followers at once.
+    """Whether commit index updates are sent immediately instead of being batched.
 
-    A member that a change removes hears nothing more once that is applied here.
+    They are during a membership change, because a removed member receives nothing once the leader has applied it.
     """
     return not raft.config.told_every_us or raft.pending_conf_index > raft.log.applied
 
@@ -119,7 +121,7 @@ def _tells(raft: Raft, progress: Progress) -> bool:
 
 
 def tell_commit(raft: Raft, index: int, to: int = NO_NODE) -> None:
-    """Tell a member, or all, what is committed, unless it was told that `index` is."""
+    """Send the commit index to one member, or to all, unless it was already sent one that covers `index`."""
     for node, progress in raft.tracker.progress.items():
         if node == raft.id or to not in (NO_NODE, node):
             continue
@@ -128,12 +130,12 @@ def tell_commit(raft: Raft, index: int, to: int = NO_NODE) -> None:
 
 
 def counts_for_commit(raft: Raft, index: int) -> bool:
-    """An entry of an older term on a quorum may still be replaced; one of this term may not (thesis 3.6.2)."""
+    """Whether the entry is from the current term. An older one can be replaced even on a quorum (thesis 3.6.2)."""
     return raft.log.term(index) == raft.term
 
 
 def on_append_response(raft: Raft, message: Message) -> None:
-    """A member accepted or refused an append, or the leader's own entries are durable."""
+    """Handle a member's response to an append, or the leader's acknowledgement that its own entries are durable."""
     sender = message.sender
     progress = raft.tracker.progress.get(sender)
     if progress is None:
@@ -154,7 +156,7 @@ def on_append_response(raft: Raft, message: Message) -> None:
     elif state is ProgressState.PROBE:
         progress.become_replicate()
     elif progress.match + 1 >= raft.log.first_index:
-        # Wherever the member got its state from, the log can carry it on from here.
+        # However the member obtained its state, it can now catch up from the log.
         progress.become_probe()
         progress.become_replicate()
     advanced = advance_commit(raft)
@@ -183,7 +185,7 @@ def _on_rejection(raft: Raft, message: Message, progress: Progress) -> None:
 
 
 def on_heartbeat_response(raft: Raft, message: Message) -> None:
-    """A member is alive and still follows: prod it if it lags, confirm reads, extend the lease."""
+    """Mark the member as active, extend the lease, send an append if it lags, and confirm reads."""
     progress = raft.tracker.progress.get(message.sender)
     if progress is None:
         return
@@ -204,7 +206,7 @@ def _confirm_reads(raft: Raft, message: Message) -> None:
 
 
 def answer_read(raft: Raft, request: Message, index: int) -> None:
-    """A read may be served once `index` is applied, here or where it was asked."""
+    """Deliver a confirmed read index to the node that requested it, which may be this one."""
     if request.sender in (NO_NODE, raft.id):
         raft.read_states.append(ReadState(index, request.context))
         return
@@ -221,7 +223,7 @@ def answer_read(raft: Raft, request: Message, index: int) -> None:
 
 
 def begin_read(raft: Raft, request: Message) -> None:
-    """Confirm a read at the present commit index: by the lease, or by a round of heartbeats."""
+    """Confirm a read at the current commit index, using the lease or else a round of heartbeats."""
     index = raft.log.committed
     if raft.is_alone or raft.lease_until_us > raft.now_us:
         answer_read(raft, request, index)
@@ -231,7 +233,7 @@ def begin_read(raft: Raft, request: Message) -> None:
 
 
 def release_pending_reads(raft: Raft) -> None:
-    """Begin the reads that waited for this term's first commit."""
+    """Start the reads that were waiting for this term's first commit."""
     if raft.committed_in_term:
         waiting, raft.pending_reads = raft.pending_reads, []
         for request in waiting:
@@ -239,6 +241,6 @@ def release_pending_reads(raft: Raft) -> None:
 
 
 def send_timeout_now(raft: Raft, to: int) -> None:
-    """Let the target of a transfer campaign at once. From here on there is no lease in this term."""
+    """Make the transfer target campaign immediately. The leader has no lease for the rest of this term."""
     raft.lease_given_up = True
     raft.messages.append(Message(MessageKind.TIMEOUT_NOW, to, raft.id, raft.term))

@@ -1,10 +1,14 @@
-"""Everything one voter knows, and the few changes that all roles share.
+"""Defines the state of a Raft member and the transitions that all roles share.
 
-The rules live beside it, by subject: `election`, `replication`, `follower`, `leader`, `membership`. They are
-functions of this state; none keeps any of its own.
+The protocol rules are stateless functions over this state, grouped by subject in `election`, `replication`, `follower`,
+`leader` and `membership`.
 
-Invariants: `term` never falls; at most one vote is cast in a term. Messages in `after_append` rest on state that
-is not durable yet and leave only once it is; those in `messages` may leave at once.
+A "promise" is a follower's commitment not to vote or campaign for some time after it hears from the leader. The
+promises of a quorum give the leader its lease. A "hurried" campaign starts before the election timeout, because the
+connection to the leader's node has broken.
+
+Invariants: `term` never decreases, and at most one vote is cast per term. Messages in `after_append` depend on state
+that is not durable yet, and are sent only once it is. Those in `messages` can be sent immediately.
 """
 
 from __future__ import annotations
@@ -26,7 +30,7 @@ _APPEND_RESPONSE = MessageKind.APPEND_RESPONSE
 
 
 class Role(enum.IntEnum):
-    """A voter's present role."""
+    """A voter's current role."""
 
     FOLLOWER = 0
     CANDIDATE = 1
@@ -36,12 +40,15 @@ class Role(enum.IntEnum):
 
 HURRIES: Final = 10
 TERMS_WITHOUT_BACKOFF: Final = 2
-"""Each further term that begins without a leader doubles the election timeout. One split vote is ordinary."""
+"""Each leaderless term beyond this count doubles the election timeout. A single split vote is normal."""
 DOUBLINGS_MAX: Final = 3
 HURRY_TICKS: Final = 4
-"""The pause before a hurried campaign is drawn by lot from this many ticks, so that few nodes stand at once."""
+"""The range, in ticks, of the random delay before a hurried campaign. The jitter reduces split votes."""
 UNSENT_MAX: Final = 1024
-"""Answers wait for a disk that may hang for days. Beyond this many they are dropped, as the network might do."""
+"""The maximum number of responses that wait for the disk, which may hang for days.
+
+Further ones are dropped, which is as safe as message loss.
+"""
 
 
 class Raft:
@@ -98,7 +105,7 @@ class Raft:
         if config.applied:
             self.log.applied_to(config.applied, 0)
         self.conf_index = self.log.applied
-        """The index whose membership is in force; changes at or below it are in it."""
+        """The log index of the current membership, which includes all changes at or below it."""
         self.stored_term = self.term
         """The newest term that is on disk."""
         self.role = Role.FOLLOWER
@@ -112,25 +119,25 @@ class Raft:
         """Reads that wait for the leader to commit an entry of its own term."""
         self.election_elapsed = 0
         self.leaderless_ticks = 0
-        """For how long it has neither heard a leader nor led."""
+        """The number of ticks since this node last heard from a leader or was the leader."""
         self.leaderless_terms = 0
-        """How many terms it has entered in that time."""
+        """The number of terms that it has entered during `leaderless_ticks`."""
         self.hurries = 0
-        """How often it stands soon, because the connection to the leader's node has broken."""
+        """The number of hurried campaigns left to try since the connection to the leader's node broke."""
         self.stands_in = 0
-        """The node campaigns this many ticks after the end of its promise."""
+        """The ticks until the next hurried campaign. The countdown starts when the promise expires."""
         self.heartbeat_elapsed = 0
         self.randomized_election_ticks = 0
         self.pending_conf_index = 0
-        """An index at or above the newest membership change in the log; none is proposed until it is applied."""
+        """An upper bound on the index of the last membership change. No new change is accepted until it is applied."""
         self.uncommitted_bytes = 0
         self.lease_given_up = False
-        """A transfer began in this term: the target may be elected before any promise ends."""
+        """Whether a transfer began in this term, so that its target can be elected before the promises expire."""
         self.promised_until_us = 0
         self.longer_us = 0
-        """What its last promise added for the leader's distance."""
+        """The extension of the last promise for a distant leader."""
         self.promised_us = 0
-        """The whole length of its last promise."""
+        """The total duration of the last promise."""
         if not self.is_alone:
             self.promised_until_us = config.promised_until_us
             self.promise(NO_NODE)
@@ -143,7 +150,7 @@ class Raft:
 
     @property
     def hard_state(self) -> HardState:
-        """The state that must be durable before any message that rests on it leaves."""
+        """The state that must be durable before any message that depends on it is sent."""
         return HardState(self.term, self.vote, self.log.committed)
 
     @property
@@ -160,31 +167,34 @@ class Raft:
 
     @property
     def committed_in_term(self) -> bool:
-        """Whether an entry of the present term is committed: only then does the leader know what is."""
+        """Whether an entry of the current term is committed. Only then is a leader's commit index up to date."""
         return self.log.term(self.log.committed) == self.term
 
     @property
     def election_ticks(self) -> int:
-        """The election timeout, which is longer between far nodes."""
+        """The election timeout, which grows with the round-trip time between nodes."""
         return self.surroundings.election_ticks(self.config.election_ticks)
 
     @property
     def is_election_due(self) -> bool:
-        """Whether the timeout has run out. It grows while elections fail, or slow disks could let none end in time."""
+        """Whether the election timeout has expired.
+
+        It backs off after failed elections, so that slow disks can finish one.
+        """
         doublings = min(max(self.leaderless_terms - TERMS_WITHOUT_BACKOFF, 0), DOUBLINGS_MAX)
         return self.election_elapsed >= self.randomized_election_ticks << doublings
 
     @property
     def hurry_ticks(self) -> int:
-        """`HURRY_TICKS`, and the time that a whole campaign takes between far nodes."""
+        """`HURRY_TICKS` plus the two round trips that a campaign takes between distant nodes."""
         return HURRY_TICKS + 2 * self.surroundings.round_trip_ticks
 
-    # Changes of role.
+    # Role transitions.
 
     def reset(self, term: int) -> None:
         """Reset the voter's state, in this term or a later one."""
         if term != self.term:
-            assert term > self.term, "the term fell"
+            assert term > self.term, "the term decreased"
             self.term = term
             self.vote = NO_NODE
             self.leaderless_terms += 1
@@ -202,38 +212,39 @@ class Raft:
         self.pending_reads = []
 
     def become_follower(self, term: int, lead: int) -> None:
-        """Follow `lead`, or nobody yet."""
+        """Become a follower of `lead`, which is NO_NODE if the leader is unknown."""
         self.reset(term)
         self.lead = lead
         self.role = Role.FOLLOWER
 
     def become_candidate(self) -> None:
-        """Stand for the next term, with one's own vote."""
+        """Enter the next term as a candidate and vote for this node."""
         assert self.role is not Role.LEADER
         self.reset(self.term + 1)
         self.vote = self.id
         self.role = Role.CANDIDATE
 
     def become_pre_candidate(self) -> None:
-        """Ask who would vote, changing neither term nor vote."""
+        """Start a pre-vote, which changes neither the term nor the vote."""
         assert self.role is not Role.LEADER
         self.tracker.votes = {}
         self.lead = NO_NODE
         self.role = Role.PRE_CANDIDATE
 
     def suspect(self) -> None:
-        """The connection to the leader's node has broken, as when its process has ended: stand soon.
+        """Schedule an early campaign because the connection to the leader's node broke, as it does after a crash.
 
-        What was promised to it is kept, and voters that still hear it refuse. Heard again, it is followed as before.
+        This node still honors its promise, and voters that still hear from the leader reject the campaign. A message
+        from the leader cancels it.
         """
         if self.role is Role.FOLLOWER and self.lead != NO_NODE:
             self.hurries = HURRIES
             self.stands_in = 1 + self.random.randrange(self.hurry_ticks)
 
-    # The lease, by the clock.
+    # The time-based leader lease.
 
     def promise(self, leader: int) -> None:
-        """A leader was heard: help nobody else for the usual time, or for longer if the leader is far."""
+        """Promise not to vote or campaign for the default duration, or for longer if the leader is distant."""
         timeout = self.config.election_timeout_us
         if timeout:
             self.longer_us = self.surroundings.longer_us.get(leader, 0)
@@ -241,9 +252,9 @@ class Raft:
             self.promised_until_us = max(self.promised_until_us, self.now_us + self.promised_us)
 
     def take_promise(self, progress: Progress, sent_at: int, longer_us: int, promised_us: int) -> None:
-        """A member has answered what this leader sent at that time.
+        """Extend the lease with a member's response to a message that was sent at `sent_at`.
 
-        A promise that is longer than this leader's own counts as a later answer, and a shorter one as an earlier.
+        If the member's promise is longer or shorter than this leader's default, `sent_at` is shifted by the difference.
         """
         usual_us = self.config.election_timeout_us
         counted_us = min(promised_us or usual_us + longer_us, COUNTED_US_MAX)
@@ -254,12 +265,12 @@ class Raft:
 
     @property
     def promised(self) -> bool:
-        """Whether a leader may still rely on this voter."""
+        """Whether this voter is still bound by a promise to a leader."""
         return self.now_us < self.promised_until_us
 
     @property
     def lease_until_us(self) -> int:
-        """The time until which this leader may read alone; 0 when it may not."""
+        """When this leader's lease expires, or 0 if it has none."""
         if self.role is not Role.LEADER or not self.config.election_timeout_us:
             return 0
         if self.lease_given_up or not self.committed_in_term:
@@ -290,12 +301,12 @@ class Raft:
         )
 
     def respond(self, answer: Message) -> None:
-        """Answer an append, once the log is durable."""
+        """Queue a response to an append, to be sent once the log is durable."""
         if len(self.after_append) < UNSENT_MAX:
             self.after_append.append(answer)
 
     def acknowledge_own(self, index: int) -> None:
-        """The leader's own acknowledgement; a later one replaces one that has not left."""
+        """Queue the leader's acknowledgement of its own entries, replacing an earlier one that is still queued."""
         waiting = self.after_append
         message = Message(_APPEND_RESPONSE, self.id, self.id, self.term, index)
         if waiting and waiting[-1].to == self.id and waiting[-1].kind is _APPEND_RESPONSE:

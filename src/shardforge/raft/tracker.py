@@ -1,4 +1,4 @@
-"""The configuration in force, the progress of its members, and the votes of a ballot."""
+"""Tracks the active configuration, the replication progress of its members, and the votes of an election."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ class Tracker:
         self.progress: dict[int, Progress] = {}
         self.votes: dict[int, bool] = {}
         self.single = 0
-        """The voter that decides alone, if there is one."""
+        """The id of the only voter, or 0 if there is not exactly one."""
 
     def new_progress(self, match: int, next_index: int, *, is_learner: bool) -> Progress:
-        """A member of whom nothing else is known."""
+        """Create the progress of a member about which nothing else is known."""
         inflights = Inflights(self._messages_max, self._bytes_max)
         return Progress(match, next_index, inflights, is_learner=is_learner)
 
     def switch_to(self, configuration: Configuration, last_index: int) -> None:
-        """Put a configuration in force. Members that stay keep their progress."""
+        """Activate a configuration. Members that remain keep their progress."""
         progress = {}
         for node in sorted(configuration.members):
             is_learner = node in configuration.learners
@@ -47,14 +47,14 @@ class Tracker:
         self.single = next(iter(configuration.incoming)) if alone else 0
 
     def reset(self, last_index: int, own_id: int) -> None:
-        """Forget what earlier terms knew."""
+        """Discard the votes and the progress of earlier terms."""
         self.votes = {}
         for node, known in self.progress.items():
             match = last_index if node == own_id else 0
             self.progress[node] = self.new_progress(match, last_index + 1, is_learner=known.is_learner)
 
     def committed(self) -> int:
-        """The largest index on a quorum of logs."""
+        """The largest index that a quorum has stored."""
         if self.single:
             return self.progress[self.single].match
         matches = {node: progress.match for node, progress in self.progress.items()}
@@ -62,23 +62,23 @@ class Tracker:
         return quorum.joint_index(configuration.incoming, configuration.outgoing, matches)
 
     def lease_from(self) -> int:
-        """The latest sending time that a quorum has answered."""
+        """The latest send time that a quorum has acknowledged."""
         answered = {node: progress.lease_from for node, progress in self.progress.items()}
         configuration = self.configuration
         return quorum.joint_index(configuration.incoming, configuration.outgoing, answered)
 
     def tally(self) -> VoteResult:
-        """Where the present ballot stands."""
+        """The result of the current election so far."""
         return self._tally(self.votes)
 
     def is_won(self, votes: dict[int, bool]) -> bool:
-        """Whether a quorum said yes."""
+        """Whether the votes include a quorum of yes votes."""
         return self._tally(votes) is VoteResult.WON
 
     def _tally(self, votes: dict[int, bool]) -> VoteResult:
         return quorum.joint_vote(self.configuration.incoming, self.configuration.outgoing, votes)
 
     def quorum_active(self) -> bool:
-        """Whether a quorum of voters was heard of since the last check."""
+        """Whether a quorum of voters has been active since the last check."""
         active = {node: known.recently_active for node, known in self.progress.items() if not known.is_learner}
         return self.is_won(active)
