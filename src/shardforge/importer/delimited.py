@@ -21,8 +21,9 @@ _DECLARED: Final = re.compile(r"sep=(.)[\r\n]+").fullmatch
 csv.field_size_limit(1 << 30)
 
 
-def delimited_sheet(file: Path, encoding: str, choices: Choices) -> Sheet:
+def delimited_sheet(file: Path, choices: Choices) -> Sheet:
     """The table in a CSV file. Raises FileError."""
+    encoding = choices.encoding
     declared = _DECLARED(next(lines_of(file, encoding), ""))
     if declared and choices.skip is None:
         choices = choices._replace(skip=1)

@@ -12,7 +12,6 @@ from shardforge.importer.delimited import delimited_sheet
 from shardforge.importer.json_lines import JsonLines, is_json
 from shardforge.importer.kinds import Kind
 from shardforge.importer.sheets import Table
-from shardforge.importer.texts import encoding_of
 from shardforge.losses import Loss
 
 _ARROW_STARTS: Final = {b"PAR1\x15": "parquet", b"ARROW1\0": "arrow", b"\xff\xff\xff\xff": "arrow"}
@@ -112,8 +111,7 @@ def _source(file: Path, choices: Choices, targets: Mapping[str, Target]) -> Sour
         raise FileError(f"{file.name} is an xls workbook, or has a password", "Save it as xlsx without one, or as CSV.")
     if start.startswith(_COMPRESSED):
         raise FileError(f"{file.name} is compressed", "Unpack it first.")
-    encoding = encoding_of(file, choices.encoding)
-    if is_json(file, encoding):
+    if is_json(file, choices.encoding):
         _refuse_unused(file, choices, ("--null", "--text"))
-        return CellSource(file.name, JsonLines(file, encoding), choices, targets, typed=True)
-    return CellSource(file.name, delimited_sheet(file, encoding, choices), choices, targets, typed=False)
+        return CellSource(file.name, JsonLines(file, choices.encoding), choices, targets, typed=True)
+    return CellSource(file.name, delimited_sheet(file, choices), choices, targets, typed=False)

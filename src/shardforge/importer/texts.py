@@ -1,63 +1,33 @@
-"""A file's bytes as text."""
+"""Decodes a text file into lines."""
 
 from __future__ import annotations
 
-import codecs
+import re
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Final
 
 from shardforge.importer.choices import FileError
 
-_MARKS = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
+_INVALID: Final = re.compile("[\0\udc80-\udcff]").search
+"""Finds a NUL, which SQL text cannot contain, or a byte that `surrogateescape` has marked as undecodable."""
+_HINT: Final = (
+    "Specify the file's encoding: --encoding utf-16 for Unicode text from Excel or PowerShell"
+    " (utf-16-le if it has no byte-order mark), or --encoding cp1252 for Windows in Western Europe."
 )
-_BLOCK = 1 << 20
-
-
-def encoding_of(file: Path, given: str = "") -> str:
-    """The encoding of a text file: the given one, the one that it marks, or UTF-8. Raises FileError."""
-    if given:
-        try:
-            "".encode(given)  # refuses codecs that are not for texts, too
-            return codecs.lookup(given).name
-        except LookupError:
-            raise FileError(f'there is no encoding "{given}"') from None
-    with file.open("rb") as source:
-        start = source.read(4)
-        for mark, name in _MARKS:
-            if start.startswith(mark):
-                return name
-        source.seek(0)
-        decoder, line = codecs.getincrementaldecoder("utf-8")(), 1
-        while True:
-            block = source.read(_BLOCK)
-            if b"\0" in block:
-                line += block.count(b"\n", 0, block.index(b"\0"))
-                hint = "If the file is in UTF-16, say so: --encoding utf-16-le"
-                raise FileError(f"{file.name}, line {line}: a text cannot hold the byte 0", hint)
-            try:
-                line += decoder.decode(block, final=not block).count("\n")
-            except UnicodeDecodeError as error:
-                line += error.object[: error.start].count(b"\n")
-                raise FileError(
-                    f"{file.name}, line {line}: byte 0x{error.object[error.start]:02x} is not UTF-8",
-                    "Name the file's encoding, for instance --encoding cp1252 (Windows, Western Europe).",
-                ) from None
-            if not block:
-                return "utf-8"
 
 
 def lines_of(file: Path, encoding: str) -> Iterator[str]:
-    """The lines of a text file with their ends, and without a byte-order mark. Raises FileError."""
-    with file.open(encoding=encoding, newline="") as source:
-        try:
+    """Yield the lines with their line endings, and without a byte-order mark. Raises FileError."""
+    encoding = encoding or "UTF-8"
+    try:
+        with file.open(encoding=encoding, errors="surrogateescape", newline="") as source:
             for number, line in enumerate(source, 1):
-                if "\0" in line:
-                    raise FileError(f"{file.name}, line {number}: a text cannot hold the character 0")
+                if invalid := _INVALID(line):
+                    byte = ord(invalid[0]) & 0xFF
+                    raise FileError(f"{file.name}, line {number}: byte 0x{byte:02x} is not {encoding} text", _HINT)
                 yield line.removeprefix("\ufeff") if number == 1 else line
-        except UnicodeError as error:
-            raise FileError(f"{file.name} is not all in {encoding}: {error}", "Choose with --encoding.") from None
+    except LookupError:
+        raise FileError(f'there is no encoding "{encoding}"', _HINT) from None
+    except UnicodeError as error:
+        raise FileError(f"{file.name} is not {encoding} text: {error}", _HINT) from None

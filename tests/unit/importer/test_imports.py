@@ -67,7 +67,6 @@ def saved(tmp_path):
     [
         (TABLE, "utf-8"),
         (TABLE, "utf-8-sig"),
-        (TABLE, "utf-16"),
         (TABLE.replace("\n", "\r\n"), "utf-8"),
         (TABLE.replace(",", ";").replace("Müller;", "Müller,").replace("12.50", "12,50"), "utf-8"),
         (TABLE.replace(",", "\t").replace("Müller\t", "Müller,"), "utf-8"),
@@ -86,6 +85,31 @@ def test_one_table_in_many_forms(saved, content, encoding):
     assert source.columns == COLUMNS
     assert source.size == 2
     assert (list(source.rows()), source.losses) == (ROWS, [])
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"])
+@pytest.mark.parametrize(("content", "expected"), [(TABLE, ROWS), ('{"name": "Zoë"}\n', [["Zoë"]])])
+def test_an_encoding_other_than_utf8_needs_the_option(saved, encoding, content, expected):
+    file = saved(content, encoding)
+    assert re.search(r"line \d: byte 0x.. is not UTF-8 text .*--encoding utf-16 .*--encoding cp1252", refusal(file))
+    assert rows(file, encoding=encoding) == expected
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le"])
+def test_a_byte_order_mark_is_dropped_under_an_explicit_encoding(saved, encoding):
+    assert rows(saved("\ufeffa,b\n", encoding), encoding=encoding, header=False) == [["a", "b"]]
+
+
+def test_a_decoding_error_beyond_the_sample_is_reported_before_the_load(saved):
+    assert "line 5002: byte 0xe4" in refusal(saved("a,b\n" + "x,1\n" * 5000 + "Käse,2\n", "cp1252"))
+
+
+@pytest.mark.parametrize(
+    ("encoding", "message"),
+    [("klingon", "there is no encoding"), ("base64", "there is no encoding"), ("utf-16", "is not utf-16 text")],
+)
+def test_a_wrong_encoding_is_refused(saved, encoding, message):
+    assert message in refusal(saved(TABLE), encoding=encoding)
 
 
 def test_what_means_two_things_is_asked_for(saved):
@@ -346,7 +370,7 @@ def test_json_lines_keep_their_digits_and_their_texts(saved):
         (b'{"a": "\\ud800"}\n', "line 1: a text cannot hold"),
         (b'[{"a": 1}]', "line 1 is no JSON object"),
         (b'a,b\n1,"x\n2,y\n', "line 2: unexpected end of data"),
-        (b"a,b\n1,x\0\n", "line 2: a text cannot hold the byte 0"),
+        (b"a,b\n1,x\0\n", "line 2: byte 0x00 is not UTF-8 text"),
         (b"", "has no rows"),
         (b"PK\x03\x04 and no more", "cannot be read as an xlsx workbook"),
         (b"\xd0\xcf\x11\xe0\xa1\xb1", "is an xls workbook"),
