@@ -104,7 +104,7 @@ def first_password(security: SecurityConfig) -> str:
 
 def _read_file(file: Path) -> dict[tuple[str, str], Any]:
     try:
-        document = tomllib.loads(file.read_text(encoding="utf-8"))
+        document = tomllib.loads(file.read_text(encoding="utf-8-sig"))
     except OSError as error:
         raise ConfigError(f"{file}: cannot be read: {error.strerror}") from error
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
@@ -130,14 +130,14 @@ def with_value(config: Config, source: str, section: str, name: str, value: Any)
     known = {f.name: f for f in fields(part)}
     if name not in known:
         raise ConfigError(f"{source}: unknown key {section}.{name}; expected one of {', '.join(sorted(known))}")
-    metadata = known[name].metadata
+    check = known[name].metadata["check"]
     try:
-        checked = metadata["check"](value)
+        checked = check.parse(value)
     except RuleError as error:
         raise ConfigError(f"{source}: {section}.{name}: {error}") from None
     except ValueError, TypeError:
         shown = "" if name in _NEVER_SHOWN else f" = {value!r}"
-        raise ConfigError(f"{source}: {section}.{name}{shown}: expected {metadata['expected']}") from None
+        raise ConfigError(f"{source}: {section}.{name}{shown}: expected {check.expected}") from None
     return replace(config, **{section: replace(part, **{name: checked})})
 
 

@@ -6,14 +6,12 @@ from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
 from shardforge.config import values
-from shardforge.config.keys import RELOAD, SYSTEM, key
+from shardforge.config.keys import FLAG, RELOAD, SYSTEM, Check, choice, duration, integer, key, number, size
 from shardforge.config.resources import PROCESSES_MAX, core_count, fitting_processes, memory_bytes
 from shardforge.config.security import SecurityConfig
 from shardforge.config.values import MIB
 
 AUTO_PORT: Final = -1
-
-_SECONDS = values.integer(1, 86_400), "an integer from 1 to 86400"
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,96 +20,77 @@ class ClusterConfig:
 
     name: str = key(
         "",
-        lambda v: v if v == "" else values.name(v),
-        'a name: a letter, then letters, digits, _ or -; or ""',
+        Check(values.name, "a name: a letter, then letters, digits, _ or -").or_empty(),
         "The cluster's name. A new node joins no cluster of another. Empty: it joins any, or founds shardforge.",
     )
     node_id: int | str = key(
         0,
-        values.node,
-        "an integer from 0 to 65535, or a name: a letter, then up to 62 letters, digits, _, - or .",
+        Check(values.node, "an integer from 0 to 65535, or a name: a letter, then up to 62 letters, digits, _, - or ."),
         "This node's id, or a name that no other node has. With 0 or a name, the cluster chooses the id.",
     )
     bind_address: str = key(
         "127.0.0.1:5432",
-        values.address,
-        'text like "127.0.0.1:5432"',
+        Check(values.address, 'text like "127.0.0.1:5432"'),
         "Where clients connect; port 0 picks a free one.",
     )
     advertise_address: str = key(
         "",
-        lambda v: v if v == "" else values.address(v),
-        'text like "10.0.0.5:5432", or ""',
+        Check(values.address, 'text like "10.0.0.5:5432"').or_empty(),
         "Where other nodes reach this one. Empty: its entry in join, bind_address, or its address on the way to them.",
     )
     observer: bool = key(
-        False,
-        values.flag,
-        "true or false",
-        "Join as an observer, which holds every shard and never votes. It counts only when the node joins.",
+        False, FLAG, "Join as an observer, which holds every shard and never votes. It counts only when the node joins."
     )
     locality: str = key(
         "",
-        values.locality,
-        'tags like "zone=a,host=h1", each key once, or ""',
+        Check(values.locality, 'tags like "zone=a,host=h1", each key once, or ""'),
         "The node's place, the widest first, such as zone=a,host=h1. Replicas are kept in different places.",
     )
-    data_directory: str = key("./data", values.folder, "a folder", "Everything this node keeps.")
+    data_directory: str = key("./data", Check(values.folder, "a folder"), "Everything this node keeps.")
     processes: int = key(
         1,
-        lambda v: 0 if v == "auto" else values.integer(0, PROCESSES_MAX)(v),
-        f'an integer from 0 to {PROCESSES_MAX}, or "auto"',
+        integer(0, PROCESSES_MAX).or_word("auto", 0),
         'How many processes run SQL on this machine. 0 or "auto": half of the cores, if each gets 512MB of memory.',
     )
     memory: int = key(
         0,
-        values.size_or_none(256 * MIB),
-        'a size like "4GB", 256MB or more, or 0',
+        size(256, or_zero=True),
         "Memory for everything that this machine's processes do. 0: that of the container, or else of the machine.",
     )
     join: str = key(
         "",
-        values.addresses,
-        'addresses like "10.0.0.1:5432,10.0.0.2:5432", or ""',
+        Check(values.addresses, 'addresses like "10.0.0.1:5432,10.0.0.2:5432", or ""'),
         "Nodes of the cluster. New nodes that are all in this list, and all have it, found the cluster together.",
     )
     await_join: bool = key(
-        False,
-        values.flag,
-        "true or false",
-        "true: a new node founds no cluster, and waits until a program admits it with JoinCluster.",
+        False, FLAG, "true: a new node founds no cluster, and waits until a program admits it with JoinCluster."
     )
     rejoin: bool = key(
         False,
-        values.flag,
-        "true or false",
+        FLAG,
         "true: a node that has left its cluster clears its data directory, and joins as a new node at its next start.",
     )
     unready_sec: float = key(
         3,
-        values.fraction(0, 3600),
-        "a number from 0 to 3600",
+        number(0, 3600),
         "A stopping node whose /readyz is watched answers it with 503 for so long, and serves on.",
         SYSTEM,
     )
     drain_sec: float = key(
         0,
-        values.fraction(0, 3600),
-        "a number from 0 to 3600",
+        number(0, 3600),
         "It then waits at most so long for pools to close their connections, before it ends them.",
         SYSTEM,
     )
     hold_version: bool = key(
         False,
-        values.flag,
-        "true or false",
+        FLAG,
         "true: the cluster's version is not raised after an upgrade, so nodes can go back to the release before.",
         SYSTEM,
     )
     alter_system: bool = key(
         True,
-        values.flag,
-        "true or false",
+        FLAG,
         "false: this node ignores ALTER SYSTEM. That is the way back in when a setting has locked everybody out.",
         RELOAD,
     )
@@ -148,33 +127,26 @@ class RaftConfig:
 
     election_timeout_ms: int = key(
         450,
-        values.integer(10, 180_000),
-        "an integer from 10 to 180000",
+        integer(10, 180_000),
         "A follower that hears nothing from its leader starts an election after a random time from this to twice this.",
     )
     heartbeat_interval_ms: int = key(
         50,
-        values.integer(5, 500),
-        "an integer from 5 to 500, at most half of election_timeout_ms",
+        integer(5, 500, ", at most half of election_timeout_ms"),
         "How often a leader tells its followers that it is alive. An idle shard may do so half as often.",
     )
     snapshot_interval_entries: int = key(
         10_000,
-        values.integer(100, 10**9),
-        "an integer from 100 to 1000000000",
+        integer(100, 10**9),
         "A shard's data is written to its files after this many log entries, so that the log can be cut.",
     )
     max_log_entries: int = key(
         100_000,
-        values.integer(1000, 10**9),
-        "an integer from 1000 to 1000000000, not below snapshot_interval_entries",
+        integer(1000, 10**9, ", not below snapshot_interval_entries"),
         "A shard's log is cut when it holds more entries than this.",
     )
     max_snapshot_rate: int = key(
-        64 * MIB,
-        values.size(4 * MIB),
-        'a size like "64MB", 4MB or more',
-        "Bytes a second that a node accepts, on average, when replicas are copied to it.",
+        64 * MIB, size(4), "Bytes a second that a node accepts, on average, when replicas are copied to it."
     )
 
 
@@ -182,41 +154,23 @@ class RaftConfig:
 class StorageConfig:
     """How bytes are kept."""
 
-    engine: str = key(
-        "rocksdb",
-        values.choice("rocksdb", "memory"),
-        '"rocksdb" or "memory"',
-        '"memory" loses everything when the node stops.',
-    )
-    compression: str = key(
-        "lz4",
-        values.choice("none", "lz4", "zstd", "snappy"),
-        '"none", "lz4", "zstd" or "snappy"',
-        "How data files are compressed.",
-    )
+    engine: str = key("rocksdb", choice("rocksdb", "memory"), '"memory" loses everything when the node stops.')
+    compression: str = key("lz4", choice("none", "lz4", "zstd", "snappy"), "How data files are compressed.")
     block_cache_size: int = key(
         0,
-        values.size_or_none(MIB),
-        'a size like "256MB", 1MB or more, or 0',
+        size(1, or_zero=True),
         "Cache of all shards: half for file blocks, half for rows. 0: an eighth of cluster.memory, 256MB at most.",
     )
     write_buffer_size: int = key(
         0,
-        values.size_or_none(MIB),
-        'a size like "64MB", 1MB or more, or 0',
+        size(1, or_zero=True),
         "Memory of all shards for writes that are not yet in files. 0: 1/32 of cluster.memory, 64MB at most.",
     )
     gc_retention_sec: int = key(
-        600,
-        values.integer(1, 30 * 86400),
-        "an integer from 1 to 2592000",
-        "Old row versions are kept this long. Stale reads reach no further back.",
+        600, integer(1, 30 * 86400), "Old row versions are kept this long. Stale reads reach no further back."
     )
     scrub_rate: int = key(
-        0,
-        values.size(0),
-        'a size like "1MB"',
-        "Bytes a second that are read to find damaged files. 0: as many as read everything once a week.",
+        0, size(), "Bytes a second that are read to find damaged files. 0: as many as read everything once a week."
     )
 
 
@@ -225,38 +179,26 @@ class ReplicationConfig:
     """Copies of each shard."""
 
     factor: int = key(
-        3,
-        values.integer(1, 9),
-        "an odd integer from 1 to 9",
-        "Voting replicas of each shard, as soon as there are that many nodes.",
-        SYSTEM,
+        3, integer(1, 9, " that is odd"), "Voting replicas of each shard, as soon as there are that many nodes.", SYSTEM
     )
-    down_after_sec: int = key(60, *_SECONDS, "A node that does not answer for this long is replaced by others.", SYSTEM)
+    down_after_sec: int = key(
+        60, integer(1, 86_400), "A node that does not answer for this long is replaced by others.", SYSTEM
+    )
     consistency_level: str = key(
         "strong",
-        values.choice("strong", "bounded", "eventual"),
-        '"strong", "bounded" or "eventual"',
+        choice("strong", "bounded", "eventual"),
         "How old data may be. With bounded or eventual, every node answers read-only sessions itself.",
         SYSTEM,
     )
-    max_staleness_ms: int = key(
-        10_000,
-        values.integer(1, 86_400_000),
-        "an integer from 1 to 86400000",
-        "How old the data of a bounded read may be.",
-    )
+    max_staleness_ms: int = key(10_000, integer(1, 86_400_000), "How old the data of a bounded read may be.")
     slot_keep_sec: int = key(
         86_400,
-        values.integer(1, 31_536_000),
-        "an integer from 1 to 31536000",
+        integer(1, 31_536_000),
         "A replication slot that falls so far behind is given up. A warning comes at half of it.",
         SYSTEM,
     )
     async_replication: bool = key(
-        False,
-        values.flag,
-        "true or false",
-        "Answer COMMIT when the leader's own disk has it. Losing that node may then lose its last commits.",
+        False, FLAG, "Answer COMMIT when the leader's own disk has it. Losing that node may then lose its last commits."
     )
 
 
@@ -265,46 +207,35 @@ class ShardingConfig:
     """How the key space is cut."""
 
     strategy: str = key(
-        "range",
-        values.choice("hash", "range"),
-        '"hash" or "range"',
-        "How rows of new tables are placed, unless the table says otherwise.",
+        "range", choice("hash", "range"), "How rows of new tables are placed, unless the table says otherwise."
     )
-    initial_shard_count: int = key(
-        1, values.integer(1, 64), "an integer from 1 to 64", "Shards made at the first start, besides the meta shard."
-    )
+    initial_shard_count: int = key(1, integer(1, 64), "Shards made at the first start, besides the meta shard.")
     max_shard_size: int = key(
         64 * 1024 * MIB,
-        values.size(MIB),
-        'a size like "512MB", 1MB or more',
+        size(1),
         "A larger shard is split in two while it serves. Small disks and further machines lower this limit.",
         SYSTEM,
     )
     max_shard_load: int = key(
         1_000_000,
-        values.integer(0, 1_000_000),
-        "an integer from 0 to 1000000",
+        integer(0, 1_000_000),
         "Above this many requests a second a shard counts as full, and is split if that pays. 0: never for its load.",
         SYSTEM,
     )
     merge_after_sec: int = key(
         300,
-        values.integer(0, 86_400),
-        "an integer from 0 to 86400",
+        integer(0, 86_400),
         "Neighbours that stay small for this long become one shard, unless they were split by hand. 0: never.",
         SYSTEM,
     )
     rest_sec: int = key(
         60,
-        *_SECONDS,
+        integer(1, 86_400),
         "After a split, merge or move, the controller leaves a shard alone for this many seconds."
         " Moves that spread load may follow one another sooner, but none is reversed in that time.",
     )
     rebalance_threshold: float = key(
-        0.2,
-        values.fraction(0.01, 1.0),
-        "a number from 0.01 to 1",
-        "Shards move when a node's bytes or work are off by more than this share of the average.",
+        0.2, number(0.01, 1), "Shards move when a node's bytes or work are off by more than this share of the average."
     )
 
 
@@ -312,82 +243,65 @@ class ShardingConfig:
 class SqlConfig:
     """Limits of sessions."""
 
-    query_timeout_sec: float = key(
-        0, values.fraction(0, 86400), "a number from 0 to 86400", "The default of statement_timeout. 0: none.", SYSTEM
-    )
-    max_connections: int = key(
-        100, values.integer(1, 10_000), "an integer from 1 to 10000", "More are refused (53300).", SYSTEM
-    )
+    query_timeout_sec: float = key(0, number(0, 86400), "The default of statement_timeout. 0: none.", SYSTEM)
+    max_connections: int = key(100, integer(1, 10_000), "More are refused (53300).", SYSTEM)
     superuser_reserved_connections: int = key(
         3,
-        values.integer(0, 10_000),
-        "an integer from 0 to 10000",
+        integer(0, 10_000),
         "This many sessions of superusers get in although others have used up max_connections.",
         SYSTEM,
     )
     initial_locale: str = key(
-        "", values.text, "a locale such as en_US.UTF-8", "The locale of a new cluster's databases. Empty: byte order."
+        "",
+        Check(values.text, "a locale such as en_US.UTF-8"),
+        "The locale of a new cluster's databases. Empty: byte order.",
     )
     statement_cache_size: int = key(
         -1,
-        values.integer(-1, 100_000),
-        "an integer from -1 to 100000",
+        integer(-1, 100_000),
         "How many statements keep their plans. -1: one for each 4MB of cluster.memory, from 1000 to 20000.",
     )
     slow_statement_ms: int = key(
         1000,
-        values.integer(-1, 86_400_000),
-        "an integer from -1 to 86400000",
+        integer(-1, 86_400_000),
         "The default of log_min_duration_statement: longer statements go to query.log. -1: none, 0: all.",
         SYSTEM,
     )
     work_memory: int = key(
         256 * MIB,
-        values.size(MIB),
-        'a size like "256MB", 1MB or more',
+        size(1),
         "The most memory of one statement or cursor. Beyond it, or sooner where memory is short, rows go to disk.",
     )
     transaction_memory: int = key(
         0,
-        values.size_or_none(16 * MIB),
-        'a size like "2GB", 16MB or more, or 0',
+        size(16, or_zero=True),
         "Memory for the uncommitted writes of all sessions (53200 beyond it). 0: half of cluster.memory.",
     )
 
     transaction_stream_size: int = key(
-        32 * MIB,
-        values.size(MIB),
-        'a size like "32MB", 1MB or more',
-        "Uncommitted writes of a transaction beyond this size go to their shards before the commit.",
+        32 * MIB, size(1), "Uncommitted writes of a transaction beyond this size go to their shards before the commit."
     )
     transaction_row_locks: int = key(
         0,
-        values.integer(0, 1_000_000_000),
-        "an integer from 0 to 1000000000",
+        integer(0, 1_000_000_000),
         "Beyond this many row locks, a transaction locks spans of rows. 0: by the transaction_memory that is left.",
     )
     auto_analyze: bool = key(
         True,
-        values.flag,
-        "true or false",
+        FLAG,
         "Whether the statistics of tables are sampled and renewed in the background. ANALYZE works in any case.",
     )
     bulk_work: str = key(
         "auto",
-        values.choice("auto", "rows", "workers"),
-        '"auto", "rows" or "workers"',
+        choice("auto", "rows", "workers"),
         "Who does loads, index builds, backups and other bulk work. auto: workers do what is large.",
     )
     python_functions: bool = key(
-        False,
-        values.flag,
-        "true or false",
-        "Whether superusers may make functions in Python. Such a function may do what the node's user may.",
+        False, FLAG, "Whether superusers may make functions in Python. Such a function may do what the node's user may."
     )
     extension_directory: str = key(
         "",
-        values.text,
-        "the path of a folder",
+        Check(values.text, "the path of a folder"),
         "The folder with the control files and scripts of extensions in plain SQL. Empty: only the built-in ones.",
         RELOAD,
     )
@@ -397,35 +311,24 @@ class SqlConfig:
 class ColumnsConfig:
     """The columnar copy that answers large queries."""
 
-    enabled: bool = key(True, values.flag, "true or false", "Whether large queries are answered from a columnar copy.")
+    enabled: bool = key(True, FLAG, "Whether large queries are answered from a columnar copy.")
     rows_min: int = key(
-        5000,
-        values.integer(0, 2**31 - 1),
-        "an integer from 0 to 2147483647",
-        "A query that reads more rows than this goes on with columns, where it can.",
+        5000, integer(0, 2**31 - 1), "A query that reads more rows than this goes on with columns, where it can."
     )
     wait_ms: int = key(
         0,
-        values.integer(0, 86_400_000),
-        "an integer from 0 to 86400000",
+        integer(0, 86_400_000),
         "How long such a query waits for tables that are not copied yet, even if rows would answer sooner.",
     )
     memory: int = key(
         0,
-        values.size_or_none(64 * MIB),
-        'a size like "2GB", 64MB or more, or 0',
+        size(64, or_zero=True),
         "Memory for the copy and its queries, which spill beyond it. 0: a quarter of cluster.memory.",
     )
-    threads: int = key(
-        0,
-        values.integer(0, 1024),
-        "an integer from 0 to 1024",
-        "Threads for one large query. 0: one less than there are cores.",
-    )
+    threads: int = key(0, integer(0, 1024), "Threads for one large query. 0: one less than there are cores.")
     spill_size: int = key(
         10 * 1024 * MIB,
-        values.size(MIB),
-        'a size like "10GB", 1MB or more',
+        size(1),
         "Disk space for what does not fit into memory, and as much again for temporary files of statements and feeds.",
     )
 
@@ -441,8 +344,7 @@ class VectorsConfig:
 
     memory: int = key(
         0,
-        values.size_or_none(MIB),
-        'a size like "2GB", 1MB or more, or 0',
+        size(1, or_zero=True),
         "Memory for all vector indexes. Queries do without one that does not fit. 0: a quarter of cluster.memory.",
     )
 
@@ -453,29 +355,28 @@ class BackupConfig:
 
     destination: str = key(
         "",
-        values.destination,
-        'an absolute path or a URL like "s3://bucket/folder", without credentials: they come from the environment',
+        Check(
+            values.destination,
+            'an absolute path or a URL like "s3://bucket/folder", without credentials: they come from the environment',
+        ),
         "Where the cluster puts its backups: an object store, or a folder that all nodes share. Empty: it makes none.",
         SYSTEM,
     )
     every: str = key(
         "10m",
-        values.duration("1d"),
-        'a duration from "1s" to "1d", like "10s" or "10m"',
+        duration("1d"),
         "The time from one backup to the next. Each has every change since the one before.",
         SYSTEM,
     )
     keep: str = key(
         "",
-        lambda v: v if v == "" else values.duration("36500d")(v),
-        'a duration like "12h" or "30d", or ""',
+        duration("36500d").or_empty(),
         "How far back moments can be restored. Older backups are removed. Empty: all stay.",
         SYSTEM,
     )
     key_file: str = key(
         "",
-        values.absolute_path,
-        'the absolute path of a file, or ""',
+        Check(values.absolute_path, 'the absolute path of a file, or ""'),
         "The file on each node with whose key the backups are encrypted. Empty: they are not.",
         SYSTEM,
     )
@@ -497,61 +398,39 @@ class MonitoringConfig:
 
     metrics_port: int = key(
         0,
-        lambda v: AUTO_PORT if v in ("auto", AUTO_PORT) else values.integer(0, 65535)(v),
-        'an integer from 0 to 65535, or "auto"',
+        integer(0, 65535).or_word("auto", AUTO_PORT),
         'The port of the console, /metrics and the probes. 0: off. "auto": the SQL port plus 3000, or a free one.',
     )
-    log_level: str = key(
-        "info",
-        values.choice("debug", "info", "warning", "error"),
-        '"debug", "info", "warning" or "error"',
-        "How much system.log tells.",
-        SYSTEM,
-    )
+    log_level: str = key("info", choice("debug", "info", "warning", "error"), "How much system.log tells.", SYSTEM)
     log_max_size: int = key(
         64 * MIB,
-        values.size_or_none(MIB),
-        'a size like "64MB", 1MB or more, or 0',
+        size(1, or_zero=True),
         "Each log but audit.log is rotated at this size, and one older file of it is kept. 0: no rotation.",
     )
     audit_max_size: int = key(
         4096 * MIB,
-        values.size_or_none(MIB),
-        'a size like "4GB", 1MB or more, or 0',
+        size(1, or_zero=True),
         "At this size audit.log counts as unwritable, until you move it away. 0: it grows without a bound.",
         SYSTEM,
     )
-    audit_required: bool = key(
-        True, values.flag, "true or false", "Whether audited statements fail while audit.log cannot be written.", SYSTEM
-    )
+    audit_required: bool = key(True, FLAG, "Whether audited statements fail while audit.log cannot be written.", SYSTEM)
     log_statement: str = key(
         "none",
-        values.choice("none", "ddl", "mod", "all"),
-        '"none", "ddl", "mod" or "all"',
+        choice("none", "ddl", "mod", "all"),
         "The default of log_statement: which statements go to query.log, however short they are.",
         SYSTEM,
     )
-    log_connections: bool = key(
-        False, values.flag, "true or false", "Whether each login goes to system.log, with its address.", SYSTEM
-    )
+    log_connections: bool = key(False, FLAG, "Whether each login goes to system.log, with its address.", SYSTEM)
     log_disconnections: bool = key(
-        False,
-        values.flag,
-        "true or false",
-        "Whether each connection's end goes to system.log, with its length.",
-        SYSTEM,
+        False, FLAG, "Whether each connection's end goes to system.log, with its length.", SYSTEM
     )
-    enable_tracing: bool = key(False, values.flag, "true or false", "Make OpenTelemetry spans of statements.")
+    enable_tracing: bool = key(False, FLAG, "Make OpenTelemetry spans of statements.")
     trace_sample_ratio: float = key(
-        0.001,
-        values.fraction(0, 1),
-        "a number from 0 to 1",
-        "The share of statements that get a span. For one with a traceparent, the caller decides.",
+        0.001, number(0, 1), "The share of statements that get a span. For one with a traceparent, the caller decides."
     )
     otlp_endpoint: str = key(
         "",
-        values.text,
-        'a URL, or ""',
+        Check(values.text, 'a URL, or ""'),
         "Where spans are sent: a collector's address or a URL. Empty: see OTEL_EXPORTER_OTLP_ENDPOINT, or system.log.",
     )
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Callable
-from typing import Any
+from typing import Annotated, Any
+
+from msgspec import Meta, convert
 
 MIB = 1024 * 1024
 DEFAULT_PORT = 5432
@@ -28,9 +29,19 @@ _NO_PATH = re.compile(
 
 def text(value: Any) -> str:
     """Any text."""
-    if not isinstance(value, str):
-        raise ValueError
-    return value
+    return convert(value, str)
+
+
+def name(value: Any) -> str:
+    """A name of letters, digits, `_` and `-`."""
+    return convert(value, Annotated[str, Meta(pattern=r"^[A-Za-z][A-Za-z0-9_-]{0,62}\z")])
+
+
+def node(value: Any) -> int | str:
+    """A node's number or name. A name begins with a letter, so no text is both."""
+    if isinstance(value, str) and re.fullmatch(r"[A-Za-z][A-Za-z0-9._-]{0,62}", value):
+        return value
+    return convert(int(value) if isinstance(value, str) else value, Annotated[int, Meta(ge=0, le=NODE_ID_MAX)])
 
 
 _TAG = r"[A-Za-z][A-Za-z0-9_-]*=[A-Za-z0-9_.:-]+"
@@ -47,99 +58,19 @@ def locality(value: Any) -> str:
     return tags
 
 
-def name(value: Any) -> str:
-    """A name of letters, digits, `_` and `-`."""
-    if not isinstance(value, str) or not re.fullmatch(r"[A-Za-z][A-Za-z0-9_-]{0,62}", value):
-        raise ValueError
-    return value
-
-
-def node(value: Any) -> int | str:
-    """A node's number or name. A name begins with a letter, so no text is both."""
-    if isinstance(value, str) and re.fullmatch(r"[A-Za-z][A-Za-z0-9._-]{0,62}", value):
-        return value
-    return integer(0, NODE_ID_MAX)(value)
-
-
 def flag(value: Any) -> bool:
     """True or false."""
-    if isinstance(value, bool):
-        return value
     if isinstance(value, str) and value.lower() in ("true", "false", "on", "off"):
         return value.lower() in ("true", "on")
-    raise ValueError
+    return convert(value, bool)
 
 
-def integer(low: int, high: int) -> Callable[[Any], int]:
-    """A check for integers in a range."""
-
-    def check(value: Any) -> int:
-        if isinstance(value, str) and re.fullmatch(r"-?\d+", value):
-            value = int(value)
-        if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
-            raise ValueError
-        return value
-
-    return check
-
-
-def fraction(low: float, high: float) -> Callable[[Any], float]:
-    """A check for numbers in a range."""
-
-    def check(value: Any) -> float:
-        if isinstance(value, bool) or not isinstance(value, int | float | str):
-            raise ValueError
-        number = float(value)
-        if not low <= number <= high:
-            raise ValueError
-        return number
-
-    return check
-
-
-def choice(*options: str) -> Callable[[Any], str]:
-    """A check for one of some words."""
-
-    def check(value: Any) -> str:
-        if value not in options:
-            raise ValueError
-        return str(value)
-
-    return check
-
-
-def size(low: int) -> Callable[[Any], int]:
-    """A check for sizes of at least `low` bytes."""
-
-    def check(value: Any) -> int:
-        return size_in_bytes(value, low)
-
-    return check
-
-
-def size_or_none(low: int) -> Callable[[Any], int]:
-    """A check for 0, or sizes of at least `low` bytes."""
-
-    def check(value: Any) -> int:
-        return 0 if value in (0, "0") and not isinstance(value, bool) else size_in_bytes(value, low)
-
-    return check
-
-
-def size_in_bytes(value: Any, low: int = 0) -> int:
-    """Bytes of "256MB", "64 KB" or a plain number of bytes; raises ValueError below `low` or when not a size."""
-    if isinstance(value, bool):
+def size_in_bytes(value: Any) -> int:
+    """Parse a size such as "256MB", "64 kB" or a plain number of bytes. Units are powers of 1024, as in PostgreSQL."""
+    match = re.fullmatch(r"(\d+)\s*([kKMGT]?B)?", str(value).strip())
+    if match is None:
         raise ValueError
-    if isinstance(value, int):
-        count = value
-    else:
-        match = re.fullmatch(r"(\d+)\s*([KMGT]?B)?", value.strip()) if isinstance(value, str) else None
-        if match is None:
-            raise ValueError
-        count = int(match[1]) * _SIZE_UNITS[match[2] or "B"]
-    if count < low:
-        raise ValueError
-    return count
+    return int(match[1]) * _SIZE_UNITS[(match[2] or "B").upper()]
 
 
 def seconds_in(value: Any) -> int:
@@ -148,17 +79,6 @@ def seconds_in(value: Any) -> int:
     if match is None or int(match[1]) == 0:
         raise ValueError
     return int(match[1]) * _TIME_UNITS[match[2]]
-
-
-def duration(longest: str) -> Callable[[Any], str]:
-    """A check for durations up to a longest one. They are kept as they were written."""
-
-    def check(value: Any) -> str:
-        if seconds_in(value) > seconds_in(longest):
-            raise ValueError
-        return text(value).strip()
-
-    return check
 
 
 def is_address(value: str) -> bool:
@@ -175,9 +95,7 @@ def folder(value: Any) -> str:
 
 def absolute_path(value: Any) -> str:
     """A path that is the same for every process, or ""."""
-    if not re.fullmatch(r"(/[^\x00-\x1f]*)?", text(value)):
-        raise ValueError
-    return text(value)
+    return convert(value, Annotated[str, Meta(pattern=r"^(/[^\x00-\x1f]*)?\z")])
 
 
 def destination(value: Any) -> str:

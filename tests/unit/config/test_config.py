@@ -14,6 +14,7 @@ from shardforge.config import (
     size_in_bytes,
     split_address,
 )
+from shardforge.config.sections import value_of
 from tests.paths import ROOT
 
 SAMPLE = ROOT / "docs" / "reference/shardforge.toml"
@@ -53,7 +54,10 @@ def test_sources_override_in_order(tmp_path: Path) -> None:
         ("[sql]\nmax_connections = 0\n", ["sql.max_connections = 0", "from 1 to 10000"]),
         ('[sql]\nmax_connections = "many"\n', ["sql.max_connections = 'many'", "from 1 to 10000"]),
         ("[sql]\nmax_connections = true\n", ["sql.max_connections = True"]),
-        ('[storage]\nblock_cache_size = "3 potatoes"\n', ["storage.block_cache_size", '"256MB"']),
+        (
+            '[storage]\nblock_cache_size = "3 potatoes"\n',
+            ["storage.block_cache_size", 'a size like "512MB", 1MB or more, or 0'],
+        ),
         (
             '[storage]\nengine = "leveldb"\n',
             ["storage.engine = 'leveldb'", '"rocksdb" or "memory"'],
@@ -64,6 +68,10 @@ def test_sources_override_in_order(tmp_path: Path) -> None:
         ('[cluster]\nlocality = "zone=a,zone=b"\n', ["cluster.locality", "each key once"]),
         ('[cluster]\nlocality = "zone=a,"\n', ["cluster.locality"]),
         (f'[cluster]\nlocality = "zone={"a" * 300}"\n', ["cluster.locality"]),
+        ("[cluster]\nprocesses = false\n", ["cluster.processes = False", 'from 0 to 64, or "auto"']),
+        ("[cluster]\ndrain_sec = nan\n", ["cluster.drain_sec = nan", "a number from 0 to 3600"]),
+        ('[cluster]\nmemory = "1MB"\n', ["cluster.memory = '1MB'", "256MB or more, or 0"]),
+        ("[sql]\nwork_memory = 0\n", ["sql.work_memory = 0", "1MB or more"]),
         ("[raft]\nheartbeat_interval_ms = 300\n", ["raft.heartbeat_interval_ms = 300", "half"]),
         ("[raft]\nmax_log_entries = 5000\n", ["raft.max_log_entries = 5000", "at least"]),
         ("[replication]\nfactor = 2\n", ["replication.factor = 2", "odd"]),
@@ -97,7 +105,30 @@ def test_the_sample_file_names_every_key_with_its_default() -> None:
         assert f"\n{name} = " in text
 
 
-@pytest.mark.parametrize(("text", "count"), [("1MB", 2**20), ("64 KB", 65536), ("5", 5), (7, 7), ("2GB", 2**31)])
+def test_a_file_may_begin_with_a_byte_order_mark(tmp_path: Path) -> None:
+    assert load(write(tmp_path, "\ufeff[sql]\r\nmax_connections = 5\r\n")).sql.max_connections == 5
+
+
+@pytest.mark.parametrize(
+    ("name", "given", "stored"),
+    [
+        ("cluster.drain_sec", ".5", 0.5),
+        ("cluster.processes", "auto", 0),
+        ("cluster.node_id", "007", 7),
+        ("cluster.memory", "0MB", 0),
+        ("sql.max_connections", "+5", 5),
+        ("sql.auto_analyze", "OFF", False),
+        ("sql.work_memory", "4096kB", 2**22),
+        ("monitoring.metrics_port", "-1", -1),
+    ],
+)
+def test_strings_are_converted_to_the_type_of_the_key(name: str, given: str, stored: object) -> None:
+    assert value_of(load(environment={f"SHARDFORGE_{name.replace('.', '_').upper()}": given}), name) == stored
+
+
+@pytest.mark.parametrize(
+    ("text", "count"), [("1MB", 2**20), ("64 KB", 65536), ("64kB", 65536), ("5", 5), (7, 7), ("2GB", 2**31)]
+)
 def test_sizes(text: str | int, count: int) -> None:
     assert size_in_bytes(text) == count
 
