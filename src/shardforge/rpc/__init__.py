@@ -1,18 +1,19 @@
-"""Calls between nodes, and between the processes that run on them.
+"""Implements remote procedure calls between nodes, and between the processes that run on them.
 
-A `Method` names a call and its types. The callee is one of these:
+A `Method` declares a call's name and types. There are two ways to address the callee:
 
-    calls      a node, whichever process runs there; or the controller
-    processes  one incarnation of a process, or all that are on the roster
+    calls      a node, regardless of which process runs there, or the controller
+    processes  one incarnation of a process, or all processes on the roster
 
 The other modules build on these two:
 
-    links      messages to a process that arrive in order and once
-    questions  a question that each process answers by the same function
-    peers      the other processes, where a death counts only after the work that it requires
-    retry      repeats what has failed, with pauses that grow
+    links      ordered, exactly-once messages to a process
+    questions  scatter-gather queries that every process handles with the same function
+    peers      the set of other processes, which drops a dead one only after catching up on its commits
+    retry      retries with exponential backoff
 
-The calls to a shard's leader name a tenure, so they are in `shard/client/client.py`.
+Calls to a shard's leader identify a tenure, so they are in `shard/client/client.py`.
 
-Invariant: a call without an answer may have been carried out, and may yet be. So each handler bears late copies.
+Invariant: a call that got no response may have been executed, or may still be executed later. Every handler must
+therefore tolerate delayed duplicates.
 """

@@ -1,11 +1,10 @@
-"""Calls to a node by its id, and to the controller.
+"""Implements calls to a node by its id, and to the controller.
 
-Whoever calls need not care whether that is this node: then the handler runs here, without the network.
+If the destination is the calling node, the handler runs locally without using the network.
 
     SPLIT = Method("shard.split", tuple[int, bytes], ShardId, seconds=60.0)
-
-    calls.answer(SPLIT, handler)             every node answers by itself; `handler` gets the tuple, and returns the id
-    calls.serve(SPLIT, handler)              the controller answers; others pass the call on to it
+    calls.answer(SPLIT, handler)             every node handles it; `handler` receives the tuple and returns the id
+    calls.serve(SPLIT, handler)              the controller handles it; other nodes forward the call
     await calls.to(node, SPLIT, (3, b""))
     await calls.to_controller(SPLIT, (3, b""))
 """
@@ -25,26 +24,29 @@ from shardforge.versions import OLDEST, ClusterVersion
 
 NOTHING = type(None)
 PATIENT_SECONDS = 24 * 3600.0
-"""The limit of a call whose work grows with a shard, and has a limit of its own. A lost connection ends it sooner."""
+"""The timeout of a call whose work grows with the shard's size and is bounded by the callee.
+
+A lost connection fails the call sooner.
+"""
 
 
 class Method[A, R](NamedTuple):
-    """A call that a node answers. Bytes travel as they are, everything else as MessagePack."""
+    """Declares a remote call. Bytes are sent unchanged, and all other values as MessagePack."""
 
     name: str
     takes: type[A]
     gives: type[R]
     seconds: float = CALL_SECONDS
-    """How long a caller waits for the answer."""
+    """How long a caller waits for the response."""
     since: ClusterVersion = OLDEST
-    """Nobody may call it before the gate allows this version."""
+    """The cluster version that the version gate must allow before the method can be called."""
 
 
 class Caller(ABC):
-    """The part that a node's calls and a process's calls share: the way to the controller."""
+    """The base class of node-level and process-level calls. It implements calls to the controller."""
 
     def __init__(self, node: NodeId, network: Network, controller_node: Callable[[], NodeId | None]) -> None:
-        """`controller_node` gives the controller, as far as this node knows."""
+        """`controller_node` returns the node that this node believes to be the controller."""
         self._node = node
         self._network = network
         self._controller_node = controller_node
@@ -52,10 +54,10 @@ class Caller(ABC):
 
     @abstractmethod
     async def to[A, R](self, node: NodeId, method: Method[A, R], argument: A) -> R:
-        """Call a node once, and return its answer. Raises DatabaseError."""
+        """Call a node once and return its response. Raises DatabaseError."""
 
     async def to_controller[A, R](self, method: Method[A, R], argument: A) -> R:
-        """Call the controller. Raises its refusal, and ConsensusError 57P03 when there is none."""
+        """Call the controller. Raises its handler's error, or ConsensusError 57P03 if there is no controller."""
 
         async def attempt() -> R:
             controller = self._controller_node()
@@ -67,18 +69,18 @@ class Caller(ABC):
 
     @abstractmethod
     async def _attempts[R](self, attempt: Callable[[], Awaitable[R]]) -> R:
-        """Try to reach the controller as often as this caller's methods allow."""
+        """Run `attempt` under this caller's retry policy."""
 
 
 class Calls(Caller):
-    """The calls that one node makes and answers. It need not be on the roster."""
+    """The calls that one node makes and handles. The node need not be on the roster."""
 
     def answer[A, R](self, method: Method[A, R], handler: Callable[[A], Awaitable[R]]) -> None:
-        """Let `handler` answer a method on every node."""
+        """Register `handler` for a method that every node handles locally."""
         self._take(method, handler, handler)
 
     def serve[A, R](self, method: Method[A, R], handler: Callable[[A], Awaitable[R]]) -> None:
-        """Let `handler` answer a method on the controller."""
+        """Register `handler` for a method that the controller handles. Other nodes forward the call."""
         self._take(method, handler, lambda argument: self.to_controller(method, argument))
 
     def _take[A, R](
@@ -91,28 +93,28 @@ class Calls(Caller):
         self._network.serve(method.name, answer)
 
     async def to[A, R](self, node: NodeId, method: Method[A, R], argument: A) -> R:
-        """Call a node once, and return its answer. Raises DatabaseError."""
+        """Call a node once and return its response. Raises DatabaseError."""
         if node == self._node:
             if method.name not in self._handlers:
-                raise ConsensusError("this node does not serve yet", hint="Try again in a moment.")
+                raise ConsensusError("this node is not ready to serve requests yet", hint="Try again in a moment.")
             return cast("R", await self._handlers[method.name](argument))
         answer = await self._network.call(node, method.name, packed(argument), method.seconds)
         return unpacked(answer, method.gives)
 
     async def _attempts[R](self, attempt: Callable[[], Awaitable[R]]) -> R:
-        return await attempt()  # an operator's order, such as a split, must not be carried out twice
+        return await attempt()  # no retry: an operator's command, such as a split, must not run twice
 
 
 _encoder = msgspec.msgpack.Encoder()
 
 
 def pack(value: object) -> bytes:
-    """A message as a call's body or answer."""
+    """Serialize the body of a request or response."""
     return _encoder.encode(value)
 
 
 def unpack[A](data: bytes, kind: type[A]) -> A:
-    """A body or answer as a message. Raises NetworkError 08P01."""
+    """Deserialize the body of a request or response. Raises NetworkError 08P01."""
     try:
         return msgspec.msgpack.decode(data, type=kind)
     except msgspec.MsgspecError as error:
@@ -120,14 +122,14 @@ def unpack[A](data: bytes, kind: type[A]) -> A:
 
 
 def packed(value: object) -> bytes:
-    """An argument or a result as bytes."""
+    """Serialize an argument or result. Bytes pass through unchanged, and None becomes empty."""
     if isinstance(value, bytes):
         return value
     return b"" if value is None else pack(value)
 
 
 def unpacked[A](data: bytes, kind: type[A]) -> A:
-    """An argument or a result from its bytes. Raises NetworkError 08P01."""
+    """The inverse of `packed`. Raises NetworkError 08P01."""
     if kind is NOTHING:
         return cast("A", None)
     return cast("A", data) if kind is bytes else unpack(data, kind)

@@ -1,7 +1,7 @@
-"""Messages from one process to another that arrive in order and once, unless one of the two dies.
+"""Delivers messages between two processes in order and exactly once, unless one of them dies.
 
-A link has one numbered batch under way, and repeats it until it is answered. The receiver skips the numbers that it has
-had. So those who use links need no rules for messages that are lost, late or repeated.
+A link has one numbered batch in flight, which it retransmits until it is acknowledged. The receiver ignores batch
+numbers that it has already seen. Users of a link therefore need not handle lost, reordered or duplicate messages.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.scheduler.yielding import yield_now
 
 BATCH_SECONDS: Final = 0.5
-"""A batch is sent again if it has no answer after so long."""
+"""The timeout after which an unacknowledged batch is retransmitted."""
 BACKOFF: Final = Backoff(0.01, 0.2)
 
 
@@ -49,7 +49,7 @@ class Links[M]:
         batch_max: int,
         receive: Callable[[int, M], None],
     ) -> None:
-        """`receive` gets each message with the incarnation of its sender."""
+        """`receive` is called with the sender's incarnation and the message."""
         self._membership = membership
         self._method = method
         self._batch_max = batch_max
@@ -60,14 +60,14 @@ class Links[M]:
         membership.calls.answer(method, self._on_batch)
 
     def send(self, incarnation: int, message: M) -> None:
-        """Send a message. For this process that is a function call, unless earlier messages are queued."""
+        """Send a message. One to this process is delivered synchronously, unless earlier messages are queued."""
         if incarnation == self._membership.incarnation and self.delivery(incarnation) is None:
             self._receive(incarnation, message)
         else:
             self.queue(incarnation, (message,))
 
     def queue(self, incarnation: int, messages: Iterable[M]) -> None:
-        """Send messages from the next turn of the loop on. A dead process gets none."""
+        """Queue messages for the next event loop iteration. Messages to a dead process are dropped."""
         link = self._links.get(incarnation)
         if link is None:
             return
@@ -80,19 +80,20 @@ class Links[M]:
             link.task = spawn(self._carry(incarnation, link), name=self._method.name)
 
     def delivery(self, incarnation: int) -> asyncio.Future[None] | None:
-        """A future that is done when a process has all messages so far, or is dead; None if that is so already.
+        """Return a future that completes when the process has received all messages so far, or has died.
 
-        Others share it, so wait for it with `asyncio.wait`, which does not cancel it.
+        Returns None if nothing is outstanding. The future is shared, so wait for it with `asyncio.wait`, which does not
+        cancel it.
         """
         link = self._links.get(incarnation)
         return link.batches[-1][1] if link is not None and link.batches else None
 
     def give_up(self, incarnation: int) -> None:
-        """Drop the messages to a process that needs no more."""
+        """Drop the queued messages to a process that no longer needs them."""
         self._links[incarnation].close()
 
     async def close(self) -> None:
-        """Send and accept nothing more."""
+        """Stop sending and accepting messages."""
         self._membership.listeners.remove(self._on_roster)
         links, self._links = self._links.values(), {}
         for link in links:
@@ -113,7 +114,7 @@ class Links[M]:
             link.filling &= len(link.batches) > 1
             batch = link.sent + 1, link.batches[0][0]
             call = partial(self._membership.calls.to_process, incarnation, self._method, batch)
-            await retry(call, BACKOFF, when=any_error("a batch of messages is sent again"))
+            await retry(call, BACKOFF, when=any_error("resending a batch of messages"))
             link.sent += 1
             link.batches.popleft()[1].set_result(None)
             if incarnation == self._membership.incarnation:

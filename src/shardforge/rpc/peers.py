@@ -1,6 +1,7 @@
-"""The other processes, for state that all of them share, such as the catalog.
+"""Tracks the other processes on behalf of state that they all share, such as the catalog.
 
-A process may die between a commit and its announcement. So its death counts only when this one has caught up.
+A process may die after it commits a change but before it announces it. A dead process therefore stays in the group
+until this process has caught up on its commits.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ from shardforge.rpc.retry import Backoff, any_error, retry
 from shardforge.scheduler.waiting import Tasks
 
 CALL_SECONDS: Final = 0.5
-"""A call that has got no answer is repeated after so long."""
+"""The timeout after which a call is retried."""
 _BACKOFF: Final = Backoff(0.2, 0.2)
 
 
 class PeerGroup:
-    """The processes of one membership. One that has left the roster counts until `catch_up` has succeeded."""
+    """The peers of one incarnation. A peer that has left the roster remains until `catch_up` has succeeded."""
 
     def __init__(self, membership: Process, clock: Clock, catch_up: Callable[[], Awaitable[None]]) -> None:
         self.membership = membership
@@ -28,7 +29,7 @@ class PeerGroup:
         self.others: dict[int, None] = {}
         """The incarnations of the other processes."""
         self.on_death: list[Callable[[int], None]] = []
-        """These get a dead process's incarnation, once this one has all that it has committed."""
+        """Callbacks that receive a dead process's incarnation, once this process has caught up on its commits."""
         self._catch_up = catch_up
         self._dying: set[int] = set()
         self.tasks = Tasks()
@@ -51,13 +52,13 @@ class PeerGroup:
             listener(incarnation)
 
     async def ask[A, R](self, method: Method[A, R], argument: A) -> dict[int, R]:
-        """The answer of each other process that lives. An unlisted one does not serve yet."""
+        """Call every other live process and return the responses. A process not yet in the group is not serving yet."""
         return await self.membership.calls.everywhere(method, argument, self.others)
 
     async def tell[A](self, method: Method[A, None], argument: A) -> None:
-        """Return when each other process has obeyed or is dead, whatever fails meanwhile."""
+        """Call every other process, retrying after any error, until each has succeeded or died."""
         await self.persist(lambda: self.ask(method, argument))
 
     async def persist[R](self, work: Callable[[], Awaitable[R]]) -> R:
-        """Repeat work until it succeeds. This is for `tasks`, which end with the membership."""
-        return await retry(work, _BACKOFF, self.clock, when=any_error("work on shared state is repeated"))
+        """Retry work until it succeeds. Use this within `tasks`, which are cancelled when the membership ends."""
+        return await retry(work, _BACKOFF, self.clock, when=any_error("retrying work on shared state"))

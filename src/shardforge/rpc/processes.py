@@ -1,6 +1,8 @@
-"""Calls between the processes on the roster. A process is named by its incarnation, so its successor is another one.
+"""Implements calls between the processes on the roster.
 
-Invariant: a handler runs only while its own process and the caller are both on the roster, as the callee knows it.
+A process is addressed by its incarnation, so its successor on the same node is a different destination.
+
+Invariant: a handler runs only while both its own process and the caller are on the callee's copy of the roster.
 """
 
 from __future__ import annotations
@@ -26,9 +28,9 @@ AGAIN_SECONDS: Final = 0.05
 CONTROLLER_BACKOFF: Final = Backoff(0.02, 0.1)
 
 _HEAD: Final = struct.Struct(">II")
-"""Heads each call: the incarnations of its sender, and of the process that is meant."""
+"""The header of each call: the incarnations of the sender and of the intended recipient."""
 _WHICHEVER: Final = 0
-"""Stands for whichever incarnation runs on a node."""
+"""Addresses whichever incarnation is running on the node."""
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -40,37 +42,37 @@ class Process(Protocol):
     alive: bool
     calls: ProcessCalls
     listeners: list[Callable[[], None]]
-    """Each is called when the roster has changed."""
+    """Callbacks that run when the roster changes."""
 
     @property
     def controller_listeners(self) -> list[Callable[[], None]]:
-        """Each is called when another node may have become the controller."""
+        """Callbacks that run when the controller may have changed."""
         ...
 
     @property
     def roster(self) -> Mapping[int, NodeId]:
-        """The node of each process, by incarnation, as last heard."""
+        """The last known roster: the node of each process, by incarnation."""
         ...
 
     async def refresh(self) -> None:
-        """Learn the present roster. Raises 57P03, and 57P01 if this process is not on it."""
+        """Fetch the current roster. Raises 57P03, or 57P01 if this process is not on it."""
         ...
 
     async def is_listed(self, incarnation: int) -> bool:
-        """Whether a process is on the roster, which is read again for a stranger. Raises 57P03."""
+        """Whether a process is on the roster. Refreshes the roster if the process is unknown. Raises 57P03."""
         ...
 
     def check(self) -> None:
-        """Raise 57P01 if the last roster lacks this process."""
+        """Raise 57P01 if this process is not on the last known roster."""
         ...
 
     def check_in_touch(self) -> None:
-        """Raise as `check` does, and 57P03 if no controller has answered for long."""
+        """Like `check`, but also raise 57P03 if no controller has responded for a long time."""
         ...
 
 
 class ProcessCalls(Caller):
-    """The calls that one incarnation makes and answers. Those to the controller are repeated until it answers."""
+    """The calls that one incarnation makes and handles. Calls to the controller are retried until it responds."""
 
     def __init__(
         self,
@@ -82,17 +84,20 @@ class ProcessCalls(Caller):
         gate: VersionGate,
         tasks: Tasks,
     ) -> None:
-        """The `tasks` end with the incarnation."""
+        """`tasks` are cancelled when the incarnation ends."""
         super().__init__(node, network, controller_node)
         self._process = process
         self._clock = clock
         self._gate = gate
         self._tasks = tasks
         self.unanswered: Counter[NodeId] = Counter()
-        """How often `gather` has left each node out. By this a view can tell that it is partial."""
+        """How often each node has failed to respond to `gather`. A view uses this to detect that it is incomplete."""
 
     def answer[A, R](self, method: Method[A, R], handler: Callable[[int, A], Awaitable[R]]) -> None:
-        """Let a handler answer a method. It gets the caller's incarnation, and has to bear late copies."""
+        """Register a handler for a method.
+
+        It receives the caller's incarnation, and must tolerate delayed duplicates.
+        """
         self._handlers[method.name] = handler
         self._network.serve(method.name, partial(self._on_call, method))
 
@@ -103,7 +108,7 @@ class ProcessCalls(Caller):
         return packed(await self._handlers[method.name](sender, unpacked(body[_HEAD.size :], method.takes)))
 
     async def to[A, R](self, node: NodeId | None, method: Method[A, R], argument: A, meant: int = _WHICHEVER) -> R:
-        """Call a node's process once. Raises what its handler raises, NetworkError, and 57P03 if it is not there."""
+        """Call a node's process once. Raises the handler's error, NetworkError, or 57P03 if the process is absent."""
         process = self._process
         process.check()
         if node is None or (node == self._node and method.name not in self._handlers):
@@ -112,7 +117,7 @@ class ProcessCalls(Caller):
             return cast("R", await self._handlers[method.name](process.incarnation, argument))
         body = _HEAD.pack(process.incarnation, meant) + packed(argument)
         sent = self._network.call(node, method.name, body, method.seconds)
-        # The answer of a silent node is not waited for once its process is dead, or another one is the controller.
+        # Stop waiting for an unresponsive node once its process is dead, or once the controller changes.
         ends = process.controller_listeners if meant == _WHICHEVER else process.listeners
         give_up = partial(self._give_up, meant, sent)
         ends.append(give_up)
@@ -123,10 +128,10 @@ class ProcessCalls(Caller):
 
     def _give_up(self, meant: int, sent: asyncio.Future[bytes]) -> None:
         if meant not in self._process.roster and not sent.done():
-            sent.set_exception(NetworkError("the process that was asked has gone", "08006"))
+            sent.set_exception(NetworkError("the called process is no longer available", "08006"))
 
     async def to_process[A, R](self, incarnation: int, method: Method[A, R], argument: A) -> R:
-        """Call one incarnation once, wherever the roster has it. Raises as `to` does."""
+        """Call an incarnation once, at the node that the roster lists for it. Raises the same errors as `to`."""
         return await self.to(self._process.roster.get(incarnation), method, argument, incarnation)
 
     async def _attempts[R](self, attempt: Callable[[], Awaitable[R]]) -> R:
@@ -139,7 +144,7 @@ class ProcessCalls(Caller):
         return True
 
     def are_understood[A, R](self, method: Method[A, R]) -> bool:
-        """Whether every process knows a method. During an upgrade some may not."""
+        """Whether every process supports a method. During an upgrade some may not."""
         return self._gate.allows(method.since)
 
     # ---- all other processes ---------------------------------------------------------------------
@@ -148,7 +153,10 @@ class ProcessCalls(Caller):
         return [one for one in self._process.roster if one != self._process.incarnation]
 
     async def gather[A, R](self, method: Method[A, R], argument: A) -> dict[int, R]:
-        """Call them once, and return the results of those that answer; none while some may not know the method."""
+        """Call every other process once and return the successful results.
+
+        Calls no process if some may not support the method.
+        """
         others = self._others() if self.are_understood(method) else []
         nodes = {one: self._process.roster[one] for one in others}
         asked = {one: self._tasks.spawn(self.to_process(one, method, argument)) for one in others}
@@ -161,9 +169,10 @@ class ProcessCalls(Caller):
     async def everywhere[A, R](
         self, method: Method[A, R], argument: A, only: Collection[int] | None = None
     ) -> dict[int, R]:
-        """Call them until each has answered or is dead (rule R7). Raises a handler's refusal, and 57P01.
+        """Call every other process until it has responded or died (rule R7). Raises a handler's error, or 57P01.
 
-        Unless `only` some are meant, the roster is read again at the end, until nobody is new.
+        Unless `only` restricts the recipients, the roster is refreshed at the end, and the calls repeat until no new
+        process appears.
         """
         found: dict[int, R] = {}
         fresh = only is not None

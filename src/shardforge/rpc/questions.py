@@ -1,7 +1,7 @@
-"""Questions about sessions that are put to all processes, for pg_stat_activity, pg_locks and their like.
+"""Queries all processes about their sessions, for views such as pg_stat_activity and pg_locks.
 
-Nothing is collected beforehand. A process that does not answer in time is left out, so that a view works while the
-cluster is in trouble.
+A "question" is such a scatter-gather call. The data is collected on demand. A process that does not respond in time is
+omitted, so the views keep working while the cluster is degraded.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Respondent(Protocol):
 
     @property
     def membership(self) -> Process | None:
-        """None if it is on no roster, and so has nobody else to ask."""
+        """None if the process is not on a roster, and so has no peers to query."""
         ...
 
     @property
@@ -34,7 +34,7 @@ class Respondent(Protocol):
 
 
 class Question[S: Respondent, A, R]:
-    """A method with the function by which each instance answers it."""
+    """An RPC method together with the function that handles it on every instance."""
 
     def __init__(
         self,
@@ -48,29 +48,29 @@ class Question[S: Respondent, A, R]:
         self._answer = answer
 
     def serve(self, instance: S, membership: Process) -> None:
-        """Let an instance answer other processes."""
+        """Register an instance to handle this question for other processes."""
         membership.calls.answer(self.method, lambda _sender, argument: preemptible(self._answer(instance, argument)))
 
     async def ask_all(self, instance: S, argument: A) -> list[R]:
-        """The answers of all processes, beginning with this one."""
+        """Return the responses of all processes, this one first."""
         others = await self.ask_others(instance, argument)
         return [await self._answer(instance, argument), *others]
 
     async def ask_living(self, instance: S, argument: A) -> list[R]:
-        """As `ask_all`, but a silent process is waited for until it is dead."""
+        """Like `ask_all`, but wait for an unresponsive process until it is declared dead."""
         membership = instance.membership
         others = {} if membership is None else await membership.calls.everywhere(self.method, argument)
         return [await self._answer(instance, argument), *others.values()]
 
     async def ask_others(self, instance: S, argument: A) -> list[R]:
-        """The answers of the other processes; none while some of them may not know the question."""
+        """Return the responses of the other processes, or none if some of them may not support the question."""
         membership = instance.membership
         if membership is None:
             return []
         return list((await membership.calls.gather(self.method, argument)).values())
 
     async def ask_nodes(self, instance: S, argument: A) -> dict[NodeId, R]:
-        """As `ask_others`, with the node of each answer."""
+        """Like `ask_others`, but keyed by node."""
         membership = instance.membership
         if membership is None:
             return {}
@@ -78,7 +78,7 @@ class Question[S: Respondent, A, R]:
         return {nodes[one]: answer for one, answer in (await membership.calls.gather(self.method, argument)).items()}
 
     async def ask_home(self, instance: S, process_id: int, argument: A) -> R | None:
-        """The answer of a session's process; None if there is no such process, or it does not answer."""
+        """Query the process that owns a session. Returns None if there is none or it does not respond."""
         membership = instance.membership
         if membership is None or process_id in instance.sessions:
             return await self._answer(instance, argument)
@@ -86,7 +86,7 @@ class Question[S: Respondent, A, R]:
         return await self.ask_one(instance, incarnation, argument)
 
     async def ask_one(self, instance: S, incarnation: int, argument: A) -> R | None:
-        """The answer of one process; None if it has gone, does not answer, or may not know the question."""
+        """Query one process. Returns None if it has ended, does not respond, or may not support the question."""
         membership = instance.membership
         if membership is None or incarnation == membership.incarnation:
             return await self._answer(instance, argument)

@@ -1,4 +1,4 @@
-"""The error with which a node refuses a call, as bytes. PURE."""
+"""Serializes the error that a node returns for a failed call. PURE."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ _fields_decoder = msgspec.msgpack.Decoder(_Fields)
 
 
 def encode_error(error: DatabaseError) -> bytes:
-    """An error's family and fields."""
+    """Encode an error's family and fields."""
     family = next((name for name, kind in _FAMILIES.items() if isinstance(error, kind)), "")
     fields = (family, error.sqlstate, error.message, error.detail, error.hint)
     return msgspec.msgpack.encode(tuple(_text(field) for field in fields))
 
 
 def _text(value: str) -> str:
-    return value.encode("utf-8", "replace").decode()  # a lone surrogate has no bytes
+    return value.encode("utf-8", "replace").decode()  # UTF-8 cannot encode a lone surrogate
 
 
 def decode_error(data: bytes) -> DatabaseError:
-    """The error of those fields; of no family when this version does not know it. Raises NetworkError 08P01."""
+    """Decode an error. An unknown family becomes a plain DatabaseError. Raises NetworkError 08P01."""
     try:
         fields = _fields_decoder.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

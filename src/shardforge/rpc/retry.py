@@ -1,4 +1,4 @@
-"""Repeats work that has failed, with pauses that grow. The work must bear being done twice."""
+"""Retries failed work with exponential backoff. The work must be idempotent."""
 
 from __future__ import annotations
 
@@ -16,28 +16,28 @@ log = logging.getLogger("shardforge.cluster")
 
 
 class Backoff(NamedTuple):
-    """Pauses in seconds, which double from the first to the longest."""
+    """Delays in seconds, which double from `first` up to `longest`."""
 
     first: float
     longest: float
 
     def after(self, pause: float) -> float:
-        """The next pause."""
+        """The delay that follows `pause`."""
         return min(2 * pause, self.longest)
 
 
 def is_transient(error: DatabaseError) -> bool:
-    """Whether waiting may help. A lack of resources (53) or an object's state (55) needs somebody to act."""
+    """Whether a retry may succeed. Classes 53 (resources) and 55 (object state) need intervention instead."""
     return error.reaction not in (Reaction.FIX_STATEMENT, Reaction.INTERNAL) and error.sqlstate[:2] not in ("53", "55")
 
 
 def is_unanswered(error: DatabaseError) -> bool:
-    """Whether the callee was not reached or not ready. Any other error is its answer."""
+    """Whether the callee was unreachable or not ready. Any other error is the callee's response."""
     return isinstance(error, NetworkError) or error.sqlstate == "57P03"
 
 
 def any_error(meaning: str) -> Callable[[DatabaseError], bool]:
-    """The condition for work in the background, which has nobody to give an error to. It logs each one."""
+    """Return a predicate that logs and retries every error, for background work that has no caller to report to."""
 
     def logged(error: DatabaseError) -> bool:
         log.debug("%s: %s", meaning, error)
@@ -54,9 +54,9 @@ async def retry[T](
     when: Callable[[DatabaseError], bool] = is_transient,
     seconds: float = inf,
 ) -> T:
-    """The result of the first attempt that succeeds. A node's work pauses by the node's `clock`.
+    """Return the result of the first successful attempt. Work on a node should pass the node's `clock`.
 
-    Raises: the first DatabaseError for which `when` does not hold, or which comes after `seconds`.
+    Raises: the first DatabaseError that `when` rejects, or that occurs after `seconds` have elapsed.
     """
     now, sleep = asyncio.get_running_loop().time, unpatched.sleep if clock is None else clock.sleep
     end, pause = now() + seconds, backoff.first
