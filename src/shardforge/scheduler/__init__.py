@@ -1,12 +1,13 @@
-"""The scheduler keeps long work from holding the event loop that all sessions and Raft groups of a node share.
+"""Prevents long-running work from blocking the event loop that a node's sessions and Raft groups share.
 
-Code uses `yielding`: a statement runs `preemptible`, calls `yield_point()` in its loops, and waits amid an expression
-by `wait_here`. `slices` has the scheduler itself, which servers, embedded nodes and the simulator all use. `budget`
-and `metering` keep a process within its memory. `waiting` gives each task an owner, and `jobs` repeats background work.
-The other modules are containers that no single call walks, copies or frees for long.
+Other code uses `yielding`: a statement runs under `preemptible`, calls `yield_point()` in its loops, and uses
+`wait_here` to wait in the middle of an expression. `slices` contains the scheduler itself, which servers, embedded
+nodes and the simulator all use. `budget` and `metering` enforce the process's memory limit. `waiting` gives each task
+an owner, and `jobs` runs recurring background work. The other modules provide containers that can be traversed, copied
+and freed incrementally.
 
-Invariant: work yields only where it shares nothing half changed.
-Work under `run_or_decline` never yields: it is declined.
+Invariant: work yields only at points where all shared state is consistent. Work under `run_or_decline` never yields. It
+is aborted with `DeclinedError` instead.
 """
 
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: it runs the work that yields
+CALLS_MAY_YIELD = True  # the alarm may preempt code that this package calls, since it runs the work that yields

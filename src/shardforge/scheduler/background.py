@@ -1,6 +1,6 @@
-"""Lets background work rest between its steps while the process has clients to serve.
+"""Throttles background work while the process is serving clients.
 
-Time slices share the processor equally. That suits statements, but nobody waits for background work.
+Time slices share the CPU equally. That is right for statements, but no client is waiting for background work.
 """
 
 from __future__ import annotations
@@ -11,15 +11,15 @@ from typing import Any, Final
 from shardforge.ports import Clock
 
 REST_FACTOR: Final = 4
-"""Beside clients, the work rests four times as long as it has run."""
+"""While clients are active, the work sleeps four times as long as it has run."""
 WORK_NS_MIN: Final = 1_000_000
-"""Shorter steps share a rest, because timers are not finer."""
+"""The minimum work before a sleep. Shorter steps are accumulated, because timers have no finer resolution."""
 RECENT_NS: Final = 200_000_000
-"""For this long after a statement, more are expected."""
+"""How long after a statement the clients still count as active."""
 
 
 class Background[T]:
-    """Awaits some work, which gets a fifth of the time for as long as the count of `statements` keeps rising."""
+    """Wraps an awaitable and limits it to a fifth of the time while the `statements` counter keeps rising."""
 
     def __init__(self, work: Awaitable[T], clock: Clock, statements: Callable[[], int]) -> None:
         self._work = work
@@ -39,7 +39,7 @@ class Background[T]:
                 result: T = end.value
                 return result
             finally:
-                failure = None  # its traceback holds this frame
+                failure = None  # its traceback references this frame
             worked_ns += now() - began_ns
             try:
                 yield awaited
@@ -47,7 +47,7 @@ class Background[T]:
                     rest_ns, worked_ns = REST_FACTOR * worked_ns, 0
                     if self._has_clients():
                         yield from self._clock.sleep(rest_ns / 1e9).__await__()
-            except BaseException as error:  # noqa: BLE001 - it is raised where the work waits
+            except BaseException as error:  # noqa: BLE001 - rethrown into the work at its await
                 failure = error
 
     def _has_clients(self) -> bool:

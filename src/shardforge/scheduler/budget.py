@@ -1,8 +1,9 @@
-"""The one budget of a process's memory, and who has how much of it.
+"""Accounts for a process's memory in a single budget that all consumers share.
 
-Caches, transactions, columns, vectors and workers each have a limit of their own. Statements get what these leave,
-because a statement can go on with temporary files, or wait. Large transactions stream sooner where little is left.
-Columns give way to vectors: they still work with less memory, and an index does not.
+Caches, transactions, the columnar copy, vector indexes and workers each have their own limit. Statements get the
+remainder, because a statement can spill to temporary files or wait. Large transactions start streaming earlier when
+memory is low. Vector indexes take priority over the columnar copy, which still works with less memory, whereas an index
+does not.
 """
 
 from __future__ import annotations
@@ -16,38 +17,41 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.waiting import Signal
 
 LEAST_PART: Final = 8
-"""Statements may have an eighth of the limit whatever the others hold, so that none of those can stop them all."""
+"""Statements are guaranteed an eighth of the limit, so that no other consumer can starve them."""
 STEP_BYTES: Final = 1 << 20
-"""The budget hears of memory in such steps, so it hears nothing of a small statement."""
+"""Memory is reported to the budget in increments of this size, so a small statement never touches it."""
 WAIT_SECONDS: Final = 10.0
-"""A statement waits this long for others to give memory back."""
+"""How long a statement waits for other consumers to release memory."""
 LASTING: Final = ("program", "caches", "vectors")
-"""These users keep their memory whoever else needs it."""
+"""The consumers that never release memory under pressure."""
 
 
 class Budget:
-    """The memory of one process, with its workers."""
+    """The memory budget of one process, including its workers."""
 
     def __init__(self, limit: int = sys.maxsize) -> None:
         self.limit = limit
         self.messages = 0
         """The bytes that are reserved for clients' messages and their copies (`server/reservation.py`)."""
         self.arriving = 0
-        """The part of `messages` that the process is yet to allocate."""
+        """The part of `messages` that the process has not allocated yet."""
         self.messages_refused_total = 0
         self.waiting = 0
         """The number of messages and statements that wait for memory."""
         self.users: dict[str, Callable[[], int]] = {}
-        """The bytes that each of the other users holds or has reserved, by its name in the metrics."""
+        """Functions that return the bytes held or reserved by each other consumer, keyed by its name in the metrics."""
         self.statements = 0
         """The bytes of all statements and cursors."""
         self.measured_room = sys.maxsize
-        """The bytes that the process really has left, while `metering` watches statements. No account counts values."""
+        """The measured free memory of the process while `metering` watches statements.
+
+        Accounting alone does not cover the size of values.
+        """
         self.given_back = Signal()
 
     @contextmanager
     def awaited(self) -> Iterator[None]:
-        """Count the caller as waiting for memory, so that stalled messages give theirs up."""
+        """Count the caller as waiting for memory, which makes stalled messages release their reservations."""
         self.waiting += 1
         try:
             yield
@@ -56,36 +60,42 @@ class Budget:
 
     @property
     def free(self) -> int:
-        """The bytes that nobody has. Less than 0: the users have more than the limit."""
+        """The unallocated bytes. Negative if the consumers exceed the limit."""
         return self.limit - self.statements - sum([used() for used in self.users.values()])
 
     @property
     def room(self) -> int:
-        """The bytes that statements may still take."""
+        """The bytes that statements can still allocate."""
         return max(min(self.free, self.measured_room), self.limit // LEAST_PART - self.statements)
 
     @property
     def room_before_spilling(self) -> int:
-        """The room for rows that could go to disk. The meter would refuse an eighth that the process does not have."""
+        """The room for rows that could spill.
+
+        Unlike `room`, it never exceeds the measured room, which the meter enforces.
+        """
         return min(self.room, self.measured_room)
 
     def room_beside_statements(self, used: int) -> int:
-        """The bytes that a user who has `used` should take at most. Statements give way to it, down to their eighth."""
+        """The most that a consumer holding `used` bytes should add.
+
+        It may displace statements, down to their eighth.
+        """
         least = self.limit // LEAST_PART
         return max(self.free + self.statements - least, least - used)
 
     @property
     def room_for_columns(self) -> int:
-        """The bytes that the lasting users and the statements' eighth leave."""
+        """The limit minus the `LASTING` consumers and the statements' guaranteed eighth."""
         return self.room_for_messages - self.limit // LEAST_PART
 
     @property
     def room_for_messages(self) -> int:
-        """The bytes that the lasting users leave. It is useless to wait for more."""
+        """The limit minus the `LASTING` consumers. Waiting can never free more than this."""
         return self.limit - sum([self.users[name]() for name in LASTING if name in self.users])
 
     def refusal(self) -> QueryError:
-        """The error of a statement for which there is no room."""
+        """Build the out-of-memory error for a statement."""
         return QueryError(
             "out of memory",
             "53200",
@@ -94,5 +104,5 @@ class Budget:
         )
 
     def usage(self) -> dict[str, int]:
-        """The bytes of every user."""
+        """The bytes held by each consumer."""
         return {name: used() for name, used in self.users.items()} | {"statements": self.statements}

@@ -1,11 +1,12 @@
-"""Sequences of millions of items that do not keep the event loop (`turns`). PURE.
+"""Provides immutable sequences of millions of items that never block the event loop for long. PURE.
 
-Python makes, copies, compares, hashes and frees a tuple in one call, which takes a second for 100 million items. So a
-long sequence is kept as many short tuples, and whatever goes over it yields between two of them.
+Python builds, copies, compares, hashes and frees a tuple in one uninterruptible call, which takes a second for 100
+million items. A long sequence is therefore stored as many short tuples, and every traversal yields between them (see
+`yielding`).
 
     items = frozen(iterable)        a tuple if there are few items, and `Chunks` if there are many
 
-The number of items alone decides which it is. So equal sequences are of one class, and have one hash.
+The representation depends only on the number of items, so equal sequences have the same class and the same hash.
 """
 
 from __future__ import annotations
@@ -21,24 +22,27 @@ from typing import Any, Final, overload
 from shardforge.scheduler.yielding import each, free_later, yield_point
 
 CHUNK: Final = 512
-"""This many items go by between two yields."""
+"""The number of items processed between two yield points."""
 SHORT: Final = 8 * CHUNK
-"""A tuple has this many items at most."""
+"""The maximum length of a sequence that is stored as a plain tuple."""
 SAMPLED: Final = 64
-"""`sorted_keys` chooses the bounds of its parts among one key in so many."""
+"""The sampling interval at which `sorted_keys` picks candidates for its partition bounds."""
 RUNS_AGED: Final = 100_000 // SHORT
-"""The collector looks through this many sorted runs at once. They are few objects with many items, so it would else
-come to all of them together: 70 ms for a million keys."""
+"""The number of sorted runs between explicit garbage collections.
+
+Runs are few objects with many items, so the collector would otherwise scan them all at once, which takes 70 ms for a
+million keys.
+"""
 
 
 @total_ordering
 class Chunks[T](Sequence[T]):
-    """More than SHORT items. Every chunk but the last is full."""
+    """A sequence of more than SHORT items. Every chunk but the last is full."""
 
     __slots__ = ("_chunks", "_count", "_hash")
 
     def __init__(self, chunks: list[tuple[T, ...]], items: Iterable[T]) -> None:
-        """Full chunks, which other sequences may have too, and the items behind them."""
+        """`chunks` are full chunks, which other sequences may share. `items` follow them."""
         self._chunks = chunks
         left = iter(items)
         while chunk := tuple(islice(left, CHUNK)):
@@ -48,7 +52,7 @@ class Chunks[T](Sequence[T]):
         self._hash: int | None = None
 
     def __del__(self) -> None:
-        free_later(self._chunks.copy(), weight=CHUNK)  # a copy, because an iterator may still go over the list
+        free_later(self._chunks.copy(), weight=CHUNK)  # a copy, because an iterator may still be reading the list
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _of_chunks, (self._chunks,)
@@ -84,20 +88,20 @@ class Chunks[T](Sequence[T]):
         return Chunks(chunks[:full], chunks[full][:rest] if rest else ())
 
     def followed_by(self, items: Iterable[T]) -> Chunks[T]:
-        """These items and then others."""
+        """Return this sequence with `items` appended."""
         return Chunks(self._chunks[:-1], chain(self._chunks[-1], items))
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Chunks) and self._count == other._count and self._difference(other._chunks) is None
 
     def __lt__(self, other: Sequence[T]) -> bool:
-        """As tuples compare. The other sequence may be one."""
+        """Compare lexicographically, as tuples do. The other sequence may be a tuple."""
         theirs = other._chunks if isinstance(other, Chunks) else _cut(other)
         found = self._difference(theirs)
         return len(self) < len(other) if found is None else found[0] < found[1]
 
     def _difference(self, theirs: Iterable[tuple[T, ...]]) -> tuple[tuple[Any, ...], tuple[Any, ...]] | None:
-        """The first chunks that differ."""
+        """The first pair of chunks that differ."""
         pairs = zip(_yielding_between(self._chunks), theirs, strict=False)
         return next(((mine, other) for mine, other in pairs if mine is not other and mine != other), None)
 
@@ -111,7 +115,7 @@ class Chunks[T](Sequence[T]):
 
 
 class Pile[T](list[T]):
-    """A list that may get very long. However its use ends, its items are freed little by little."""
+    """A list that may grow very long. Its items are freed incrementally, however the list is dropped."""
 
     __slots__ = ()
 
@@ -134,7 +138,7 @@ def _of_chunks[T](chunks: list[tuple[T, ...]]) -> Chunks[T]:
 
 
 def frozen[T](items: Iterable[T]) -> Sequence[T]:
-    """`tuple(items)`."""
+    """Like `tuple(items)`, but returns `Chunks` for a long sequence."""
     if (type(items) is tuple and len(items) <= SHORT) or type(items) is Chunks:
         return items
     left = iter(items)
@@ -143,7 +147,7 @@ def frozen[T](items: Iterable[T]) -> Sequence[T]:
 
 
 def in_a_row[T](first: Sequence[T], *others: Sequence[T]) -> Sequence[T]:
-    """The sum of tuples."""
+    """Concatenate sequences."""
     return first.followed_by(chain(*others)) if isinstance(first, Chunks) else frozen(chain(first, *others))
 
 
@@ -157,16 +161,16 @@ def repeated[T](item: T, count: int) -> Sequence[T]:
 def in_order(
     items: Collection[Any], key: Callable[[Any], Any] | None = None, descending: bool = False
 ) -> Iterable[Any]:
-    """`sorted(items)`. Many items are sorted in runs, which are merged as the result is read."""
+    """Like `sorted(items)`. Large inputs are sorted in runs, which are merged lazily as the result is read."""
     if len(items) <= SHORT:
         return sorted(items, key=key, reverse=descending)
     return _merged(_sorted_runs(items, key, descending), key, descending)
 
 
 def sorted_keys(keys: Iterable[bytes]) -> Pile[bytes]:
-    """`sorted(keys)` of distinct keys. It yields, and is quicker than `in_order`, which merges key by key.
+    """Like `sorted(keys)` for distinct keys, but yields. Faster than `in_order`, which merges key by key.
 
-    Samples of the sorted runs cut all keys into parts of about SHORT, each of which `sorted` merges in one call.
+    Samples from the sorted runs divide the keys into partitions of about SHORT, and one call of `sorted` merges each.
     """
     runs = _sorted_runs(keys, None, False)
     if len(runs) <= 1:
@@ -203,4 +207,4 @@ def _merged(runs: list[list[Any]], key: Callable[[Any], Any] | None, descending:
     try:
         yield from merge(*map(each, runs), key=key, reverse=descending)
     finally:
-        free_later(runs, SHORT)  # each is short, but all end at once
+        free_later(runs, SHORT)  # each run is short, but all would be freed at once

@@ -1,7 +1,8 @@
-"""Cleanup that is awaited when work has ended or failed.
+"""Provides helpers that await cleanup after work has finished or failed.
 
-Compiled code must not wait where it handles an exception: mypyc keeps that exception in a place that all coroutines
-share, so what is raised afterwards may be another one's, or none. There it calls these, which are interpreted.
+Compiled code must not await while it handles an exception. mypyc stores that exception in state that all coroutines
+share, so a later re-raise may raise another coroutine's exception, or none. Compiled code calls these helpers instead,
+which are interpreted.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ async def followed_by[T](work: Awaitable[T], end: Callable[[], Awaitable[object]
 
 
 async def undone_by[T](work: Awaitable[T], undo: Callable[[], Awaitable[object]]) -> T:
-    """Await `work`; after a DatabaseError or cancellation, but no other exception, await `undo` and raise again."""
+    """Await `work`. On a DatabaseError or cancellation, but no other exception, await `undo` and re-raise."""
     try:
         return await work
     except DatabaseError, asyncio.CancelledError:
@@ -30,9 +31,10 @@ async def undone_by[T](work: Awaitable[T], undo: Callable[[], Awaitable[object]]
 
 
 async def outlast[T](work: asyncio.Future[T]) -> None:
-    """Return when work has ended, however often the caller is cancelled meanwhile. It then raises the cancellation.
+    """Wait for `work` to finish even if the caller is cancelled, and only then raise the cancellation.
 
-    This is for work that must not be left half done, such as a thread that uses what the caller is about to close.
+    Use this for work that must not be abandoned halfway, such as a thread that uses something the caller is about to
+    close.
     """
     cancellation = None
     while not work.done():

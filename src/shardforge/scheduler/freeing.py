@@ -1,4 +1,4 @@
-"""Large containers that are freed a millisecond at a time. CPython frees one in a single call."""
+"""Frees large containers about a millisecond at a time. CPython would free each in one uninterruptible call."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from sys import getrefcount
 from typing import Any, Final
 
 FREED_AT_ONCE: Final = 10_000
-"""Rows whose end takes about a millisecond."""
+"""The number of rows that can be freed in about a millisecond."""
 TREE_STEPS: Final = FREED_AT_ONCE // 4
-"""Objects of a tree whose end takes as long."""
+"""The number of objects in a tree that can be freed in the same time."""
 _ITEMS: Final = 64
-"""Items that a container gives up at a time."""
+"""The number of items removed from a container in one step."""
 
 
 _untrack = ctypes.pythonapi.PyObject_GC_UnTrack
@@ -21,10 +21,10 @@ _untrack.argtypes, _untrack.restype = (ctypes.py_object,), None
 
 
 def untrack(rows: list[Any]) -> None:
-    """Keep the garbage collector out of a list that is being freed.
+    """Hide a list that is being freed from the garbage collector.
 
-    A list that its finalizer hands over counts as young again. Each of the next looks through young objects would visit
-    all its items, which lie all over the memory: 60 to 100 ms for a million.
+    A list that its finalizer resurrects returns to the young generation. Every following young collection would visit
+    all its items, which are scattered across memory. That takes 60 to 100 ms for a million.
     """
     _untrack(rows)
 
@@ -48,11 +48,14 @@ def _references(left: list[Any]) -> int:
 
 
 _ALONE: Final = _references([object()])
-"""The count for an item that only its list has. It is measured, because compiled code may count otherwise."""
+"""The reference count of an item that only its list references.
+
+It is measured, because compiled code may count differently.
+"""
 
 
 def _free_last(left: list[Any]) -> None:
-    """A container gives up a few items at a time, and goes when it is empty. One that others have stays as it is."""
+    """Take a few items out of the last container, and free it once it is empty. A shared container is left intact."""
     others = _references(left) > _ALONE
     item = left.pop()
     if others:
@@ -71,5 +74,6 @@ def _free_last(left: list[Any]) -> None:
             left.extend([item.popitem() for _ in range(_ITEMS)])
     elif type(item) is tuple:
         left.extend(item)
-    elif gc.is_tracked(item) and not hasattr(type(item), "__del__"):  # one that has it takes care of itself
+    # An object with a finalizer frees its own contents.
+    elif gc.is_tracked(item) and not hasattr(type(item), "__del__"):
         left.extend(gc.get_referents(item))

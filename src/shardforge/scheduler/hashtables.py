@@ -1,7 +1,8 @@
-"""Dictionaries of millions of keys that do not keep the event loop (`turns`). PURE.
+"""Provides dictionaries of millions of keys that never block the event loop for long. PURE.
 
-A dictionary that is full moves all its keys in one call, and it is freed in one: 150 ms each for two million keys. So
-whoever fills one asks for room now and then, and gets many small dictionaries in the place of a large one.
+CPython resizes a full dictionary in one uninterruptible call, and frees it in one too. Each takes 150 ms for two
+million keys. Code that fills a dictionary therefore calls `roomy` periodically, which replaces a large one with many
+small ones.
 
     table = roomy(table)
 """
@@ -19,18 +20,18 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import ROWS, each, free_later, yield_point
 
 KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 80_000, small=8)
-"""The most keys of one dictionary. It would be resized at 87,382."""
+"""The maximum number of keys in an unpartitioned dictionary. CPython would resize it at 87,382."""
 PARTS: Final = 256
 SLOTS: Final = 16_381
 """A prime, because the hash of an integer is the integer."""
 ENTRY_BYTES: Final = 50
-"""About what a dictionary takes for a key."""
+"""The approximate memory that a dictionary uses per key."""
 OWNERS: Final = bytes(int(PARTS * log2(1 + slot / SLOTS)) for slot in range(SLOTS))
-"""The part of each slot. The last part has twice as many slots as the first, so they are full one after another."""
+"""Maps each slot to its partition. Partition sizes vary by up to a factor of two, so they resize at different times."""
 
 
 class Divided[K, V](MutableMapping[K, V]):
-    """Dictionaries among which keys are divided by their hashes."""
+    """A mapping whose keys are hash-partitioned across many dictionaries."""
 
     __slots__ = ("parts",)
 
@@ -40,8 +41,8 @@ class Divided[K, V](MutableMapping[K, V]):
             self[key] = value
 
     def __del__(self) -> None:
-        weight = getsizeof(self.parts[-1]) // ENTRY_BYTES  # not its length: the places of removed keys take time too
-        free_later(self.parts.copy(), weight)  # a copy: an iterator may still go over the list
+        weight = getsizeof(self.parts[-1]) // ENTRY_BYTES  # not its length: deleted slots cost time too
+        free_later(self.parts.copy(), weight)  # a copy: an iterator may still be reading the list
 
     def __len__(self) -> int:
         return sum(map(len, self.parts))
@@ -53,7 +54,7 @@ class Divided[K, V](MutableMapping[K, V]):
         return self.parts[OWNERS[hash(key) % SLOTS]][key]
 
     def get(self, key: K, default: Any = None) -> Any:
-        """As a dictionary's."""
+        """Like `dict.get`."""
         return self.parts[OWNERS[hash(key) % SLOTS]].get(key, default)
 
     def __setitem__(self, key: K, value: V) -> None:
@@ -67,12 +68,12 @@ class Divided[K, V](MutableMapping[K, V]):
 
 
 def roomy[K, V](table: MutableMapping[K, V]) -> MutableMapping[K, V]:
-    """The table, or one with the same items in another order, so that some thousand keys can be added quickly."""
+    """Return a table to which a few thousand keys can be added quickly: this one, or a partitioned, reordered copy."""
     return Divided(table.items()) if type(table) is dict and len(table) > KEYS_MAX else table
 
 
 def table_for(count: int) -> MutableMapping[Any, Any]:
-    """An empty table that will get about `count` keys."""
+    """Return an empty table that is suitable for about `count` keys."""
     return {} if count <= KEYS_MAX else Divided(())
 
 
@@ -90,7 +91,7 @@ def distinct[K](keys: Collection[K]) -> list[K]:
 
 
 def key_set[K](keys: Iterable[K]) -> MutableMapping[K, None]:
-    """`set(keys)`, yielding now and then."""
+    """Like `set(keys)`, but yields periodically."""
     left = iter(keys)
     found: MutableMapping[K, None] = dict.fromkeys(islice(left, ROWS))
     while some := dict.fromkeys(islice(left, ROWS)):

@@ -1,4 +1,4 @@
-"""Gives freed memory back to the system. By itself glibc returns only what lies at the very end of a heap."""
+"""Returns freed memory to the operating system. By itself, glibc releases only the top of a heap."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from shardforge.scheduler.jobs import Job, Lifetime
 LOOK_SECONDS: Final = 3.0
 GROWTH_BYTES: Final = 32 << 20
 TRIMS: Final = 3
-"""Large work is freed little by little, so one trim would come too soon."""
+"""The number of trims after heavy work. Its memory is freed incrementally, so a single trim would be too early."""
 _REUSED_BYTES_MAX: Final = 31 << 20
-"""glibc always takes a block of 32 MB from the system."""
+"""glibc always allocates blocks of 32 MB or more directly from the operating system."""
 _KEPT_FACTOR: Final = 4
 _TRIM_THRESHOLD: Final = re.compile(r"glibc\.malloc\.trim_threshold=(\d+)(?::|$)")
 _M_TRIM_THRESHOLD: Final = -1
@@ -25,29 +25,29 @@ _INT_MAX: Final = (1 << 31) - 1
 
 
 def trim() -> None:
-    """Return the heap's free pages. It blocks. Other C libraries have no such call, and need none."""
+    """Release the heap's free pages. This blocks. Other C libraries have no such call, and need none."""
     malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if malloc_trim is not None:
         malloc_trim(0)
 
 
-@cache  # a second block would come from the heap, and would have to be cleared
+@cache  # a second block would come from the heap, and would have to be zeroed
 def reuse_large_blocks() -> None:
-    """Let the heap use large freed blocks again, because fresh pages cost several times as much as a copy.
+    """Make the heap reuse large freed blocks, because fresh pages cost several times as much as a copy.
 
-    glibc does that up to the size of the largest block that it has taken back. This block's pages are never touched.
-    In a node it has no effect, because a node fixes that size when it starts.
+    glibc reuses blocks up to the size of the largest one freed so far, so this allocates and frees one without touching
+    its pages. It has no effect in a node, which fixes that threshold at startup.
     """
     bytes(_REUSED_BYTES_MAX)
 
 
 def keep_freed() -> None:
-    """Let a node's heaps keep more of what is freed, for a stream of blocks. It holds until `trimming_job` runs."""
+    """Make a node's heaps retain more freed memory, for streaming many blocks. `trimming_job` resets this."""
     _set_trim_threshold(_KEPT_FACTOR)
 
 
 def _set_trim_threshold(factor: int) -> None:
-    """Set a multiple of the threshold that the process was started with. Without one, glibc adapts it by itself."""
+    """Set the trim threshold to a multiple of its startup value. If none was given, glibc adapts it automatically."""
     given = _TRIM_THRESHOLD.search(os.environ.get("GLIBC_TUNABLES", ""))
     if given is not None and (mallopt := _mallopt()) is not None:
         mallopt(_M_TRIM_THRESHOLD, min(factor * int(given[1]), _INT_MAX))
@@ -59,7 +59,7 @@ def _mallopt() -> Callable[[int, int], int] | None:
 
 
 def resident_bytes() -> int:
-    """This process's memory that belongs to no file; 0 where the system does not tell."""
+    """The resident memory of this process that is not file-backed, or 0 if the system does not report it."""
     try:
         _, resident, shared, *_ = os.pread(_sizes_file(os.getpid()), 128, 0).split()
     except OSError:
@@ -69,12 +69,12 @@ def resident_bytes() -> int:
 
 @cache
 def _sizes_file(_process: int) -> int:
-    """The file stays open, because statements read it at every step. A fork opens its own."""
+    """The file stays open, because statements read it at every step. A forked process opens its own."""
     return os.open("/proc/self/statm", os.O_RDONLY)
 
 
 class Trims:
-    """Decides when to trim. Amid large work the pages would be needed again at once, so it waits unless it must not."""
+    """Decides when to trim. During heavy work the pages would be reused at once, so it waits unless memory is short."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -82,7 +82,7 @@ class Trims:
         self._owed = 0
 
     def is_due(self, resident: int, *, busy: bool) -> bool:
-        """`busy`: statements or transactions hold much memory."""
+        """Whether to trim now. `busy` means that statements or transactions hold a lot of memory."""
         self._least = min(self._least, resident)
         if busy or resident > self._least + GROWTH_BYTES:
             self._least, self._owed = resident, TRIMS

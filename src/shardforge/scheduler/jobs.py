@@ -1,12 +1,14 @@
-"""Background jobs. Each declares one round of work and its trigger, and one runner repeats, logs and counts them.
+"""Runs recurring background jobs.
+
+Each job declares one round of work and its trigger. A shared runner repeats the rounds, and logs and counts failures.
 
     runner.start(Job("scrub", Lifetime.PROCESS, scrub.run, trigger=5.0), owner)
 
-A round raises what it cannot handle. A DatabaseError or OSError is expected. Any other exception is a bug: it is logged
-with its traceback, which fails a simulation. After either, the runner backs off and repeats the round without waiting
-for the trigger, because the failed round may have consumed that event.
+A round raises any error that it cannot handle. DatabaseError and OSError are expected. Any other exception is a bug and
+is logged with its traceback, which fails a simulation. In both cases the runner backs off and retries without waiting
+for the trigger, because the failed round may have consumed the triggering event.
 
-Invariant: no error ends a job, unless the job stops its owner for it.
+Invariant: an error never ends a job, unless the job responds by stopping its owner.
 """
 
 from __future__ import annotations
@@ -27,21 +29,21 @@ from shardforge.scheduler.waiting import Tasks
 from shardforge.telemetry.jobs import JobStatus
 
 FAILING_SECONDS: Final = 60.0
-"""A job keeps failing once all its rounds have failed for this long. An election or a restart takes less."""
+"""A job is reported as failing once all its rounds have failed for this long. An election or a restart takes less."""
 RECOVERY_SECONDS: Final = 20.0
-"""A sound round may last for days. So a job has also recovered once its next failure is overdue by this much."""
+"""A healthy round may run for days, so a job also counts as recovered once its next failure is overdue by this much."""
 FORGET_SECONDS: Final = 600.0
-"""A failure that comes this long after the last one begins a new streak."""
+"""A failure that occurs this long after the previous one starts a new streak."""
 LOG_SECONDS: Final = 60.0
-"""A job logs the same error once in this time."""
+"""The minimum interval between log lines for the same error of a job."""
 _EXPECTED: Final = (DatabaseError, OSError, asyncio.CancelledError)
-"""The last comes from a future that a round has awaited, and that somebody else has cancelled."""
+"""CancelledError comes from a future that a round was awaiting and that other code cancelled."""
 
 log = logging.getLogger("shardforge.jobs")
 
 
 class Lifetime(enum.StrEnum):
-    """What a job ends with, at the latest."""
+    """The scope whose end stops a job at the latest."""
 
     PROCESS = "process"
     INCARNATION = "incarnation"
@@ -58,33 +60,33 @@ class Job:
     run: Callable[[], Awaitable[object]]
     """One round."""
     trigger: float | Callable[[], Awaitable[object]] | None
-    """The seconds before each round, or a function that returns when one is due.
+    """The delay in seconds before each round, or a function that returns when a round is due.
 
-    It is 0 for a round that waits by itself, and None for a job that ends with its first success.
+    Use 0 for a round that does its own waiting, and None for a job that ends after its first success.
     """
     _: KW_ONLY
     at_once: bool = False
-    """Whether the first round comes before the trigger."""
+    """Whether the first round runs without waiting for the trigger."""
     backoff: tuple[float, float] = (1.0, 10.0)
-    """The first and the longest pause after a failure, in seconds."""
+    """The initial and the maximum delay after a failure, in seconds."""
     end: Callable[[], Awaitable[object]] | None = None
     """Releases what the rounds have set up, when the job ends."""
     stop_owner: Callable[[], object] | None = None
-    """For a job that cannot safely repeat: called after a bug, or after any error of a job without a trigger."""
+    """For a job that is not safe to retry: called after a bug, or after any error if the job has no trigger."""
     subject: int = 0
-    """Distinguishes jobs of one name, such as by their shard."""
+    """Distinguishes jobs with the same name, for example by shard."""
     is_urgent: bool = False
-    """Whether its first failure degrades the cluster already. Only the start and the end of a streak are logged."""
+    """Whether a single failure marks the cluster as degraded. Only the start and the end of a streak are logged."""
 
 
 class _Streak(NamedTuple):
-    """Failures in a row: the times of the first and the last, and the pause after that."""
+    """A run of consecutive failures: the times of the first and the last, and the current backoff delay."""
 
     first: float
     last: float
     pause: float
     lasted: float
-    """The length of the round that has failed last. The next one may take twice as long to fail."""
+    """The duration of the last failed round. The next round is allowed twice as long to fail."""
     is_urgent: bool = False
 
     def is_failing(self, now: float) -> bool:
@@ -106,7 +108,7 @@ class Runner:
         return owner.spawn(self._run(job), job.name)
 
     def statuses(self) -> list[JobStatus]:
-        """All jobs that this node has started, by name."""
+        """The status of every job that this node has started, sorted by name."""
         self._forget_old_failures()
         failing = {name for (name, _), streak in self._streaks.items() if streak.is_failing(self._now())}
         return [replace(status, failing=name in failing) for name, status in sorted(self._statuses.items())]
@@ -123,7 +125,7 @@ class Runner:
 
     async def _repeat(self, job: Job, status: JobStatus) -> None:
         task, key, trigger = asyncio.current_task(), (job.name, job.subject), None if job.at_once else job.trigger
-        assert task is not None, "`start` has made one"
+        assert task is not None, "`start` creates the task"
         while not task.cancelling():  # a round may swallow its cancellation, or replace it with an error
             try:
                 if key in self._streaks:
@@ -137,7 +139,7 @@ class Runner:
                     self._note_failure(job, error)
                 if job.stop_owner is not None and (is_bug or job.trigger is None) and not task.cancelling():
                     job.stop_owner()
-                    return  # the streak stays, so the successor backs off
+                    return  # keep the streak, so that the job's next instance backs off
             else:
                 status.succeeded_us, trigger = self._clock.wall_us(), job.trigger
                 if self._streaks.pop(key, None) and job.is_urgent:

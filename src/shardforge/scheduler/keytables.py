@@ -1,7 +1,8 @@
-"""A table by key that sessions share, or that a transaction fills, and that never keeps the event loop. PURE.
+"""Provides a key-value table that never blocks the event loop for long and never yields. PURE.
 
-It is one dictionary while it is small. Keys that find this one full go to the many of a `hashtables.Divided`. Unlike
-`hashtables.roomy`, it moves no key and never yields, so whoever holds it may rely on what it has just read.
+It is used for tables that sessions share or that a transaction fills. A small table is a single dictionary. Once that
+is full, further keys overflow into a partitioned `hashtables.Divided`. Unlike `hashtables.roomy`, it never moves keys
+and never yields, so a caller can rely on what it has just read.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from shardforge import limits
 from shardforge.scheduler.hashtables import OWNERS, SLOTS, Divided
 
 KEYS_MAX: Final = limits.declare(__name__, "KEYS_MAX", 40_000, small=8)
-"""The most keys of the first dictionary. It would be resized at 43,691."""
+"""The maximum number of keys in the first dictionary. CPython would resize it at 43,691."""
 _NO_PARTS: Final[list[Any]] = []
 
 
@@ -24,7 +25,7 @@ def _owner(key: object) -> int:
 
 @final
 class KeyTable[V]:
-    """Values by key. They keep the order in which they came, unless there have been more than KEYS_MAX."""
+    """Values by key. Insertion order is preserved unless the table has held more than KEYS_MAX keys."""
 
     __slots__ = ("_divided", "_first", "_further", "_parts")
 
@@ -32,12 +33,12 @@ class KeyTable[V]:
         self._first: dict[bytes, V] = {}
         self._divided: Divided[bytes, V] | None = None
         self._parts: list[dict[bytes, V]] = _NO_PARTS
-        """The parts of `_divided`, which compiled code reaches quicker here."""
+        """The partitions of `_divided`, cached here for faster access from compiled code."""
         self._further = 0
-        """How many keys they have."""
+        """The number of keys in `_parts`."""
 
     def _home(self, key: bytes) -> dict[bytes, V]:
-        """The dictionary that has the key; the first one if none has it."""
+        """The dictionary that contains the key, or the first one if the key is absent."""
         if self._further:
             part = self._parts[_owner(key)]
             if key in part:
@@ -45,7 +46,7 @@ class KeyTable[V]:
         return self._first
 
     def parts(self) -> list[dict[bytes, V]]:
-        """The dictionaries that it is made of now."""
+        """The dictionaries that currently make up the table."""
         return [self._first, *self._parts]
 
     def __len__(self) -> int:
@@ -61,7 +62,7 @@ class KeyTable[V]:
         return iter(self._first) if self._divided is None else chain.from_iterable(self.parts())
 
     def items(self) -> Iterable[tuple[bytes, V]]:
-        """As a dictionary's: it must not change while they are read."""
+        """Like `dict.items`. The table must not change during the iteration."""
         if self._divided is None:
             return self._first.items()
         return chain.from_iterable([part.items() for part in self.parts()])
@@ -70,16 +71,16 @@ class KeyTable[V]:
         return self._home(key)[key]
 
     def get(self, key: bytes) -> V | None:
-        """The key's value; None if it has none."""
+        """The key's value, or None if the key is absent."""
         home = self._home(key)
         return home.get(key) if len(home) else None
 
     def pairs(self, keys: Iterable[bytes]) -> list[tuple[bytes, V]]:
-        """Each of the keys with its value. All of them must be here."""
+        """Return each key with its value. All the keys must be present."""
         return [(key, self._home(key)[key]) for key in keys]
 
     def has_any(self, keys: Collection[bytes]) -> bool:
-        """Whether one of the keys is here."""
+        """Whether any of the keys is present."""
         if self._divided is None:
             return len(self._first) > 0 and not self._first.keys().isdisjoint(keys)
         return any(key in self for key in keys)
@@ -98,7 +99,7 @@ class KeyTable[V]:
         self._further += len(part) - before
 
     def set_all(self, keys: Iterable[bytes], value: V) -> None:
-        """Give each of the keys this value."""
+        """Set each of the keys to this value."""
         for key in keys:
             self[key] = value
 
@@ -108,10 +109,10 @@ class KeyTable[V]:
         if home is not self._first:
             self._further -= 1
         if self._divided is not None and not self._further and len(self._first) < KEYS_MAX // 2:
-            self._divided, self._parts = None, _NO_PARTS  # not earlier: a table that stays full would make them anew
+            self._divided, self._parts = None, _NO_PARTS  # not earlier, or a full table would keep recreating them
 
     def pop(self, key: bytes) -> V | None:
-        """Remove a key, if it is here; its value."""
+        """Remove a key and return its value, or None if it is absent."""
         if self._divided is None:
             return self._first.pop(key, None)
         if key not in self:
@@ -121,5 +122,5 @@ class KeyTable[V]:
         return value
 
     def clear(self) -> None:
-        """Remove all keys. Many are freed little by little."""
+        """Remove all keys. A large table is freed incrementally."""
         self._first, self._divided, self._parts, self._further = {}, None, _NO_PARTS, 0

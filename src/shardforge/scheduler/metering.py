@@ -1,13 +1,17 @@
-"""Measures the memory that statements take, and ends one with 53200 before its process passes the budget's limit.
+"""Measures the memory that statements use, and aborts one with 53200 before the process exceeds its limit.
 
-Accounts count the rows of operators. Values grow in too many places for that: in aggregates, functions and variables.
-But only one statement runs at a time, so what the process grows by during a statement's step is that statement's.
+Memory accounts track the rows of operators. Values cannot be tracked that way, because they grow in too much different
+code: aggregates, functions and variables. However, only one statement runs at a time, so any growth of the process
+during a statement's step can be attributed to that statement.
 
     result = await metered(statement)
-    make_room(size)                        # before one call takes much memory
+    make_room(size)                        # before a single large allocation
 
-Invariant: a statement is refused only where it could be cancelled, and it cleans up as after a cancellation.
-Only a server has a meter. The memory of any other process is not the node's alone, and no seed decides it.
+Invariant: a statement is aborted only at points where it could be cancelled, and it cleans up as it would after a
+cancellation.
+
+Only a server has a meter. In any other process the memory does not belong to the node alone, and its size is not
+deterministic.
 """
 
 from __future__ import annotations
@@ -25,34 +29,37 @@ from shardforge.scheduler.heap import trim
 from shardforge.scheduler.yielding import may_wait, takes_long, wait_here
 
 SAMPLE_SECONDS: Final = 0.001
-"""While the process has less than half its limit, its memory is read only after a statement has run this long."""
+"""While the process is below half its limit, its memory is sampled only after a statement has run this long."""
 SMALL_BYTES: Final = 4 << 20
-"""A statement that has taken no more is never held up."""
+"""A statement that has allocated no more than this is never delayed."""
 MARGIN_PART: Final = 16
-"""A sixteenth of the limit is left for small statements, and for the steps between two measurements."""
+"""A sixteenth of the limit is reserved for small statements, and for growth between two measurements."""
 POLL_SECONDS: Final = 0.05
 SETTLED_POLLS: Final = 4
-"""Large work is freed little by little. After this number of polls without progress, no more is expected of that."""
+"""Memory is freed incrementally. After this many polls without progress, freeing is assumed to have finished."""
 
 
 class RefusedError(asyncio.CancelledError):
-    """The cancellation of a statement for which there is no memory."""
+    """Cancels a statement for which there is not enough memory."""
 
     def __init__(self, budget: Budget, *, may_be_handled: bool) -> None:
         super().__init__()
         self.may_be_handled = may_be_handled
-        """Whether the statement may go on in a handler. One that ignores refusals must not grow for ever."""
+        """Whether an exception handler may resume the statement. One that ignores the error must not grow forever."""
         self._budget = budget
 
     def handled(self) -> QueryError:
-        """Return the error for a handler inside the statement. A later cancellation then has another cause."""
+        """Convert this to the error for a handler inside the statement.
+
+        A later cancellation is then not out-of-memory.
+        """
         if _meter is not None and _meter.running is not None:
             _meter.running.is_refused = False
         return self._budget.refusal()
 
 
 class Meter:
-    """The measured memory of one process, and the statements that have a part in it."""
+    """Tracks the measured memory of one process, and the statements that contribute to it."""
 
     def __init__(self, budget: Budget, resident: Callable[[], int]) -> None:
         self.budget = budget
@@ -61,14 +68,14 @@ class Meter:
         self.watched: set[_Metered[Any]] = set()
         """The statements whose every step is measured."""
         self.promised = 0
-        """The bytes that threads are about to take for statements."""
+        """The bytes that threads are about to allocate for statements."""
         self._least = sys.maxsize
-        """The least memory of the process since statements are watched."""
+        """The lowest resident size since the meter began to watch statements."""
         self._settled = 0
-        """The memory that the process kept when nothing was left to free, such as its catalog; 0 within the limit."""
+        """The resident size when nothing was left to free (for example, the catalog). 0 if that is within the limit."""
 
     def room(self) -> int:
-        """Measure the bytes that watched statements may still take, and report them to the budget."""
+        """Measure the bytes that watched statements can still allocate, and report them to the budget."""
         limit, resident = self.budget.limit, self.resident()
         self._least = min(self._least, resident)
         self._settled = min(self._settled, resident) if resident > limit else 0
@@ -77,11 +84,11 @@ class Meter:
         return self.budget.measured_room
 
     def settle(self) -> None:
-        """No more memory comes back. A process that is beyond its limit still gives statements their least part."""
+        """Record that no more memory will be freed. Even above its limit, a process grants statements their minimum."""
         self._settled = self._least if self._least > self.budget.limit else 0
 
     def forget(self, statement: _Metered[Any]) -> None:
-        """A watched statement has ended."""
+        """Stop watching a statement that has ended."""
         self.watched.remove(statement)
         self.promised -= statement.promised
         if not self.watched:
@@ -89,14 +96,14 @@ class Meter:
 
 
 class _Metered[T]:
-    """Steps a statement. Between two steps it may hold the statement up, or refuse it."""
+    """Drives a statement's coroutine, and can delay or abort it between two steps."""
 
     size = 0
-    """The bytes by which its steps have grown the process since it is watched."""
+    """The bytes by which its steps have grown the process since the meter began to watch it."""
     admitted = 0
-    """Its size when its room was last checked."""
+    """Its size at the last admission check."""
     wanted = 0
-    """The room that its next step needs; 0 if it has not grown."""
+    """The bytes that its next step needs, or 0 if it has not grown."""
     promised = 0
     is_refused = False
     is_spared = False
@@ -115,7 +122,7 @@ class _Metered[T]:
                 try:
                     awaited = steps.send(None) if failure is None else steps.throw(failure)
                 finally:
-                    meter.running, failure = outer, None  # its traceback holds this frame
+                    meter.running, failure = outer, None  # its traceback references this frame
                 if before:
                     self._count(meter.resident() - before)
                 elif (worked := worked + perf_counter() - began) > SAMPLE_SECONDS:
@@ -125,7 +132,7 @@ class _Metered[T]:
                     yield awaited
                     if self.wanted and not (asyncio.isfuture(awaited) and awaited.cancelled()):
                         yield from self._admit().__await__()
-                except BaseException as error:  # noqa: BLE001 - it is raised where the statement waits
+                except BaseException as error:  # noqa: BLE001 - rethrown into the statement at its await
                     failure = error
         except StopIteration as end:
             result: T = end.value
@@ -136,10 +143,10 @@ class _Metered[T]:
         finally:
             if self in meter.watched:
                 meter.forget(self)
-        raise meter.budget.refusal()  # out here it has no context, whose frames would keep the values
+        raise meter.budget.refusal()  # outside `except`, so that no chained traceback keeps the values alive
 
     def watch_if_near(self, size: int) -> None:
-        """Measure each step from now on, if the process has half its limit with `size` bytes more."""
+        """Start measuring every step if `size` more bytes would take the process above half its limit."""
         meter = self._meter
         if meter.resident() + meter.promised + size > meter.budget.limit // 2:
             meter.watched.add(self)
@@ -148,10 +155,10 @@ class _Metered[T]:
         self.size = max(self.size + growth, 0)
         self.admitted = min(self.admitted, self.size)
         if self.size >= self.admitted + STEP_BYTES:
-            self.wanted = max(self.wanted, growth)  # its next step may take as much again
+            self.wanted = max(self.wanted, growth)  # its next step may allocate as much again
 
     async def _admit(self) -> None:
-        """Return when there is room for the next step. Raises: RefusedError."""
+        """Wait until there is room for the next step. Raises: RefusedError."""
         meter = self._meter
         meter.promised -= self.promised
         self.size, self.promised = self.size + self.promised, 0
@@ -163,17 +170,17 @@ class _Metered[T]:
             self.admitted, self.wanted = self.size, 0
 
     def lacks(self, size: int) -> bool:
-        """Whether it must not take `size` bytes now. It measures in any case, so that operators spill in time."""
+        """Whether allocating `size` bytes must wait. It always takes a measurement, so that operators spill in time."""
         return self._meter.room() < size and self.size + size > SMALL_BYTES and not self.is_spared
 
     async def _gets_room(self) -> bool:
-        """Wait while memory is being freed, or while a larger statement may still end or be refused."""
+        """Wait for room while memory is being freed, or while a larger statement may still finish or be aborted."""
         meter, loop = self._meter, asyncio.get_running_loop()
         end, best, polls = loop.time() + WAIT_SECONDS, meter.room(), 0
         while polls < SETTLED_POLLS and loop.time() < end:
             await unpatched.sleep(POLL_SECONDS)
             waiting = [one for one in meter.watched if one.wanted]
-            if self is max(waiting, key=_need):  # one trim serves all
+            if self is max(waiting, key=_need):  # one waiter trims for all
                 await asyncio.to_thread(trim)
             room = meter.room()
             if room >= self.wanted:
@@ -193,12 +200,12 @@ _meter: Meter | None = None
 
 def use(meter: Meter | None) -> None:
     """Set the meter of this process."""
-    global _meter  # functions of values have no context by which they could find it
+    global _meter  # scalar functions have no context through which to reach it
     _meter = meter
 
 
 def measured_room() -> int | None:
-    """The bytes that the process can really take now; None without a meter."""
+    """The bytes that the process can actually allocate now, or None if there is no meter."""
     meter = _meter
     if meter is None:
         return None
@@ -207,12 +214,12 @@ def measured_room() -> int | None:
 
 
 def metered[T](statement: Awaitable[T]) -> Awaitable[T]:
-    """The statement, which raises QueryError 53200 if it outgrows the memory of the process."""
+    """Wrap a statement so that it raises QueryError 53200 if it outgrows the process's memory."""
     return statement if _meter is None else _Metered(statement, _meter)
 
 
 async def spared[T](cleanup: Awaitable[T]) -> T:
-    """Await a part of the running statement that is never refused, because a handler would find it half done."""
+    """Await a part of the running statement that must not be aborted, because a handler would find it half done."""
     statement = None if _meter is None else _meter.running
     if statement is None or statement.is_spared:
         return await cleanup
@@ -224,18 +231,19 @@ async def spared[T](cleanup: Awaitable[T]) -> T:
 
 
 def make_room(size: int, *, for_thread: bool = False) -> None:
-    """Return when the running statement may take `size` bytes at once. Raises: as `yield_point`.
+    """Wait until the running statement can allocate `size` bytes at once. Raises: as `yield_point`.
 
-    `for_thread`: they are taken during the statement's next wait, so the others must leave them free.
+    With `for_thread`, a thread allocates the bytes during the statement's next wait, so they are reserved against other
+    statements.
     """
     meter = _meter
     if meter is None:
         return
-    takes_long()  # nothing measures a fast path
+    takes_long()  # fast paths are not metered
     if not may_wait():
         return
     if meter.running is None:
-        wait_here(unpatched.sleep(0))  # a statement is metered from its first wait on
+        wait_here(unpatched.sleep(0))  # metering starts at a statement's first wait
     if (statement := meter.running) is None:
         return
     if for_thread:

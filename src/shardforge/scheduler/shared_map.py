@@ -1,7 +1,7 @@
-"""A map whose copies share their memory, and which finds quickly where two copies differ. PURE.
+"""Implements a copy-on-write map with cheap copies and fast diffs between copies. PURE.
 
-The entries lie in a grid of small dictionaries. A copy shares the grid, and an edit copies only its own dictionary and
-the row of that. So two copies differ only in the rows and dictionaries that are not the same object.
+The entries are stored in a grid of small dictionaries. A copy shares the grid, and an edit copies only the affected
+dictionary and its row. Two copies can therefore differ only in rows and dictionaries that are not the same object.
 """
 
 from __future__ import annotations
@@ -13,14 +13,17 @@ from operator import is_not
 from typing import Any, Final, overload
 
 _GRIDS: Final = ((64, 1, 1), (700, 1, 23), (4_000, 11, 13), (30_000, 29, 31), (200_000, 59, 61), (inf, 127, 131))
-"""For up to so many entries: the rows and columns. They are different primes, so one hash picks both evenly."""
+"""(maximum entries, rows, columns) for each grid size.
+
+Rows and columns are coprime, so one hash selects both evenly.
+"""
 _FEW_MEMBERS: Final = 16
 
 
 class SharedMap[K, V](MutableMapping[K, V]):
-    """A map that is listed in the order of its keys. No value is None.
+    """A map that iterates in key order. Values must not be None.
 
-    Only the code that has made a copy edits it, before anybody else gets to see it.
+    A copy may be edited only by the code that made it, and only before any other code can see it.
     """
 
     __slots__ = ("_columns", "_grid", "_own", "_room", "_rows", "_size")
@@ -32,12 +35,12 @@ class SharedMap[K, V](MutableMapping[K, V]):
 
     def __init__(self, entries: Mapping[K, V] | None = None) -> None:
         self._own: set[int] | None = None
-        """The ids of the rows and dictionaries that no copy shares. None: even the grid may be shared."""
+        """The ids of the rows and dictionaries that no copy shares. None if even the grid may be shared."""
         self._size = 0 if entries is None else len(entries)
         self._spread({} if entries is None else entries)
 
     def copy(self) -> SharedMap[K, V]:
-        """A map with the same entries. This takes the same time for any size."""
+        """Return a copy, in constant time."""
         made: SharedMap[K, V] = SharedMap.__new__(SharedMap)
         made._grid, made._size = self._grid, self._size
         made._room, made._rows, made._columns = self._room, self._rows, self._columns
@@ -53,7 +56,7 @@ class SharedMap[K, V](MutableMapping[K, V]):
     @overload
     def get[T](self, key: K, /, default: V | T) -> V | T: ...
     def get(self, key: K, /, default: Any = None) -> Any:
-        """The value of a key, or else the default."""
+        """Like `dict.get`."""
         code = hash(key)
         return self._grid[code % self._rows][code % self._columns].get(key, default)
 
@@ -97,7 +100,7 @@ class SharedMap[K, V](MutableMapping[K, V]):
         self._size -= 1
 
     def discard(self, key: K) -> V | None:
-        """Remove a key if it is there, and return its value."""
+        """Remove a key if it is present, and return its value."""
         found: V | None = self.get(key)
         if found is not None:
             del self[key]
@@ -107,13 +110,13 @@ class SharedMap[K, V](MutableMapping[K, V]):
         """The keys at which the two maps do not hold the same object, in any order."""
         if self._grid is other._grid:
             return []
-        if self._room != other._room:  # one has grown since, which happens once for each sevenfold
+        if self._room != other._room:  # one has been resized, which happens once per sevenfold growth
             return _changed(self._merged(), other._merged())
         rows = _differing(self._grid, other._grid)
         return [key for pair in rows for ours, theirs in _differing(*pair) for key in _changed(ours, theirs)]
 
     def _edited(self, key: K) -> dict[K, V]:
-        """The dictionary of a key, which no copy shares from now on."""
+        """Return the key's dictionary for writing, copying it first if it is shared."""
         code, own = hash(key), self._own
         if own is None:
             own = self._own = set()
@@ -135,7 +138,7 @@ class SharedMap[K, V](MutableMapping[K, V]):
         return merged
 
     def _spread(self, entries: Mapping[K, V]) -> None:
-        """Put all entries into a new grid that has room for them."""
+        """Rehash all entries into a new grid that is large enough for them."""
         room, rows, columns = next(grid for grid in _GRIDS if self._size <= grid[0])
         grid: list[list[dict[K, V]]] = [[{} for _ in range(columns)] for _ in range(rows)]
         for key, value in entries.items():
@@ -149,28 +152,28 @@ def _differing[T](ours: list[T], theirs: list[T]) -> Iterator[tuple[T, T]]:
 
 
 def _changed[K, V](old: dict[K, V], new: dict[K, V]) -> list[K]:
-    """No Python code runs for an entry here."""
+    """Diff two dictionaries without running any Python code per entry."""
     return [*compress(new, map(is_not, new.values(), map(old.get, new))), *(old.keys() - new.keys())]
 
 
 def shared[K, V](entries: Mapping[K, V]) -> SharedMap[K, V]:
-    """The map itself, or else a SharedMap of its entries. A stand-in that notes reads sees all of them being read."""
+    """Convert a mapping to a SharedMap, unless it is one. A read-tracking proxy sees every entry being read."""
     return entries if type(entries) is SharedMap else SharedMap(entries)
 
 
 # ---- sets of oids by a key -----------------------------------------------------------------------
 
 type Members = SharedMap[Any, tuple[int, ...] | SharedMap[int, bool]]
-"""Sets of oids by a key. Most sets are small, and are tuples. A large one shares its memory with its earlier states."""
+"""Sets of oids by key. Most sets are small, and are tuples. A large one shares memory with its earlier versions."""
 
 
 def members(sets: Members, key: object) -> list[int]:
-    """The oids under a key, in rising order."""
+    """The oids under a key, in ascending order."""
     return sorted(sets.get(key, ()))
 
 
 def move_member(sets: Members, oid: int, old: Iterable[object], new: Iterable[object]) -> None:
-    """Put an oid under the new keys instead of the old ones. It must be under exactly those."""
+    """Move an oid from the `old` keys to the `new` ones. It must currently be under exactly the `old` keys."""
     before, after = set(old), set(new)
     for key in before ^ after:
         found = sets.get(key, ())

@@ -1,8 +1,8 @@
-"""Work on long text and bytes, done in slices with a yield after each.
+"""Processes long text and bytes in slices, yielding to the event loop after each.
 
-One copy, search or slice of a value is plain Python: it takes about half a millisecond for each megabyte. The functions
-here are for work that costs many times as much (converting, escaping, matching, splitting), or that would make several
-copies in a row. Done in one call on 50 MB, such work would silence the heartbeats and cause an election.
+A single copy, search or slice of a value can use plain Python, at about half a millisecond per megabyte. These
+functions are for operations that cost many times as much (converting, escaping, matching, splitting), or that make
+several copies in a row. On 50 MB in one call, such an operation would delay heartbeats enough to cause an election.
 
     sliced.encoded(text)               text.encode()
     sliced.changed(text, str.upper)    text.upper()
@@ -22,18 +22,18 @@ from shardforge.scheduler.metering import make_room
 from shardforge.scheduler.yielding import each, on_thread, yield_point
 
 PIECE: Final = 1 << 20
-"""A value up to this size is copied at once."""
+"""The largest value that is copied in one call."""
 SMALL: Final = 1 << 16
-"""To write so much costs less where it is joined with others."""
+"""A piece up to this size is cheaper to join with others than to write separately."""
 STRETCH: Final = 1 << 13
-"""This many characters are converted or escaped at once: that costs up to a hundred times as much as a copy."""
+"""The number of characters converted or escaped in one call, which costs up to a hundred times as much as a copy."""
 TEXTS: Final = 10_000
-"""This many short texts are joined at once."""
+"""The number of short strings joined in one call."""
 _WIDE_HEADER_BYTES: Final = getsizeof(chr(256)) - 4
 
 
 def joined(pieces: Sequence[bytes]) -> bytes:
-    """The pieces as one."""
+    """Like `b"".join(pieces)`. A large result is built on a thread."""
     size = sum(map(len, pieces))
     if size <= PIECE:
         return b"".join(pieces)
@@ -42,10 +42,10 @@ def joined(pieces: Sequence[bytes]) -> bytes:
 
 
 def divided(pieces: Sequence[bytes], size: int) -> tuple[list[bytes], list[bytes]]:
-    """The first `size` bytes of the pieces, and the rest."""
+    """Split the pieces into their first `size` bytes and the remainder."""
     first: list[bytes] = []
     rest: list[bytes] = []
-    for piece in pieces:  # a compiled slice is a copy, even of a whole piece
+    for piece in pieces:  # in compiled code a slice always copies, even a whole piece
         if len(piece) <= size:
             first.append(piece)
         elif not size:
@@ -58,7 +58,7 @@ def divided(pieces: Sequence[bytes], size: int) -> tuple[list[bytes], list[bytes
 
 
 def gathered(pieces: Sequence[bytes], size: int) -> list[bytes]:
-    """Pieces of `size` bytes in all as fewer pieces, for a socket. No large piece is copied."""
+    """Coalesce small pieces for writing to a socket. `size` is the total length. Large pieces are not copied."""
     if size <= PIECE:
         return [b"".join(pieces)]
     found: list[bytes] = []
@@ -86,16 +86,16 @@ def encoded(text: str, errors: str = "strict") -> bytes:
 
 
 def slices(data: Any, size: int) -> Iterator[Any]:
-    """Text, bytes or a sequence in slices of `size`, with a yield after each."""
+    """Iterate over text, bytes or a sequence in slices of `size`, with a yield point after each."""
     for at in range(0, len(data), size):
         yield data[at : at + size]
         yield_point()
 
 
 def grown(pieces: Iterable[str]) -> str:
-    """`"".join(pieces)`, for an iterator that yields. Each piece is freed as soon as it is added.
+    """Like `"".join(pieces)`, for an iterator with yield points. Each piece is freed as soon as it is appended.
 
-    A long text grows only while there is room for a copy of it, which most uses of it make in one call.
+    A long string grows only while there is enough memory for a copy of it, because most consumers copy it in one call.
     """
     found = ""
     width, checked = 1, 0
@@ -108,24 +108,24 @@ def grown(pieces: Iterable[str]) -> str:
             if length * width > checked + PIECE:
                 checked = length * width
                 make_room(checked)
-        found += piece  # compiled, this is in place only where both are declared to be texts
+        found += piece  # compiled code appends in place only if both are declared as str
     return found
 
 
 def _width(text: str) -> int:
-    """About the bytes of each character. Python stores all characters of a text as wide as its widest."""
+    """The approximate bytes per character. Python stores all characters of a string at the width of the widest."""
     if text.isascii():
         return 1
     return min((getsizeof(text) - _WIDE_HEADER_BYTES) // (len(text) + 1), 4)
 
 
 def changed(text: str, change: Callable[[str], str]) -> str:
-    """`change(text)`, for a change that treats each character by itself."""
+    """`change(text)`, for a function that maps each character independently."""
     return change(text) if len(text) <= STRETCH else grown(map(change, slices(text, STRETCH)))
 
 
 def quoted(text: str, quote: Callable[[str], str]) -> str:
-    """`quote(text)`, for a function that escapes each character by itself and puts one quotation mark at each end."""
+    """`quote(text)`, for a function that escapes each character independently and adds a quote at each end."""
     marks = quote("")
     return grown(chain(marks[0], map(itemgetter(slice(1, -1)), map(quote, slices(text, STRETCH))), marks[1]))
 
@@ -136,7 +136,7 @@ def translated(text: str, table: Mapping[int, int] | Mapping[int, str]) -> str:
 
 
 def decoded(data: bytes) -> str:
-    """`data.decode()`. Raises: UnicodeDecodeError, of all the data."""
+    """`data.decode()`. Raises: UnicodeDecodeError, with positions relative to the whole input."""
     if len(data) <= PIECE:
         return data.decode()
     return grown(_decoded(data))
@@ -146,7 +146,7 @@ def _decoded(data: bytes) -> Iterator[str]:
     start, total = 0, len(data)
     while start < total:
         end = min(start + PIECE, total)
-        for _ in range(3):  # not amid a character
+        for _ in range(3):  # do not split a character
             if end < total and data[end] & 0xC0 == 0x80:
                 end += 1
         try:
@@ -161,7 +161,7 @@ def _decoded(data: bytes) -> Iterator[str]:
 
 
 def run_end(run: re.Pattern[str], text: str, start: int) -> int:
-    """`run.match(text, start).end()`, for a pattern that matches any number of some characters."""
+    """`run.match(text, start).end()`, for a pattern that matches zero or more characters from a set."""
     while True:
         found = run.match(text, start, start + SMALL)
         assert found is not None, "an empty run always matches"
@@ -173,7 +173,7 @@ def run_end(run: re.Pattern[str], text: str, start: int) -> int:
 
 
 def _fewer(characters: Any) -> Any:
-    """The same set of characters or bytes with fewer repetitions: each call of `strip` reads all of them."""
+    """Remove most duplicates from a set of characters or bytes, because each call of `strip` scans all of them."""
     if len(characters) <= SMALL:
         return characters
     sets = map(set, slices(characters, SMALL))
@@ -235,11 +235,11 @@ def _are_short(texts: Sequence[str], separator: str) -> bool:
 
 
 def fields(text: str, separator: str) -> Iterator[list[str]]:
-    """`text.split(separator)` in portions, with a yield after each."""
+    """`text.split(separator)` in batches, with a yield point after each."""
     start = 0
     while len(text) - start > SMALL:
         some = text[start : start + SMALL].split(separator)
-        rest = some.pop()  # a separator may be cut
+        rest = some.pop()  # a separator may span two slices
         if some:
             yield some
             start += SMALL - len(rest)
@@ -254,7 +254,7 @@ def fields(text: str, separator: str) -> Iterator[list[str]]:
 
 
 def split(text: str, separator: str) -> Iterable[str]:
-    """`text.split(separator)`, for a loop that does more with each field than to copy it."""
+    """`text.split(separator)`, for a loop that does more with each field than copy it."""
     return text.split(separator) if len(text) <= STRETCH else chain.from_iterable(map(each, fields(text, separator)))
 
 
@@ -268,7 +268,7 @@ def replaced(text: str, old: str, new: str) -> str:
 
 
 def between(texts: Iterable[str], separator: str) -> Iterator[str]:
-    """The pieces of `separator.join(texts)`, with a yield after each text."""
+    """The pieces of `separator.join(texts)`, with a yield point after each text."""
     before = ""
     for text in texts:
         yield before
@@ -282,7 +282,7 @@ def _replaced_pieces(text: str, old: str, new: str) -> Iterator[str]:
     start = 0
     while len(text) - start > size:
         some = text[start : start + size].split(old)
-        left = min(len(some[-1]), len(old) - 1)  # an occurrence may be cut
+        left = min(len(some[-1]), len(old) - 1)  # an occurrence may span two slices
         some[-1] = some[-1][: len(some[-1]) - left]
         yield new.join(some)
         start += size - left

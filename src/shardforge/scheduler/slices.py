@@ -1,11 +1,11 @@
-"""The scheduler: it gives long work time slices, and lets the others run between them.
+"""Implements the scheduler, which runs long work in time slices and lets other tasks run between them.
 
-A preemptible coroutine is stepped on a stack of its own (a greenlet). At a yield point it switches back to the event
-loop from where it is, and it is switched to again when the others have run. It stops nowhere else, unless the server's
-alarm (`adapters/alarm.py`) makes a yield point for it.
+A preemptible coroutine runs on its own stack (a greenlet). At a yield point it switches back to the event loop, and it
+is resumed after other tasks have run. It is never suspended anywhere else, unless the server's alarm
+(`adapters/alarm.py`) injects a yield point.
 
-A server measures slices by the real clock. Other programs and the simulator count looks at the clock (`counted_clock`),
-so that the same work switches at the same places every time.
+A server measures slices by the real clock. Other programs and the simulator count clock reads instead
+(`counted_clock`), so that the same work always switches at the same points.
 """
 
 from __future__ import annotations
@@ -26,34 +26,34 @@ from shardforge.scheduler.freeing import FREED_AT_ONCE, freed_rows, freed_trees,
 from shardforge.scheduler.stacks import Stack
 
 SLICE_SECONDS: Final = 0.002
-"""Long work runs so long at once. The others have as long after it, if they need that."""
+"""The length of a time slice. After each slice, other tasks get up to the same amount of time."""
 LOOP_TURNS: Final = 12
-"""The others get at most this many iterations of the event loop after a slice. A commit is a chain of short ones."""
+"""The maximum number of event loop iterations for other tasks after a slice. A commit needs a chain of short ones."""
 YOUNG_SLICES: Final = 8
-"""After this many slices a server's garbage collector looks at the young objects.
+"""The number of slices between a server's explicit collections of the young generations.
 
-By itself it counts objects, not their sizes. So a list that long work fills with a million old rows would still be
-young when it is full, and a look through it takes 30 ms.
+The garbage collector is triggered by the number of objects, not by their size. A list that long work fills with a
+million existing rows would therefore still be young when it is full, and scanning it takes 30 ms.
 """
 IDLE_MAX: Final = 64
-"""Stacks that are kept for the next step."""
+"""The maximum number of idle stacks that are pooled for reuse."""
 SPARE_STACKS: Final = 2
-"""Stacks that are made ahead for work inside other work, because one that is made there is not kept."""
+"""The number of stacks preallocated for nested work, because a stack created on another stack is not pooled."""
 _STOPPED: Final = object()
 
 
 class DeclinedError(Exception):
-    """Work under `run_or_decline` takes long, or has to wait. Such work changes nothing before its end."""
+    """Aborts work under `run_or_decline` that takes too long or must wait. Such work has no effects until it ends."""
 
 
 def counted_clock(seed: int, looks: int) -> Callable[[], float]:
-    """A clock that moves only when it is looked at. A slice lasts `looks` looks on average."""
+    """Return a deterministic clock that advances only when it is read. A slice lasts `looks` reads on average."""
     chance = Random(seed)
     return accumulate(cycle([chance.expovariate(looks / SLICE_SECONDS) for _ in range(1021)])).__next__
 
 
 class _Preemptible(Coroutine[Any, Any, Any]):
-    """A coroutine whose steps may stop amid synchronous work."""
+    """A coroutine that can be suspended in the middle of synchronous code."""
 
     __slots__ = ("_coroutine", "_next_slice", "_scheduler", "_stopped", "_used")
 
@@ -61,11 +61,11 @@ class _Preemptible(Coroutine[Any, Any, Any]):
         self._coroutine = coroutine
         self._scheduler = scheduler
         self._stopped: Stack | None = None
-        """The stack of a step that has stopped midway."""
+        """The stack of a step that was suspended midway."""
         self._next_slice: asyncio.Future[None] | None = None
         """Set while it waits in the queue of long work."""
         self._used = 0.0
-        """Seconds of its slice that it has used in steps between which it waited for nothing."""
+        """The seconds of its slice that it has used in consecutive steps without waiting for anything."""
 
     def __await__(self) -> _Preemptible:  # type: ignore[override]  # the same protocol without a generator's frame
         return self
@@ -74,8 +74,9 @@ class _Preemptible(Coroutine[Any, Any, Any]):
         return self.send(None)
 
     def send(self, value: Any) -> Any:
-        """Go on where it is."""
-        if self._next_slice is not None and self._next_slice.cancelled():  # a task throws that in, a flow does not
+        """Resume the coroutine."""
+        # A task would throw this in, but a flow does not.
+        if self._next_slice is not None and self._next_slice.cancelled():
             return self.throw(asyncio.CancelledError())
         stack, self._stopped = self._stopped, None
         if stack is None:
@@ -83,17 +84,17 @@ class _Preemptible(Coroutine[Any, Any, Any]):
         return self._go_on(stack)
 
     def throw(self, *error: Any) -> Any:
-        """Raise an error where it is."""
+        """Raise an error at the point where the coroutine is suspended."""
         stack, self._stopped = self._stopped, None
         try:
             if stack is None:
                 return self._go_on(self._scheduler.stack(), self._coroutine.throw, error)
             return self._go_on(stack, error=error[0])
         finally:
-            error = ()  # its traceback holds this frame
+            error = ()  # its traceback references this frame
 
     def close(self) -> None:
-        """End it where it is."""
+        """Close the coroutine at the point where it is suspended."""
         if self._stopped is None:
             self._coroutine.close()
         else:
@@ -105,7 +106,7 @@ class _Preemptible(Coroutine[Any, Any, Any]):
         stack.caller = getcurrent()
         scheduler.running = stack
         began = scheduler.now() - self._used
-        if outer is None:  # else it shares the slice, or a loop over short preemptible pieces would never end one
+        if outer is None:  # nested work shares the outer slice, or a loop over short pieces would never yield
             scheduler.ends = began + SLICE_SECONDS
             if scheduler.watch is not None:
                 scheduler.watch()
@@ -113,7 +114,7 @@ class _Preemptible(Coroutine[Any, Any, Any]):
             outcome = stack.switch(*work) if error is None else stack.throw(error)
         finally:
             scheduler.running = outer
-            work, error = (), None  # an error's traceback holds this frame
+            work, error = (), None  # an error's traceback references this frame
         result, raised = outcome
         outcome.clear()
         self._used = 0.0
@@ -121,7 +122,7 @@ class _Preemptible(Coroutine[Any, Any, Any]):
             now = scheduler.now()
             if now > scheduler.ends:
                 result = self._next_slice = scheduler.next_slice()
-                result._asyncio_future_blocking = True  # as when it is awaited
+                result._asyncio_future_blocking = True  # as if it were awaited
             else:
                 self._used = now - began
         if raised is _STOPPED:
@@ -132,27 +133,28 @@ class _Preemptible(Coroutine[Any, Any, Any]):
             try:
                 raise raised
             finally:
-                del raised  # the error's traceback holds this frame
+                del raised  # the error's traceback references this frame
         return result
 
 
 class Scheduler:
-    """The scheduler of one thread's event loop. The functions of `yielding` say what its methods do."""
+    """The scheduler of one thread's event loop. Code uses it through the functions of `yielding`."""
 
     def __init__(
         self, now: Callable[[], float], *, collects: bool = False, pause: Callable[[], float] | None = None
     ) -> None:
-        """`collects`: it may run the process's garbage collector.
+        """With `collects`, the scheduler may run the process's garbage collector.
 
-        `pause` is for the simulator, where running takes no time. It gives the virtual seconds between two slices, in
-        which disks and messages go on. No thread is used then, and nothing is freed later, as no seed knows when.
+        `pause` is for the simulator, where computation takes no time. It returns the virtual seconds between two
+        slices, during which disks and messages make progress. Threads and deferred freeing are then disabled, because
+        their timing is not deterministic.
         """
         self.now = now
         self.running: Stack | None = None
         self.ends = 0.0
-        """When the slice of the running work is over."""
+        """When the current slice ends."""
         self.watch: Callable[[], None] | None = None
-        """The alarm wants this called when preemptible work runs next."""
+        """A callback that the alarm sets, to be notified when preemptible work runs next."""
         self._collects = collects
         self._pause = pause
         self._declines = False
@@ -162,40 +164,43 @@ class Scheduler:
         self._to_free: list[Iterator[None]] = []
         """Containers that are being freed."""
         self._trees: list[Any] = []
-        """The rest of all trees that are being freed. They share one place in `_to_free`."""
+        """The remaining objects of all trees that are being freed. They share one entry in `_to_free`."""
         self._queue: deque[asyncio.Future[None]] = deque()
-        """Long work that waits for its next slice. However much there is, the others run between any two slices."""
+        """Long work that waits for its next slice.
+
+        However long the queue is, other tasks run between any two slices.
+        """
         self._rests = 0
-        """Iterations of the loop that are still left to the others, unless `_rests_until` comes first."""
+        """The event loop iterations left for other tasks before the next slice, unless `_rests_until` comes first."""
         self._rests_until = 0.0
         self._slices = 0
 
     def preemptible[T](self, coroutine: Coroutine[Any, Any, T]) -> _Preemptible:
-        """Wrap a coroutine, so that its synchronous work runs on a stack of its own and may stop there."""
+        """Wrap a coroutine so that its synchronous code runs on its own stack and can be suspended."""
         return _Preemptible(coroutine, self)
 
     def stack(self) -> Stack:
-        """A free stack."""
+        """Take a stack from the pool, or create one."""
         if len(self._idle) <= SPARE_STACKS and not isinstance(getcurrent(), Stack):
             self._idle.append(Stack.started())
         return self._idle.pop() if self._idle else Stack.started()
 
     def keep(self, stack: Stack) -> None:
-        """Keep a stack whose step is over."""
+        """Return a stack to the pool after its step has finished."""
         if len(self._idle) < IDLE_MAX and not stack.nested:
             self._idle.append(stack)
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         loop = asyncio.get_running_loop()
-        if loop is not self._loop:  # a thread may run one loop after another, and the earlier one serves no queue
-            # Compiled code frees an attribute's value before it stores the next, and finalizers come back here.
+        if loop is not self._loop:  # a thread may run several loops in turn, and a finished loop drains no queue
+            # Compiled code frees an attribute's old value before storing the new one, and finalizers reenter here.
             earlier = [self._loop, self._queue, self._to_free, self._trees]
             self._loop, self._queue, self._to_free, self._trees = loop, deque(), [], []
             earlier.clear()
         return loop
 
     def next_slice(self) -> asyncio.Future[None]:
-        """A place in the queue of long work."""
+        """Join the queue of long work. The returned future completes when the next slice begins."""
         loop = self._running_loop()
         begins: asyncio.Future[None] = loop.create_future()
         if self._pause is not None:
@@ -204,7 +209,7 @@ class Scheduler:
         self._slices += 1
         if self._collects and self._slices % YOUNG_SLICES == 0:
             gc.collect(1)
-        self._rests, self._rests_until = LOOP_TURNS - 2, self.now() + SLICE_SECONDS  # it takes two to wake work
+        self._rests, self._rests_until = LOOP_TURNS - 2, self.now() + SLICE_SECONDS  # waking the work takes two
         if not self._queue:
             loop.call_soon(self._give_slice)
         self._queue.append(begins)
@@ -231,13 +236,13 @@ class Scheduler:
                 self._back_on(running, ends)
 
     def _back_on(self, stack: Stack | None, ends: float) -> None:
-        """Go on with a slice, in a part of which nothing was to yield."""
+        """Resume a slice after a section in which yielding was disabled."""
         self.running, self.ends = stack, ends
         if stack is not None and self.watch is not None:
             self.watch()
 
     def run_to_end[T](self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
-        """Call a function inside `run_or_decline` that has effects, and so must not be declined any more."""
+        """Call a function with side effects inside `run_or_decline`, which must no longer be declined."""
         before, self._declines = self._declines, False
         try:
             return function(*args)
@@ -249,7 +254,10 @@ class Scheduler:
         return self.now() > self.ends
 
     def yield_point(self) -> None:
-        """If the slice is over, let the others run. Work that cannot stop is declined if it may be, or else goes on."""
+        """Yield if the slice is over.
+
+        Work that cannot be suspended is declined if possible, and otherwise continues.
+        """
         if self.now() > self.ends:
             if self.is_on_stack():
                 self._stop(None)
@@ -257,12 +265,12 @@ class Scheduler:
                 self.takes_long()
 
     def on_thread[T](self, function: Callable[..., T], *args: Any) -> T:
-        """Call a function on a thread while the others run. It runs here if the work cannot stop, or is simulated."""
+        """Call a function on a thread while other tasks run. It runs inline in non-preemptible or simulated work."""
         if self._pause is not None or not self.is_on_stack():
             self.takes_long()
             return function(*args)
         made: asyncio.Future[T] = asyncio.get_running_loop().run_in_executor(None, function, *args)
-        made._asyncio_future_blocking = True  # as when it is awaited
+        made._asyncio_future_blocking = True  # as if it were awaited
         self._stop(made)
         return made.result()
 
@@ -272,7 +280,7 @@ class Scheduler:
             raise DeclinedError
 
     def unbroken[T](self, function: Callable[..., T], args: tuple[Any, ...]) -> T:
-        """Call a function in which no yield point stops."""
+        """Call a function with yield points disabled."""
         if get_ident() != self._loop_thread:
             return function(*args)
         running, ends = self.running, self.ends
@@ -283,7 +291,7 @@ class Scheduler:
             self._back_on(running, ends)
 
     def wait_here[T](self, work: Awaitable[T]) -> T:
-        """Run asynchronous work to its end from synchronous code, and stop the stack wherever that work waits."""
+        """Run an awaitable to completion from synchronous code, suspending the stack whenever it waits."""
         steps: Any = work.__await__()
         failure: BaseException | None = None
         while True:
@@ -293,36 +301,36 @@ class Scheduler:
                 result: T = end.value
                 return result
             finally:
-                failure = None  # its traceback holds this frame
+                failure = None  # its traceback references this frame
             try:
                 self._wait(awaited)
-            except BaseException as error:  # noqa: BLE001 - a cancellation is raised where the work waits
+            except BaseException as error:  # noqa: BLE001 - a cancellation is rethrown into the work at its await
                 failure = error
 
     def _wait(self, awaited: Any) -> None:
         if self.is_on_stack():
             self._stop(awaited)
-        elif awaited is not None:  # None only offers the others a turn
+        elif awaited is not None:  # None is only a voluntary yield
             self.takes_long()
             raise RuntimeError("an expression has to wait in work that is not preemptible")
 
     def is_on_stack(self) -> bool:
-        """Whether the running code is on the stack of preemptible work, and so can stop."""
+        """Whether the running code is on the stack of preemptible work, and so can be suspended."""
         return self.running is not None and getcurrent() is self.running
 
     def _stop(self, awaited: Any) -> None:
-        """Let the others run, and go on when what is awaited is there. Requires: `is_on_stack`."""
+        """Suspend the current stack until `awaited` completes. Requires: `is_on_stack`."""
         assert self.running is not None, "only preemptible work stops"
         self.running.caller.switch([awaited, _STOPPED])
 
     def free_later(self, rows: list[Any], weight: int) -> None:
-        """Have a long list emptied little by little, between other work. A short one is left alone."""
+        """Empty a long list incrementally, between other work. A short list is left unchanged."""
         if len(rows) * weight > FREED_AT_ONCE and self._frees_later():
             untrack(rows)
             self._free_later(freed_rows(rows, FREED_AT_ONCE // weight or 1))
 
     def free_tree_later(self, tree: Any) -> None:
-        """Have nested objects freed little by little, between other work."""
+        """Free nested objects incrementally, between other work."""
         if self._frees_later():
             if not self._trees:
                 self._free_later(freed_trees(self._trees))
@@ -333,17 +341,17 @@ class Scheduler:
             return False
         try:
             self._running_loop()
-        except RuntimeError:  # the program ends
+        except RuntimeError:  # the program is exiting
             return False
         return True
 
     def _free_later(self, freed: Iterator[None]) -> None:
         self._to_free.append(freed)
-        if len(self._to_free) == 1:  # not at once: the garbage collector may call this amid a change of the queue
+        if len(self._to_free) == 1:  # deferred: the garbage collector may call this while the queue is being modified
             asyncio.get_running_loop().call_soon(self._queue_to_free)
 
     def _queue_to_free(self) -> None:
-        """Freeing is long work too. It has every other slice, so it keeps up with all other work."""
+        """Queue freeing as long work. It gets every other slice, so it keeps up with all other work combined."""
         self.next_slice().add_done_callback(self._free_some)
         self._queue.insert(1, self._queue.pop())
 

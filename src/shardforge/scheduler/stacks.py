@@ -1,4 +1,4 @@
-"""Stacks of their own for coroutines that may stop amid synchronous work (`slices`)."""
+"""Provides the separate stacks (greenlets) on which preemptible coroutines run; see `slices`."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from greenlet import GreenletExit, getcurrent, greenlet
 
 
 class Stack(greenlet):  # type: ignore[misc]  # without types
-    """Steps coroutines, one after the other."""
+    """A reusable stack that runs one coroutine step at a time."""
 
     caller: greenlet
-    """Where the event loop waits for this step."""
+    """The greenlet that is waiting for the current step."""
     nested: bool
-    """It was made on another stack. It begins at that one's depth of recursion for good, so it may have little room."""
+    """Whether it was created on another stack. It then permanently inherits that stack's recursion depth."""
 
     @classmethod
     def started(cls) -> Stack:
-        """A new stack that waits for its first step."""
+        """Create a stack that is waiting for its first step."""
         made = cls()
         made.caller = getcurrent()
         made.nested = isinstance(made.caller, Stack)
@@ -25,14 +25,14 @@ class Stack(greenlet):  # type: ignore[misc]  # without types
         return made
 
     def run(self) -> None:
-        """Take (function, arguments), give back [result, error]."""
-        outcome: list[Any] = [None, None]  # its receiver empties it, or an idle stack would keep an error's frames
+        """Repeatedly receive (function, arguments) and return [result, error]."""
+        outcome: list[Any] = [None, None]  # the receiver clears it, or an idle stack would keep an error's frames alive
         while True:
             function, arguments = self.caller.switch(outcome)
             try:
                 outcome = [function(*arguments), None]
-            except GreenletExit:  # nobody will go on with it
+            except GreenletExit:  # the stack is being discarded
                 return
             except BaseException as error:  # noqa: BLE001  # raised where the coroutine is awaited
                 outcome = [None, error]
-            del function, arguments  # they would live until the next step
+            del function, arguments  # otherwise they would stay alive until the next step

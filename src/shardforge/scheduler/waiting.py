@@ -1,7 +1,9 @@
-"""Tasks with owners, and ways to wait that also work in flows, which are no tasks and so lack asyncio's timeouts.
+"""Provides tasks with owners, and waiting primitives that also work outside asyncio tasks.
 
-A task belongs to a `Tasks`, or to the caller of `spawn`. In both cases a bug that ends it is logged at once.
-Work that repeats is a job (`jobs`).
+Flows (`server/pgwire/flow.py`) step coroutines without a task, so they cannot use asyncio's timeouts.
+
+A task belongs either to a `Tasks` group or to the caller of `spawn`. In both cases a bug that ends the task is logged
+immediately. For recurring work, use `jobs`.
 """
 
 from __future__ import annotations
@@ -17,22 +19,22 @@ log = logging.getLogger("shardforge.jobs")
 
 
 def settle[T](future: asyncio.Future[T], value: T) -> None:
-    """Give a future its result, unless its waiter has gone."""
+    """Set a future's result, unless it is already done or cancelled."""
     if not future.done():
         future.set_result(value)
 
 
 async def ended(task: asyncio.Task[Any], seconds: float | None) -> None:
-    """Return when a task has ended, or after so long. A cancellation leaves the task alone."""
+    """Wait until a task has ended, for at most `seconds`. Cancelling the wait does not cancel the task."""
     end = Signal()
     task.add_done_callback(end.send)
     await end.wait(seconds)
 
 
 async def shielded[T](future: asyncio.Future[T]) -> T:
-    """The result of a future that a cancellation leaves alone.
+    """Await a future without propagating a cancellation to it.
 
-    After a cancellation `asyncio.shield` would log the future's error, even an expected one that quotes a row.
+    After a cancellation, `asyncio.shield` would log the future's error, even an expected one that quotes a row.
     """
     if not future.done():
         await asyncio.wait([future])
@@ -40,12 +42,12 @@ async def shielded[T](future: asyncio.Future[T]) -> T:
 
 
 async def finished(tasks: Iterable[asyncio.Future[Any] | None]) -> None:
-    """Return when tasks have ended, and drop their errors. A cancellation is passed on to them, and waits for them."""
+    """Wait for tasks to end, discarding their errors. A cancellation is propagated to them and still waits for them."""
     await asyncio.gather(*[task for task in tasks if task is not None], return_exceptions=True)
 
 
 async def cancel_all(tasks: Iterable[asyncio.Future[Any] | None]) -> None:
-    """End tasks, and drop their errors. A commit may swallow a cancellation, so it is repeated each second."""
+    """Cancel tasks and discard their errors. A commit may swallow a cancellation, so it is repeated every second."""
     begun = [task for task in tasks if task is not None]
     cancelling = _Cancelling(begun)
     try:
@@ -66,18 +68,18 @@ class _Cancelling:
 
 
 class Signal:
-    """Wakes all who wait at the moment when it is sent."""
+    """A broadcast that wakes only the waiters that are waiting when it is sent."""
 
     def __init__(self) -> None:
         self._waiters: dict[asyncio.Future[bool], None] = {}
 
     def send(self, _cause: object = None) -> None:
-        """Wake them."""
+        """Wake all current waiters."""
         for waiter in self._waiters:
             settle(waiter, True)
 
     async def wait(self, seconds: float | None = None) -> bool:
-        """Whether it was sent within `seconds`."""
+        """Wait for the signal. Returns False if `seconds` elapse first."""
         loop = asyncio.get_running_loop()
         waiter: asyncio.Future[bool] = loop.create_future()
         timer = None if seconds is None else loop.call_later(seconds, settle, waiter, False)
@@ -91,7 +93,7 @@ class Signal:
 
 
 def spawn[T](work: Awaitable[T], name: str | None = None) -> asyncio.Task[T]:
-    """Begin a task that the caller owns: it keeps the task, and awaits or cancels it before it ends itself."""
+    """Start a task that the caller owns. The caller must keep it, and await or cancel it before finishing."""
     task = asyncio.get_running_loop().create_task(work if isinstance(work, Coroutine) else _awaited(work), name=name)
     task.add_done_callback(_report_unless_io)
     return task
@@ -102,7 +104,7 @@ async def _awaited[T](work: Awaitable[T]) -> T:
 
 
 def _report_unless_io(task: asyncio.Task[Any]) -> None:
-    """An OSError is no bug here, because the caller may be waiting to handle it."""
+    """An OSError is not a bug here, because the caller may be waiting to handle it."""
     if not task.cancelled() and isinstance(task.exception(), OSError):
         log.info('the task "%s" has ended: %s', task.get_name(), task.exception())
     else:
@@ -118,7 +120,7 @@ def _report(task: asyncio.Task[Any]) -> None:
 
 
 class Tasks:
-    """Work in the background that ends with its owner. A DatabaseError ends a task quietly; others are logged."""
+    """A group of background tasks that end with their owner. A DatabaseError ends a task quietly; others are logged."""
 
     def __init__(self) -> None:
         self._running: dict[asyncio.Task[Any], None] = {}
@@ -128,7 +130,7 @@ class Tasks:
         return len(self._running)
 
     def spawn[T](self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
-        """Begin work."""
+        """Start a task in this group."""
         task = asyncio.get_running_loop().create_task(work, name=name)
         self._running[task] = None
         task.add_done_callback(self._ended)
@@ -141,17 +143,17 @@ class Tasks:
         _report(task)
 
     async def join(self) -> None:
-        """Return when the work that was begun so far has ended. A cancellation leaves it alone."""
+        """Wait for the tasks started so far. Cancelling the wait does not cancel them."""
         if self._running:
             await asyncio.wait(list(self._running))
 
     def cancel(self) -> None:
-        """End all work, and what is begun from now on."""
+        """Cancel all tasks, including any that are started later."""
         self._cancelled = True
         for task in self._running:
             task.cancel()
 
     async def stop(self) -> None:
-        """Cancel, and return when all has ended."""
+        """Cancel all tasks and wait for them to end."""
         self._cancelled = True
         await cancel_all(self._running)

@@ -1,13 +1,14 @@
-"""The calls by which long work lets others run, and by which an expression waits.
+"""Provides the functions with which long-running work yields, and with which an expression waits.
 
-All of a node shares one event loop, so a statement that computed for a second would silence every other session and the
-heartbeats. Work that may take long calls `yield_point()` now and then, however deep in functions it is. When its time
-slice is over, the others run. A cancellation or a time-out is raised there.
+Everything in a node shares one event loop, so a statement that computed for a second would stall all other sessions and
+the heartbeats. Work that may take long calls `yield_point()` periodically, at any call depth. If its time slice is
+over, other tasks run. Cancellations and timeouts are also raised there.
 
-    result = await preemptible(coroutine)     # what runs in it may yield, and wait
+    result = await preemptible(coroutine)     # code inside it can yield and wait
 
-Others run amid a function that yields. So only work that shares nothing half changed does: parsing, binding, planning
-and expressions. Coroutines that are not preemptible await `yield_now()`.
+Other tasks run in the middle of a function that yields. Only code that never leaves shared state inconsistent may
+therefore yield: parsing, binding, planning and expression evaluation. Coroutines that are not preemptible await
+`yield_now()`.
 """
 
 from __future__ import annotations
@@ -22,19 +23,22 @@ from shardforge.scheduler.slices import DeclinedError as DeclinedError
 from shardforge.scheduler.slices import Scheduler, counted_clock
 
 ROWS: Final = 64
-"""A loop over rows yields after this many: seldom enough to cost nothing, often enough for slow expressions."""
+"""The number of rows between yield points: rare enough to cost nothing, frequent enough for slow expressions."""
 WIDE_ROW: Final = 64
-"""A loop over all values of a row yields after each row that has more than this many."""
+"""A loop over all values of each row yields after every row that has more values than this."""
 EMBEDDED_LOOKS: Final = 128
-"""Yield points in a slice of a node inside another program: some milliseconds."""
+"""The number of yield points per slice in an embedded node, which amounts to a few milliseconds."""
 
 _threads: Final = threading.local()
 _only: Scheduler | None = None
 
 
 def use(scheduler: Scheduler | None, *, everywhere: bool = False) -> None:
-    """Set the scheduler of this thread; None is the default. `everywhere`: the process has no other event loop."""
-    global _only  # a server's yield points do without a look at the thread
+    """Set this thread's scheduler, or None for the default.
+
+    Pass `everywhere` if the process has no other event loop.
+    """
+    global _only  # saves a server's yield points the thread-local lookup
     _only = scheduler if everywhere else None
     _threads.scheduler = scheduler
 
@@ -47,12 +51,12 @@ def _current() -> Scheduler:
 
 
 def preemptible[T](coroutine: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
-    """The coroutine, in which synchronous work may yield and wait."""
+    """Wrap a coroutine so that synchronous code inside it can yield and wait."""
     return _current().preemptible(coroutine)
 
 
 def run_preemptible[T](function: Callable[..., T], *args: Any) -> Coroutine[Any, Any, T]:
-    """`function(*args)`, which may yield and wait."""
+    """Run `function(*args)` as a coroutine in which it can yield and wait."""
     return _current().preemptible(_called(function, args))
 
 
@@ -61,27 +65,27 @@ async def _called[T](function: Callable[..., T], args: tuple[Any, ...]) -> T:
 
 
 def yield_point() -> None:
-    """In synchronous code: let the others run if the slice is over. Raises: CancelledError, DeclinedError."""
+    """Yield from synchronous code if the slice is over. Raises: CancelledError, DeclinedError."""
     _current().yield_point()
 
 
 def yield_now(*, queued: bool = False) -> Awaitable[None]:
-    """In a coroutine: let the others run. `queued`: it has had a whole slice, and waits behind other long work."""
+    """Yield from a coroutine. Pass `queued` after using a whole slice, to queue behind other long work."""
     return _current().next_slice() if queued else unpatched.sleep(0)
 
 
 def wait_here[T](work: Awaitable[T]) -> T:
-    """The result of asynchronous work, amid an expression. Raises: what the work raises; as `yield_point`."""
+    """Await `work` from synchronous code, such as an expression. Raises: what `work` raises; as `yield_point`."""
     return _current().wait_here(work)
 
 
 def may_wait() -> bool:
-    """Whether the running work is preemptible, so that `wait_here` can stop it."""
+    """Whether the running work is preemptible, so that `wait_here` can suspend it."""
     return _current().is_on_stack()
 
 
 def on_thread[T](function: Callable[..., T], *args: Any) -> T:
-    """`function(*args)`, which lets the interpreter go, while the others run. Raises: as `yield_point`."""
+    """Run a function that releases the GIL on a thread, while other tasks run. Raises: as `yield_point`."""
     return _current().on_thread(function, *args)
 
 
@@ -91,33 +95,35 @@ def due() -> bool:
 
 
 def run_or_decline[T](function: Callable[..., T], *args: Any) -> T:
-    """`function(*args)`, amid which nobody else runs. Raises: DeclinedError when it takes long or has to wait."""
+    """Call `function(*args)` without letting other tasks run. Raises: DeclinedError if it takes long or must wait."""
     return _current().run_or_decline(function, args)
 
 
 def run_to_end[T](function: Callable[..., T], *args: Any) -> T:
-    """`function(*args)` inside `run_or_decline`, for work that cannot be declined any more once it has begun."""
+    """Call `function(*args)` inside `run_or_decline`, for work that must not be declined once it has started."""
     return _current().run_to_end(function, args)
 
 
 def takes_long() -> None:
-    """The work that follows takes long, and must not begin under `run_or_decline`. Raises: DeclinedError."""
+    """Declare that long work follows, which must not start under `run_or_decline`. Raises: DeclinedError."""
     _current().takes_long()
 
 
 def unbroken[T](function: Callable[..., T], *args: Any) -> T:
-    """`function(*args)`, in which nothing yields: its caller relies on that. Raises: DeclinedError."""
+    """Call `function(*args)` with yielding disabled, for a caller that relies on atomicity. Raises: DeclinedError."""
     return _current().unbroken(function, args)
 
 
 def each[T](rows: Collection[T]) -> Iterable[T]:
-    """The rows with yield points between them, for code that takes them one by one: `tuple(each(rows))`."""
+    """Iterate over rows with periodic yield points, as in `tuple(each(rows))`."""
     return rows if len(rows) <= ROWS else _Yielding(rows)
 
 
 class _Yielding:
-    """The iterable has a length, so that a tuple gets its size at once. A tuple that grows is young again and again,
-    and the garbage collector looks through all of it each time."""
+    """An iterable with a length, so that a tuple built from it is allocated once.
+
+    A growing tuple repeatedly returns to the young generation, and the garbage collector scans all of it each time.
+    """
 
     def __init__(self, rows: Collection[Any]) -> None:
         self._rows = rows
@@ -136,7 +142,7 @@ def _portions[T](rows: Iterator[T]) -> Iterator[list[T]]:
 
 
 def parts[T](rows: Sequence[T]) -> Iterable[Sequence[T]]:
-    """Rows in small portions, with a yield point after each: `[f(row) for part in parts(rows) for row in part]`."""
+    """Split rows into small batches with a yield point after each: `[f(x) for part in parts(rows) for x in part]`."""
     return (rows,) if len(rows) <= ROWS else _parts(rows)
 
 
@@ -147,20 +153,20 @@ def _parts[T](rows: Sequence[T]) -> Iterable[Sequence[T]]:
 
 
 def free_later(rows: list[Any], weight: int = 1) -> None:
-    """Have many rows that nobody needs any more freed little by little, not when the list goes.
+    """Free a long list of unneeded rows incrementally, instead of all at once when the list is dropped.
 
-    Freeing one of them takes as long as freeing `weight` small rows.
+    `weight` is the cost of freeing one of these rows, relative to a small row.
     """
     _current().free_later(rows, weight)
 
 
 def free_tree_later(tree: Any) -> None:
-    """Have objects in one another freed little by little."""
+    """Free nested objects incrementally."""
     _current().free_tree_later(tree)
 
 
 class LaterFree:
-    """A field that frees a tree in pieces when it goes itself, for an object that has the tree in another field."""
+    """Frees a tree incrementally when it is itself freed. The tree's owner stores one in a separate field."""
 
     def __init__(self, tree: Any) -> None:
         self._tree = tree
