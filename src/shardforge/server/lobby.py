@@ -262,7 +262,8 @@ class Lobby:
         if not self._lines:
             return None
         _, host = next(iter(self._lines))
-        ticket = self._first_of(min(self._lines_of(host), key=lambda line: next(iter(self._lines[line])).since))
+        # Compare the tickets that would be served. The oldest peer may never be served, and would win every turn.
+        ticket = min(map(self._first_of, self._lines_of(host)), key=lambda one: one.since)
         if self._fits(ticket.kind, ticket.base, self._admission_end):
             return ticket
         return next((one for one in map(self._first_of, self._lines) if self._fits(one.kind, one.base, 0)), None)

@@ -129,6 +129,20 @@ async def test_the_connections_of_an_address_keep_their_order_across_protocols(s
     assert scene.started[-2:] == [29, "behind all"]
 
 
+async def test_a_flood_of_peers_does_not_starve_older_connections_of_its_address(scene):
+    """Peers are served newest first, so the oldest one never leaves the queue, and must not win every turn."""
+    scene.fill()
+    for number in range(20):
+        scene.come(f"early peer {number}", Kind.PEER)
+    scene.tick()
+    scene.come("by the reserve").is_spared = True
+    scene.come("client")
+    for number in range(400):
+        scene.come(f"late peer {number}", Kind.PEER)
+        scene.tick()
+    assert "client" in scene.started
+
+
 async def test_a_blocked_event_loop_evicts_nobody(scene):
     scene.fill(20)
     for _ in range(lobbies.PATIENCE_TICKS - 1):
