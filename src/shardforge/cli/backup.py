@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
+from rich import filesize
 from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
 from rich.table import Table
@@ -106,19 +107,12 @@ async def _with_progress[T](what: str, work: Callable[[Callable[[int, int], None
         return await work(show)
 
 
-def _size(count: int) -> str:
-    for unit in ("bytes", "kB", "MB", "GB"):
-        if count < 1000 or unit == "GB":
-            return f"{count:.0f} {unit}" if unit == "bytes" or count >= 100 else f"{count:.1f} {unit}"
-        count /= 1000  # type: ignore[assignment]
-    raise AssertionError("the last unit takes all")
-
-
 def _line(backup: Backup) -> str:
     from shardforge.backup.state import shown
 
     what = "everything" if backup.full else "what has changed"
-    return f"backup {backup.id}: {what}, as of {shown(backup.time_us)}, {_size(backup.size)} in {backup.seconds:.1f} s"
+    size = filesize.decimal(backup.size)
+    return f"backup {backup.id}: {what}, as of {shown(backup.time_us)}, {size} in {backup.seconds:.1f} s"
 
 
 # ---- making them ---------------------------------------------------------------------------------
@@ -250,7 +244,7 @@ def list_(
     table = Table("backup", "carries", "size", "took")
     for one in backups:
         carries = "everything" if one.full else "every change" if one.since < one.until else "what has changed"
-        table.add_row(one.id, carries, _size(one.size), f"{one.seconds:.1f} s")
+        table.add_row(one.id, carries, filesize.decimal(one.size), f"{one.seconds:.1f} s")
     console = Console()
     console.print(table)
     for cluster, some in groupby((one for one in backups if one.cluster), key=lambda one: one.cluster):

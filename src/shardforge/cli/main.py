@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import sys
@@ -199,28 +198,21 @@ def config_show(config: ConfigOption = None) -> None:
     except ConfigError as error:
         fail(error)
     else:
-        typer.echo(as_toml(settings))
+        typer.echo(_as_toml(settings), nl=False)
 
 
-def as_toml(settings: Config) -> str:
-    """The configuration as a file that could be loaded again."""
-    lines: list[str] = []
-    last = ""
+def _as_toml(settings: Config) -> str:
+    """Format the configuration as a file that can be loaded again."""
+    import tomlkit  # other commands need none of it
+
+    document = tomlkit.document()
     for section, name, value, doc in entries(settings):
-        if section != last:
-            lines += ["", f"[{section}]"]
-            last = section
-        hidden = name == "password" and value
-        lines.append(f"# {name} is set, and not shown." if hidden else f"{name} = {_toml_value(value)}  # {doc}")
-    return "\n".join(lines).lstrip("\n")
-
-
-def _toml_value(value: Any) -> str:
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    if isinstance(value, str):
-        return json.dumps(value, ensure_ascii=False)
-    return repr(value)
+        table = document.setdefault(section, tomlkit.table())
+        if name == "password" and value:
+            table.add(tomlkit.comment(f"{name} is set, and not shown."))
+        else:
+            table.add(name, tomlkit.item(value).comment(doc))
+    return document.as_string()
 
 
 @app.command()

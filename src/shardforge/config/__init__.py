@@ -21,7 +21,7 @@ from shardforge.config.sections import (
     entries,
 )
 from shardforge.config.security import SecurityConfig
-from shardforge.config.values import MIB, join_address, size_in_bytes, split_address
+from shardforge.config.values import MIB, join_address, split_address
 
 __all__ = [
     "MIB",
@@ -41,6 +41,5 @@ __all__ = [
     "entries",
     "join_address",
     "load",
-    "size_in_bytes",
     "split_address",
 ]

@@ -11,10 +11,10 @@ from shardforge.config import (
     ConfigError,
     entries,
     load,
-    size_in_bytes,
     split_address,
 )
 from shardforge.config.sections import value_of
+from shardforge.config.values import size_in_bytes
 from tests.paths import ROOT
 
 SAMPLE = ROOT / "docs" / "reference/shardforge.toml"
