@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import json
-import os
 import select
 import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -25,14 +23,13 @@ from shardforge.cli import cluster_tables as tables
 from shardforge.cli.comparison import compare_replicas
 from shardforge.cli.integrity import check_constraints
 from shardforge.cli.output import fail
-from shardforge.cli.remote import Remote, config_before_command, with_remote, with_tls
+from shardforge.cli.remote import Remote, with_remote
 from shardforge.cluster.names import resolve
 from shardforge.errors import DatabaseError, StorageError
 
 app = typer.Typer(
     help="Look at a cluster, and take nodes out of it.",
     no_args_is_help=True,
-    callback=config_before_command,
 )
 
 JsonOption = Annotated[bool, typer.Option("--json", help="Print the status document.")]
@@ -154,14 +151,8 @@ def verify(
 
 @app.command()
 @with_remote
-def leave(
-    remote: Remote,
-    node: NodeOption,
-    yes: YesOption = False,
-    tls: Annotated[Path | None, typer.Option(hidden=True)] = None,
-) -> None:
+def leave(remote: Remote, node: NodeOption, yes: YesOption = False) -> None:
     """Move a node's replicas away, and then have it leave. The first process of a machine takes the others along."""
-    remote = replace(with_tls(remote, tls), user=remote.user or os.environ.get("PGUSER", ""))
     _take_out(remote, "leave", node, yes=yes)
 
 

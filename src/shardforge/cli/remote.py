@@ -8,7 +8,6 @@ import logging
 import os
 import random
 from collections.abc import Callable
-from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from functools import partial, wraps
 from pathlib import Path
@@ -33,8 +32,6 @@ _PANEL = "Server"
 _SECURITY = "SHARDFORGE_SECURITY_"
 
 logging.getLogger("shardforge").addHandler(logging.NullHandler())  # the error says it all
-
-_group_config: ContextVar[Path | None] = ContextVar("config", default=None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,12 +147,11 @@ def remote_of(
     ] = None,
 ) -> Remote:
     """The server that the options name. Raises DatabaseError."""
-    file = config or _group_config.get()
-    environment = {name: value for name, value in os.environ.items() if file or name.startswith(_SECURITY)}
-    settings = load(file, environment, {})
+    environment = {name: value for name, value in os.environ.items() if config or name.startswith(_SECURITY)}
+    settings = load(config, environment, {})
     security = settings.security
     try:
-        host = addresses(host) or (_address_in(settings) if file else "")
+        host = addresses(host) or (_address_in(settings) if config else "")
     except ValueError:  # the value may be a connection string with a password
         raise ConfigError('--host: expected an address like "10.0.0.1" or "10.0.0.1:5432"') from None
     certificate = None
@@ -167,8 +163,8 @@ def remote_of(
             security = load(None, {}, {("security", "certs"): str(certs)}).security
     if tls_ca is not None and not os.access(tls_ca, os.R_OK):
         raise ConfigError(f"{tls_ca}: cannot be read")
-    tls = tls_ca or (Path(security.tls_ca) if security.tls_ca and (file or security.certs) else False)
-    return Remote(host, user, tls, certificate, security, partial(_key_in, settings) if file else str)
+    tls = tls_ca or (Path(security.tls_ca) if security.tls_ca and (config or security.certs) else False)
+    return Remote(host, user, tls, certificate, security, partial(_key_in, settings) if config else str)
 
 
 def _address_in(settings: Config) -> str:
@@ -207,11 +203,6 @@ def with_remote[T](command: Callable[..., T]) -> Callable[..., T]:
     return run
 
 
-def config_before_command(config: Annotated[Path | None, typer.Option(hidden=True)] = None) -> None:
-    """Of a group of commands: `--config` may also stand before the command."""
-    _group_config.set(config)
-
-
 def local_path(path: Path | None) -> Path | None:
     """Check an argument that names a file or folder to make, so that none is named after an address."""
     if path is not None and is_address(str(path)):
@@ -219,6 +210,6 @@ def local_path(path: Path | None) -> Path | None:
     return path
 
 
-def with_tls(remote: Remote, tls: Path | bool | None) -> Remote:
-    """The server after `--tls`, which some commands have from earlier releases."""
-    return replace(remote, tls=remote.tls or tls or False)
+def with_tls(remote: Remote, tls: bool) -> Remote:
+    """Apply `--tls` of the backup and restore commands, the only option that trusts the system's CAs."""
+    return replace(remote, tls=remote.tls or tls)

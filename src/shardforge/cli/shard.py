@@ -8,14 +8,13 @@ import msgspec
 import typer
 
 from shardforge.cli.cluster import ask_status
-from shardforge.cli.remote import Remote, config_before_command, with_remote
+from shardforge.cli.remote import Remote, with_remote
 from shardforge.cluster.names import resolve
 from shardforge.rpc.calls import PATIENT_SECONDS
 
 app = typer.Typer(
     help="Manage shards by hand.",
     no_args_is_help=True,
-    callback=config_before_command,
 )
 
 SPLIT_SECONDS = 840.0

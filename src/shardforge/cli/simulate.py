@@ -48,7 +48,6 @@ def simulate(
             min=1, max=10_000, metavar="SHARDS", help="Count the messages of this many shards, without faults."
         ),
     ] = None,
-    anywhere: Annotated[bool, typer.Option(hidden=True, help="Without effect: clients are on all nodes.")] = False,
 ) -> None:
     """Simulate a cluster under faults. Exit code 1 when something is wrong; the same seed shows it again."""
     from shardforge.sim.faults import DISASTERS, KINDS, OPERATIONS

@@ -15,14 +15,13 @@ import typer
 
 from shardforge.cli.backup import moment_in, seconds_in
 from shardforge.cli.output import Accept
-from shardforge.cli.remote import Remote, config_before_command, with_remote
+from shardforge.cli.remote import Remote, with_remote
 from shardforge.errors import DatabaseError
 from shardforge.losses import Losses
 
 app = typer.Typer(
     help="Keep a second cluster ready, and switch to it. Each command may be run again.",
     no_args_is_help=True,
-    callback=config_before_command,
 )
 
 LONGEST_SECONDS: Final = 86400.0

@@ -214,7 +214,7 @@ def test_commands_about_clusters_show_certificates_where_nodes_do(fresh: ServerP
     assert json.loads(command("cluster", *asked, settings=trusted).stdout)["serving_node"] == 1
     file = tmp_path / "shardforge.toml"
     file.write_text(f'[security]\ntls_certificate = "{chain}"\ntls_key = "{key}"\ntls_ca = "{chain}"\n')
-    found = command("cluster", "--config", str(file), *asked)
+    found = command("cluster", *asked, "--config", str(file))
     assert json.loads(found.stdout)["serving_node"] == 1
 
 

@@ -55,7 +55,7 @@ def test_a_closed_node_is_operated_renewed_and_reconfigured(fresh: ServerProcess
         command(*words, *remote, settings=PASSWORD).check_returncode()
     command("cluster", "verify", "--constraints", *remote, settings=PASSWORD).check_returncode()
     command("cluster", "verify", "--constraints", "--config", file).check_returncode()
-    command("cluster", "--config", file, "status", "--check").check_returncode()
+    command("cluster", "status", "--check", "--config", file).check_returncode()
 
     def expiry() -> float:
         metric = 'shardforge_certificate_expiry_seconds{key="tls_certificate"} '
