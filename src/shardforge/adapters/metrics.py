@@ -94,8 +94,6 @@ class NodeCollector(Collector):
             "columnar_queries_total",
             "transactions_committed_total",
             "transactions_rolled_back_total",
-            "transactions_replayed_total",
-            "transactions_lost_total",
         ):
             yield CounterMetricFamily(f"shardforge_{name}", name.replace("_", " "), value=getattr(telemetry, name))
         yield CounterMetricFamily(

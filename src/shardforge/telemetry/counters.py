@@ -133,9 +133,6 @@ class Telemetry:
     """Large queries that rows answered, by the reason."""
     transactions_committed_total: int = 0
     transactions_rolled_back_total: int = 0
-    transactions_replayed_total: int = 0
-    transactions_lost_total: int = 0
-    """Both stay 0, as no transaction is replayed. They are kept for the dashboards that show them."""
     databases: dict[int, DatabaseCounts] = field(default_factory=dict)
     """By the oid of the database."""
     views_reset_us: dict[str, int] = field(default_factory=dict)
