@@ -113,22 +113,6 @@ def test_the_values_of_the_chart_reach_the_pods(tmp_path: Path) -> None:
         assert line in rendered
 
 
-@pytest.mark.parametrize("image", ["shardforge:0.4.0", "shardforge:prod", "shardforge@sha256:00"])
-@pytest.mark.needs("helm")
-def test_an_image_of_any_name_gets_nothing_that_older_nodes_refuse(image: str, tmp_path: Path) -> None:
-    rendered = rendered_with({"image": image}, tmp_path)
-    assert not re.findall(r"path: .?/safez|name: SHARDFORGE_(?:CLUSTER_REJOIN|MONITORING_LOG_MAX|BACKUP)", rendered)
-    assert "name: OPTIONAL_SHARDFORGE_CLUSTER_REJOIN" in rendered
-
-
-@pytest.mark.needs("helm")
-def test_backups_are_refused_for_an_image_that_makes_none(tmp_path: Path) -> None:
-    backup = {"destination": "s3://bucket/shop"}
-    rendered_with({"image": "registry:5000/shardforge:0.10.0", "backup": backup}, tmp_path)
-    with pytest.raises(AssertionError, match="need an image of release"):
-        rendered_with({"image": "registry:5000/shardforge:0.4.0", "backup": backup}, tmp_path)
-
-
 @pytest.mark.needs("helm")
 def test_the_schema_of_the_chart_refuses_a_misspelled_value(tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match="destnation"):

@@ -45,12 +45,8 @@ def test_a_pod_that_never_reaches_the_api_server_is_taken_to_return(hook: Module
 
 
 def test_a_command_that_fails_is_started_again(hook: ModuleType, tmp_path: Path) -> None:
-    script = '[ "$1" = --help ] || [ $(wc -l < $log) -gt 3 ] || exit 2'
-    assert calls(hook, tmp_path, [hook.Fate.RETURNS], script) == ["", "--help", "", "--help", ""]
-
-
-def test_an_image_without_the_command_does_not_wait(hook: ModuleType, tmp_path: Path) -> None:
-    assert calls(hook, tmp_path, [hook.Fate.RETURNS], "exit 2") == ["", "--help"]
+    script = "[ $(wc -l < $log) -gt 2 ] || exit 2"
+    assert calls(hook, tmp_path, [hook.Fate.RETURNS], script) == ["", "", ""]
 
 
 def test_the_annotation_lets_only_the_pods_go_that_it_names(hook: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:

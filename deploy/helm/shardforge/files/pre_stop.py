@@ -21,7 +21,6 @@ from pathlib import Path
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 COMMAND = ["shardforge", "cluster", "prepare-stop"]
-EXIT_USAGE = 2
 LOOK_SECONDS = 5.0
 PATIENCE_SECONDS = 60.0
 """After so long without an answer of the API server, the pod is taken to come back."""
@@ -66,7 +65,7 @@ def ask_fate(namespace: str, name: str) -> Fate | None:
         api.request("GET", f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}", headers=headers)
         response = api.getresponse()
         body = response.read()
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return None
     if response.status == HTTPStatus.OK:
         return fate_in(body)
@@ -97,7 +96,7 @@ def hold(namespace: str, name: str, seconds: float) -> bool:
             if running is None or running.returncode is not None:
                 running = subprocess.Popen([*COMMAND, "--leave"] if leaves else COMMAND)
             with suppress(subprocess.TimeoutExpired):
-                if running.wait(LOOK_SECONDS) == 0 or lacks_command():
+                if running.wait(LOOK_SECONDS) == 0:
                     return True
                 time.sleep(LOOK_SECONDS)  # an error, such as a bad Secret, does not show that the node can be spared
         return False
@@ -110,11 +109,6 @@ def end(command: subprocess.Popen[bytes] | None) -> None:
     if command is not None:
         command.kill()
         command.wait()
-
-
-def lacks_command() -> bool:
-    """Whether the image is of a release before 0.5.0."""
-    return subprocess.run([*COMMAND, "--help"], capture_output=True, check=False).returncode == EXIT_USAGE
 
 
 def own_processes() -> list[int]:

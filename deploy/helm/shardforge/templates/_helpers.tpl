@@ -1,6 +1,6 @@
 {{/*
 `helm upgrade --reuse-values` brings the values of the installed chart, without the defaults of this one.
-So the templates bear the absence of every value that the chart of 0.4.0 lacks.
+So the templates must tolerate missing values.
 */}}
 
 {{/* These are the StatefulSet's selector, which cannot be changed. */}}
@@ -57,13 +57,7 @@ An upgrade keeps them, because more processes have less memory each. A StatefulS
 
 {{/* The node's settings. They are variables and not flags, so that the hook and `kubectl exec` have them too. */}}
 {{- define "shardforge.variables" -}}
-{{- /* The image may be of 0.4.0, whatever its name. Its nodes refuse a plain variable whose key they lack. */ -}}
 {{- $all := dict "OPTIONAL_SHARDFORGE_CLUSTER_REJOIN" true "OPTIONAL_SHARDFORGE_MONITORING_LOG_MAX_SIZE" "64MB" -}}
-{{- /* Backups are not optional: nobody should believe in backups that are not made. */ -}}
-{{- $backup := pick (.Values.backup | default dict) "destination" "every" "keep" "keySecret" | values | compact -}}
-{{- if and $backup (regexFind ":v?0\\.[1-4]\\.[0-9]+[^/]*$" .Values.image) -}}
-{{- fail "The values under `backup` need an image of release 0.5.0 or later." -}}
-{{- end -}}
 {{- range $key, $value := pick (.Values.backup | default dict) "destination" "every" "keep" -}}
 {{- if $value }}{{ $_ := set $all (printf "SHARDFORGE_BACKUP_%s" (upper $key)) $value }}{{ end -}}
 {{- end -}}

@@ -7,7 +7,7 @@ metadata:
   {{- with (.Values.serviceAccount).annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
-{{- /* Pods of the chart of 0.4.0 have the account `default`, and could get their pull secrets only from it. */}}
+{{- /* Inherit the image pull secrets of the account `default`. */}}
 {{- with (lookup "v1" "ServiceAccount" .Release.Namespace "default").imagePullSecrets }}
 imagePullSecrets: {{ toJson . }}
 {{- end }}

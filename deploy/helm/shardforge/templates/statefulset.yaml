@@ -9,7 +9,7 @@ spec:
   # No pod is ready before a majority runs. With this policy an update deletes a pod even while another one is down,
   # and the preStop hook holds it back.
   podManagementPolicy: Parallel
-  # Clients get this time to find a pod again. It also protects pods of an older chart, which have no hook.
+  # Clients get this time to find a pod again.
   minReadySeconds: 15
   selector:
     matchLabels: {{- include "shardforge.labels" . | nindent 6 }}
@@ -97,7 +97,7 @@ spec:
             # The kubelet runs the hook after a failed probe too, and would give it the pod's long grace period.
             terminationGracePeriodSeconds: 30
           # A pod is ready once its replicas vote and have caught up. Only then may the budget let another one go.
-          # The path means /safez, and a node of 0.4.0 takes it for /readyz.
+          # This path is equivalent to /safez.
           readinessProbe:
             httpGet: {path: "/readyz?safe", port: http}
             periodSeconds: 1

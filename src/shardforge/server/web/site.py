@@ -152,7 +152,7 @@ class Site:
         return web.Response(text="live\n")
 
     async def _ready(self, request: web.Request) -> web.Response:
-        """With `?safe` this is `/safez`, under a path that nodes before 0.5.0 answer too."""
+        """With `?safe`, which the Helm chart uses, this is equivalent to `/safez`."""
         return await self._safe(request) if "safe" in request.query else self._readiness()
 
     def _readiness(self) -> web.Response:
