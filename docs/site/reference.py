@@ -38,6 +38,8 @@ API = {
 }
 TWINS = {"AsyncClient": "Client"}
 """Classes that repeat the methods of another one as coroutines. Those methods are shown once."""
+INTERNAL = {"Client.operate", "AsyncClient.call"}
+"""Methods that only ShardForge's own commands call. They are not part of the public API."""
 WIDTH = 88
 
 
@@ -141,7 +143,7 @@ def _definition(module: str, name: str) -> Iterator[str]:
     fields = [f"\n    {ast.unparse(one)}" for one in node.body if isinstance(one, ast.Assign | ast.AnnAssign)]
     yield f"```python\nclass {name}{bases}{':' * bool(fields)}{''.join(fields)}\n```"
     yield _prose(ast.get_docstring(node))
-    methods = list(filter(_is_public, node.body))
+    methods = [one for one in filter(_is_public, node.body) if f"{name}.{one.name}" not in INTERNAL]
     if name in TWINS:
         [twin] = ast.parse(inspect.getsource(pkgutil.resolve_name(f"{module}:{TWINS[name]}"))).body
         known = {(one.name, ast.unparse(one.args)) for one in filter(_is_public, twin.body)}

@@ -6,10 +6,10 @@ from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, run_script
 
 
-async def test_an_index_over_a_whole_row_is_accepted_as_in_earlier_releases(session: Session) -> None:
+async def test_a_unique_index_over_a_whole_row_reads_its_field_names(session: Session) -> None:
     await run_script(session, "CREATE EXTENSION hstore; CREATE TABLE t (id int, v int)")
-    await run_script(session, "CREATE UNIQUE INDEX ON t ((avals(hstore(t)))); INSERT INTO t VALUES (1, 2), (1, 3)")
-    assert (await failure(session, "INSERT INTO t VALUES (1, 2)")).sqlstate == "23505"
+    await run_script(session, "CREATE UNIQUE INDEX ON t ((hstore(t) -> 'v')); INSERT INTO t VALUES (1, 2), (1, 3)")
+    assert (await failure(session, "INSERT INTO t VALUES (9, 2)")).sqlstate == "23505"
 
 
 async def test_a_partition_checks_its_own_whole_row(session: Session) -> None:
