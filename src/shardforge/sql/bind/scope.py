@@ -62,8 +62,6 @@ class Shared:
         """Each ColumnRef with its location, by id(). Keeping the node keeps its id valid."""
         self.untyped: dict[int, tuple[Param, int]] = {}
         """Parameters met whose type is not known yet, by id(), with their locations."""
-        self.collated_parameters: set[int] = set()
-        """Those of them that have a COLLATE, by id(). They are texts unless their places tell another type."""
         self.parameter_sites: dict[int, int] = {}
         self.literals: dict[int, tuple[Const, int]] = {}
         """Literals without a type yet, by id(), with their locations."""

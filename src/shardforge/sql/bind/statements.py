@@ -68,9 +68,7 @@ def check_parameters(shared: Shared) -> None:
     types = shared.env.parameter_types
     for param, location in shared.untyped.values():
         known = types[param.index]
-        if id(param) in shared.collated_parameters and known in (None, 0, oids.TEXT):
-            types[param.index] = oids.TEXT
-        elif known not in (None, 0):
+        if known not in (None, 0):
             raise shared.error(f"could not determine data type of parameter ${param.index + 1}", "42P08", location)
     for index, known in enumerate(types):
         if known in (None, 0):

@@ -515,10 +515,15 @@ def resolve_unknown(scope: Scope, expression: Expression, location: int | None) 
 
 
 def or_with_texts[T](scope: Scope, values: Sequence[Expression], call: Callable[[list[Expression]], T]) -> T:
-    """A call with these values. If it fails, a literal with COLLATE is tried as text, as in releases up to 0.5.0."""
+    """Bind a call. If that fails in a stored definition, retry with each collated literal as text.
+
+    Releases up to 0.6.0 stored calls such as `to_jsonb('a' COLLATE "C")`, which PostgreSQL rejects.
+    """
     try:
         return call(list(values))
     except DatabaseError as error:
+        if not scope.shared.is_stored:
+            raise
         texts = [resolve_unknown(scope, one, None) if isinstance(one, Collated) else one for one in values]
         if all(map(is_, texts, values)):
             raise

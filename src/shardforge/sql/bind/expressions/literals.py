@@ -187,8 +187,6 @@ def _bind_collate(scope: Scope, node: Node) -> Expression:
         )
     collation = collation_of(scope.shared, node, location)
     scope.shared.by_language = True  # byte order too: it overrules the collation of what may follow
-    if id(expression) in scope.shared.untyped:
-        scope.shared.collated_parameters.add(id(expression))
     return Collated(expression, collation, expression.type, expression.typmod)
 
 
