@@ -101,7 +101,7 @@ class Held(msgspec.Struct, frozen=True):
     timeline: tuple[Segment, ...] = ()
     """The segments that date the three timestamps, and all between them."""
     cluster: str = ""
-    """The cluster's id. A node of release 0.4.0 tells neither this nor the next two."""
+    """The cluster's id."""
     newest: Timestamp = Timestamp(0)
     """No backup of this cluster at the place is later."""
     keep_seconds: float = 0.0
@@ -134,8 +134,6 @@ class Landing(msgspec.Struct, frozen=True):
     notices: Sequence[str]
     losses: Mapping[str, str] = {}
     """The kind of each notice that reports a loss."""
-    takes_blocks: bool = False
-    """Whether pages may be `restored_pages.Blocks`, which nodes of release 0.4.0 do not know."""
 
 
 class Cluster(Protocol):
@@ -158,7 +156,7 @@ class Cluster(Protocol):
         """Keep the versions from a timestamp on for longer, or only what is deleted (`versions` False).
 
         Under a place's name, `since` says from when on the place has every change. See `renewed`.
-        `must_exist`: raise 55000 unless something is kept under that name. Nodes before release 0.6.0 ignore it.
+        `must_exist`: raise 55000 unless something is kept under that name.
         """
         ...
 

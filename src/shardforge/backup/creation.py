@@ -115,10 +115,9 @@ class _Attempt:
         draft = await _store(cluster, archive, draft, self._progress)
         overlaps = await holds.own_overlaps(cluster, archive, draft.started.wanted, facts.held)
         await check_claim(archive, facts.claim, held.cluster)
-        backup = _manifest(draft, held.cluster, began, overlaps if held.cluster else None)
-        if held.cluster:
-            newest = newest_protection(self._name)
-            await patient(lambda: cluster.keep(newest, backup.until, DELETIONS_SECONDS, versions=False))
+        backup = _manifest(draft, held.cluster, began, overlaps)
+        newest = newest_protection(self._name)
+        await patient(lambda: cluster.keep(newest, backup.until, DELETIONS_SECONDS, versions=False))
         await archive.write(f"{draft.id}/manifest", backup)
         left = facts.held.keep_seconds or draft.started.keep_seconds
         await holds.keep_for_next(cluster, archive, backup, asked.keep_seconds, left)
@@ -243,7 +242,7 @@ async def _store(
     return draft
 
 
-def _manifest(draft: _Draft, cluster: str, began: float, overlaps: tuple[Timestamp, ...] | None) -> Backup:
+def _manifest(draft: _Draft, cluster: str, began: float, overlaps: tuple[Timestamp, ...]) -> Backup:
     started = draft.started
     return Backup(
         FORMAT,

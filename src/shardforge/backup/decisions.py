@@ -140,8 +140,8 @@ def new_backup(asked: Asked, facts: Facts) -> Begin:
     if needed and needed[0].until < began:  # a take-over was interrupted before its full backup
         needed = []
     has_ended = bool(needed) and (asked.full or _has_ended(needed, asked, facts))
-    # A series goes on beside the full backup. Backups that name no cluster could not be joined to that one.
-    is_beside = has_ended and bool(held.cluster) and (asked.in_series or held.keep_seconds > 0)
+    # A series goes on beside the full backup.
+    is_beside = has_ended and (asked.in_series or held.keep_seconds > 0)
     is_full_due = is_beside and asked.in_series
     base = base_in(needed) if needed and (is_full_due or not has_ended) else None
     started = Started(
@@ -170,7 +170,7 @@ def _has_ended(needed: Sequence[Backup], asked: Asked, facts: Facts) -> bool:
 
 def _is_own(cluster: str, held: Held) -> bool:
     """Whether a backup that names a cluster may be of this one. A recovered cluster remembers its predecessor's."""
-    return not cluster or not held.cluster or cluster == held.cluster
+    return not cluster or cluster == held.cluster
 
 
 def _reached(backups: Sequence[Backup], held: Held) -> Timestamp:

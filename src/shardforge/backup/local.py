@@ -222,7 +222,7 @@ class LocalCluster:
                 await continue_numbers(transaction, rows.get(COUNTER_KEY), is_promotion=False)
             _, plan, keys = await self._plan(name, state)
             notices = [] if plan.cluster is None else await replacement_notices(self._catalog, plan)
-            return Landing(keys.spans, state.position, (*notices, *plan.notices), plan.losses, takes_blocks=True)
+            return Landing(keys.spans, state.position, (*notices, *plan.notices), plan.losses)
 
         return await transact(self._coordinator, begin)
 

@@ -60,14 +60,14 @@ async def admit(archive: Archive, backups: Sequence[Backup], held: Held, *, take
     owner = last.cluster
     if take_over:
         _check_order(backups, held.timestamp)
-    elif owner and not _is(owner, backups, held):
+    elif owner and owner != held.cluster:
         raise ForeignPlaceError(f"the place holds the backups of another cluster, {owner}")
     elif _has_twin(backups, held):
         raise ForeignPlaceError("the place has a backup that this cluster did not make, but a copy of its disks did")
     elif backups and not owner and not (held.last or held.full):
         log.warning("this cluster does not know the backups there, which name no cluster: the place is its own now")
     claim = Claim(held.cluster, _lineage(last, backups, held, take_over=take_over), archive.codec.key)
-    if (claim == last and (claims or not owner)) or (owner and not held.cluster and not take_over):
+    if claim == last and claims:
         return claims, last.lineage
     await _write_claim(archive, claims + 1, claim)
     return claims + 1, claim.lineage
@@ -76,7 +76,7 @@ async def admit(archive: Archive, backups: Sequence[Backup], held: Held, *, take
 def _lineage(last: Claim, backups: Sequence[Backup], held: Held, *, take_over: bool) -> Lineage:
     """The lineage of a cluster that is admitted. It is a new one unless the cluster remembers the last backup."""
     owned = [backup for backup in backups if backup.cluster and backup.cluster == last.cluster]
-    has_forgotten = held.cluster and any(backup.until > max(held.newest, last.lineage.began) for backup in owned)
+    has_forgotten = any(backup.until > max(held.newest, last.lineage.began) for backup in owned)
     if not take_over and not has_forgotten:
         return last.lineage
     if last.cluster == held.cluster:
@@ -125,14 +125,14 @@ async def check_claim(archive: Archive, claim: int, cluster: str) -> None:
             raise _locked_out(later)
         if not isinstance(later, Claim):
             return
-        if cluster and later.cluster != cluster:
+        if later.cluster != cluster:
             raise ForeignPlaceError(f"cluster {later.cluster} has taken the place over")
 
 
 async def is_owner(archive: Archive, backups: Sequence[Backup], held: Held) -> bool:
     """Whether a cluster surely has a place. Nothing is written. `backups` were listed before `held`."""
     _, last = await _last_claim(archive, backups)
-    return bool(held.cluster) and last.cluster == held.cluster and not _has_twin(backups, held)
+    return last.cluster == held.cluster and not _has_twin(backups, held)
 
 
 async def _last_claim(archive: Archive, backups: Sequence[Backup], *, needs_key: bool = True) -> tuple[int, Claim]:
@@ -161,17 +161,10 @@ def _locked_out(reason: MissingKey) -> QueryError:
     return QueryError(f"the key of the place has been changed: {reason}", "28P01", hint=hint)
 
 
-def _is(owner: str, backups: Sequence[Backup], held: Held) -> bool:
-    """Whether the cluster is the owner. One that does not tell its id must remember a backup of the owner."""
-    if held.cluster:
-        return held.cluster == owner
-    return any(backup.until in (held.last, held.full) and backup.cluster in ("", owner) for backup in backups)
-
-
 def _has_twin(backups: Sequence[Backup], held: Held) -> bool:
     """Whether a backup with the cluster's id is newer than any that the cluster has made."""
     recent = max(held.newest, held.timestamp - _REMEMBERED_US)
-    return any(backup.cluster and backup.cluster == held.cluster and backup.until > recent for backup in backups)
+    return any(backup.cluster == held.cluster and backup.until > recent for backup in backups)
 
 
 def _check_order(backups: Sequence[Backup], now: Timestamp) -> None:

@@ -11,7 +11,7 @@ import asyncio
 import hashlib
 import logging
 from collections import deque
-from collections.abc import AsyncGenerator, Collection
+from collections.abc import Collection
 from contextlib import aclosing
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -21,12 +21,12 @@ import msgspec
 
 from shardforge import limits
 from shardforge.backup.archive import Archive
-from shardforge.backup.cluster import NO_WORKER, Cluster, Landing
+from shardforge.backup.cluster import NO_WORKER, Cluster
 from shardforge.backup.gauge import Gauge, Progress, silent
 from shardforge.backup.omissions import Omitted
 from shardforge.backup.patience import BACKOFF, patient
 from shardforge.backup.plan import CATALOG_SPANS, Selection
-from shardforge.backup.state import Rows, State
+from shardforge.backup.state import State
 from shardforge.encoding.keys import prefix_end
 from shardforge.errors import DatabaseError
 from shardforge.ids import Timestamp
@@ -37,9 +37,6 @@ from shardforge.sql.catalog.replication import slots
 
 BLOCKS_BYTES: Final = limits.declare(__name__, "BLOCKS_BYTES", 6 << 20, small=600)
 """A page of blocks ends when it has reached this size. Each one becomes a file."""
-PAGE_ROWS: Final = limits.declare(__name__, "PAGE_ROWS", 2000, small=5)
-PAGE_BYTES: Final = limits.declare(__name__, "PAGE_BYTES", 1 << 20, small=400)
-"""These two limit a page of rows, which takes a node of release 0.4.0 a few milliseconds."""
 UNDER_WAY: Final = 3
 """This many pages are on their way to the cluster."""
 
@@ -99,25 +96,26 @@ async def restore(
         await patient(lambda: cluster.cancel_restore(name))
     losses.check("Nothing was restored.")
     total = 0
-    gauge = Gauge(progress, state.size_bytes * (1 if landing.takes_blocks else 3))  # rows travel without compression
+    gauge = Gauge(progress, state.size_bytes)
     position = landing.position
-    sending: deque[tuple[bytes, int, asyncio.Task[int]]] = deque()
+    sending: deque[tuple[bytes, asyncio.Task[int]]] = deque()
 
     async def next_taken() -> bytes:
         """The last key of the oldest page under way, once the cluster has it; as it has all before."""
         nonlocal total
-        last, count, task = sending[0]
-        total += await task or count  # a node of release 0.4.0 does not count
+        last, task = sending[0]
+        total += await task
         sending.popleft()
         return last
 
     try:
-        async with aclosing(_pages(state, landing)) as pages:
-            async for data, count, last in pages:
+        async with aclosing(state.blocks(landing.spans, landing.position, BLOCKS_BYTES)) as pages:
+            async for page, last in pages:
+                data = _encode(page)
                 if len(sending) == UNDER_WAY:
                     position = await next_taken()
                 call = partial(cluster.write, name, data, position)
-                sending.append((last, count, spawn(retry(partial(patient, call), BACKOFF, when=_lacks_worker))))
+                sending.append((last, spawn(retry(partial(patient, call), BACKOFF, when=_lacks_worker))))
                 gauge.tell(len(data), state.passed)
         while sending:
             await next_taken()
@@ -127,7 +125,7 @@ async def restore(
             log.warning("to go on with this restore after a newer backup, add %s", this_moment)
         raise
     finally:
-        for _, _, task in sending:
+        for _, task in sending:
             task.cancel()
     try:
         await patient(lambda: cluster.finish_restore(name))
@@ -170,25 +168,3 @@ def _name(archive: Archive, state: State, wanted: Selection) -> str:
     """A name that is the same for the same restore, so that it is found again, whichever backups have its moment."""
     what = (archive.header.place, state.at, wanted)
     return hashlib.sha256(_encode(what)).hexdigest()[:24]
-
-
-async def _pages(state: State, landing: Landing) -> AsyncGenerator[tuple[bytes, int, bytes]]:
-    """Yield each page in MessagePack, the number of its rows if that is known, and its last key."""
-    spans = [(start, end) for start, end in landing.spans]
-    if landing.takes_blocks:
-        async with aclosing(state.blocks(spans, landing.position, BLOCKS_BYTES)) as pages:
-            async for page, last in pages:
-                yield _encode(page), 0, last
-        return
-    async with aclosing(state.rows(spans, landing.position)) as parts:
-        async for rows in parts:
-            for start, end in _parts(rows):
-                some = rows[start:end]
-                yield _encode(some), len(some), some[-1][0]
-
-
-def _parts(rows: Rows) -> list[tuple[int, int]]:
-    """Where to cut the rows: by number, and by size where they are large."""
-    size = sum([len(key) + len(value) for key, value in rows])
-    step = max(1, min(PAGE_ROWS, len(rows) * PAGE_BYTES // (size + 1)))
-    return [(start, start + step) for start in range(0, len(rows), step)]

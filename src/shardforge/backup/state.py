@@ -2,7 +2,7 @@
 
 Each backup is a sorted run of versions. They are read side by side, a block at a time, up to the smallest key to which
 all of them have been read; there the newest backup that knows a key wins. Memory holds a block or two of each.
-Only the catalog is read that way, and the rows for a cluster of release 0.4.0. Others get blocks (`cutting`).
+Only the catalog is read that way. Table rows are sent as blocks (`cutting`).
 A backup may be merged and removed while it is read. Reading then goes on in the merged one, behind the last key.
 A standby reads the `Changes` of one backup in the same way.
 """

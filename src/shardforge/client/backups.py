@@ -27,7 +27,7 @@ CALL_SECONDS = 60.0
 SLOW_BYTES_A_SECOND = 16_000
 """A call gets the time in which its bytes arrive at this rate, on top of CALL_SECONDS."""
 SENT_BYTES = (16 << 20) - (64 << 10)
-"""A part is nearly as long as a request may be, because nodes of earlier releases take a catalog only in one piece."""
+"""The size of one part of a long list, just below the size limit of a request."""
 
 
 class RemoteCluster:
@@ -95,7 +95,7 @@ class RemoteCluster:
         catalog = msgpack.encode([row for row in rows if row[0] not in CLUSTER_KEYS])
         answer = await self._send("BeginRestore", request, "catalog", catalog)
         spans, notices = [(span.start, span.end) for span in answer.spans], list(answer.notices)
-        return Landing(spans, answer.position, notices, dict(answer.losses), answer.takes_blocks)
+        return Landing(spans, answer.position, notices, dict(answer.losses))
 
     async def write(self, name: str, data: bytes, position: bytes) -> int:
         """Send rows of a restore. With them, everything up to `position` has been sent."""

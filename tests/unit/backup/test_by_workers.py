@@ -10,7 +10,6 @@ from unittest.mock import patch
 import pytest
 
 from shardforge.backup import by_workers, creation, recovery
-from shardforge.backup.cluster import Landing
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.backup.state import State
@@ -93,16 +92,6 @@ async def test_a_backup_is_made_on_a_disk_that_takes_no_files(
     with patch.object(Workers, "take", side_effect=StorageError("no folder", sqlstate)) as take:
         await creation.create(cluster, archive)
     assert take.called
-    assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60
-
-
-async def test_a_node_that_takes_no_blocks_gets_rows(node, monkeypatch: pytest.MonkeyPatch) -> None:
-    session, cluster, archive = session_of(node), LocalCluster(node.instance), memory_archive()
-    await run(session, "CREATE TABLE t (id int PRIMARY KEY, v text)")
-    await run(session, FILL.format(1, 60))
-    await creation.create(cluster, archive)
-    monkeypatch.setattr("shardforge.backup.local.Landing", lambda *fields, takes_blocks: Landing(*fields))
-    monkeypatch.setattr(State, "blocks", None)
     assert (await recovery.restore(cluster, archive, wanted=BACK)).rows == 60
 
 

@@ -12,11 +12,10 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from msgspec.structs import replace
 
 from shardforge.backup import creation, levels, process, upkeep
 from shardforge.backup.archive import Archive, Backup, moments
-from shardforge.backup.cluster import Held, backups_in, newest_protection
+from shardforge.backup.cluster import backups_in, newest_protection
 from shardforge.backup.local import LocalCluster
 from shardforge.backup.ownership import ForeignPlaceError
 from shardforge.backup.place import StoredPlace
@@ -293,20 +292,3 @@ async def test_a_recovered_cluster_continues_no_backup_of_its_predecessor(node: 
     with pytest.raises(StorageError, match="cut"):
         await site.back_up("started", cut_off, take_over=True)
     assert (await site.back_up()).full
-
-
-async def test_a_node_of_the_previous_release_is_known_by_the_backups_that_it_remembers(tmp_path) -> None:
-    class Previous(LocalCluster):
-        async def hold(self, name: str) -> Held:
-            return replace(await super().hold(name), cluster="", newest=Timestamp(0), keep_seconds=0.0)
-
-    async with running_node() as one, running_node() as two:
-        own, other = Site(one, tmp_path), Site(two, tmp_path)
-        first = await own.back_up(**RUN)
-        own.cluster, other.cluster = Previous(own.instance), Previous(other.instance)
-        await own.back_up(**RUN)
-        with pytest.raises(ForeignPlaceError):
-            await other.back_up()
-        own.cluster = LocalCluster(own.instance)
-        await own.back_up(**RUN)
-        await own.check_moments(first.until)

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC
 from functools import partial
 from typing import TYPE_CHECKING
 
 from google.protobuf.timestamp_pb2 import Timestamp as TimestampMessage
-from msgspec.structs import replace
 
 from shardforge.backup import creation, recovery
 from shardforge.backup.archive import Archive, Backup
@@ -18,7 +16,6 @@ from shardforge.backup.local import LocalCluster
 from shardforge.backup.plan import Selection
 from shardforge.backup.state import moment_of
 from shardforge.backup.transfer import PART_BYTES, Parts
-from shardforge.encoding.compression import decompressed
 from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.heap import keep_freed
@@ -148,12 +145,12 @@ async def _release(cluster: LocalCluster, data: bytes) -> bytes:
 
 async def _read(parts: Parts, cluster: LocalCluster, data: bytes) -> bytes:
     request = read(pb.ReadHistoryRequest, data)
+    if not request.takes_compressed:  # the caller would store compressed pages as plain ones, and corrupt its backup
+        raise QueryError("this backup command is too old for the node", "08P01", hint="Use the node's release.")
     wanted = Wanted(Timestamp(request.after), Timestamp(request.since), Timestamp(request.until))
     page = parts.page(wanted, request.cursor) if request.offset else None
     if page is None:
         page = await cluster.read(wanted, request.cursor)
-        if page.is_compressed and not request.takes_compressed:
-            page = replace(page, data=await asyncio.to_thread(decompressed, page.data), is_compressed=False)
         parts.keep(wanted, request.cursor, page)
     return answer(
         pb.ReadHistoryResponse(
@@ -184,8 +181,8 @@ async def _begin_restore(parts: Parts, cluster: LocalCluster, data: bytes) -> by
             position=landing.position,
             notices=landing.notices,
             losses=landing.losses,
-            takes_blocks=landing.takes_blocks,
-            knows_cluster_rows=True,  # a command of release 0.6.0 warns of new oids without it
+            takes_blocks=True,  # COMPAT 0.6: its commands would otherwise send lists of rows
+            knows_cluster_rows=True,  # COMPAT 0.6: its commands would otherwise warn about new oids
         )
     )
 
