@@ -1,19 +1,20 @@
-"""This package decides who is in the cluster, and where replicas and leaders belong.
+"""Decides cluster membership and the placement of replicas and leaders.
 
-The controller (`node.controller`) calls these functions once a round with what the nodes have reported, and carries out
-their answers.
+The controller (`node.controller`) calls these functions once per round with the nodes' reports, and executes their
+decisions.
 
-    members, liveness    who belongs, and who answers
-    claims               which process is a node, when its data directory may have been copied
-    links, exclusion     which links are cut, and which nodes serve meanwhile
-    health               which replicas are damaged, stopped or behind
+    members, liveness    which nodes are members, and which respond
+    claims               which process owns a node id when a data directory may have been copied
+    links, exclusion     which network links are cut, and which nodes keep serving
+    health               which replicas are corrupt, stopped or lagging
     placement            where the replicas of one shard belong
-    rebalance, leaders   which moves make nodes more equal; byhand: the moves that an operator asks for
-    plan                 all of this for all shards: what to do in this round
+    rebalance, leaders   which replica moves and leader transfers balance the nodes
+    byhand               the moves that an operator requests
+    plan                 combines the above for all shards into the actions of one round
     goal                 the next safe membership change of one shard
     size_limit           the size above which a shard is split
-    splitpoint, merging  where a shard is cut, and which neighbours become one
+    splitpoint, merging  where to split a shard, and which adjacent shards to merge
     status               the document that `shardforge cluster status --json` prints
 
-Invariant: the decisions are plain functions, which send no message and do not wait.
+Invariant: the decisions are plain functions that neither send messages nor wait.
 """

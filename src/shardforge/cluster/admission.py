@@ -1,6 +1,7 @@
-"""Who may join a cluster without its key or a certificate. PURE.
+"""Decides whether a node may join a cluster without the cluster key or a certificate. PURE.
 
-Only a newcomer that gains nothing by it: all nodes are on loopback, where any client is the superuser anyway.
+This is allowed only if joining grants no new privilege: all nodes are on loopback, where any client is the superuser
+anyway.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from shardforge.config.values import is_loopback
 
 
 def beyond_loopback(addresses: Iterable[str]) -> bool:
-    """Whether another machine may reach one of these addresses. A host name or a malformed address counts as such."""
+    """Whether any of these addresses may be reachable from another machine. Host names and malformed ones count."""
     try:
         return not all(is_loopback(split_address(address)[0]) for address in addresses if address)
     except ValueError:
@@ -25,5 +26,5 @@ def is_exposed(cluster: ClusterConfig) -> bool:
 
 
 def can_prove(security: SecurityConfig, secret: str) -> bool:
-    """Whether a new node has a key or a certificate, or is configured to do without."""
+    """Whether a new node has a key or a certificate, or is configured not to require one."""
     return bool(secret or security.tls_ca or not security.require_cluster_key)

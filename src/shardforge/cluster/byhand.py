@@ -1,7 +1,9 @@
-"""The placement that operators ask for: moving one replica now, or making all nodes as even as they can be.
+"""Validates and plans operator-requested placement: moving one replica, or scattering shards evenly.
 
-It is carried out as what the plan decides is (`plan.History`), so it is bounded alike, and the shard rests afterwards.
-What the plan would undo is refused: more crowding, or a voter on a node that is not to have any.
+These moves run through the same mechanism as automatic ones (`plan.History`), so the same concurrency limit and the
+same cooldown apply. A move that the planner would undo is rejected: one that puts more voters in the same failure
+domain, or a voter on an ineligible node.
+
 PURE.
 """
 
@@ -22,22 +24,22 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.storage.open_files import no_room
 
 PASSES_MAX = 5
-"""A shard is examined at most this often. In each pass, at most one of its replicas moves."""
+"""The maximum number of passes over the shards. Each pass moves at most one replica per shard."""
 
 
 class ScatterPlan(NamedTuple):
-    """The moves and leader transfers that spread shards evenly. Moves of one shard are made one after the other."""
+    """The moves and leader transfers that spread shards evenly. The moves of one shard run sequentially."""
 
     moves: list[Move]
     transfers: list[Transfer]
 
 
 def check_move(view: View, shard: ShardState, move: Move, controller_node: NodeId, busy: Collection[ShardId]) -> None:
-    """Raise unless the move may begin now; `busy` shards move already.
+    """Raise unless the move can start now. `busy` lists the shards that are already moving.
 
-    Raises: QueryError 42704 for a node without a vote in the shard or that is not there, 42710 where there is a replica
-    already; ConsensusError 55006 while the shard changes, 55000 where the rules of placement do not allow it;
-    StorageError 53000 where the target can open no more files.
+    Raises: QueryError 42704 if the target is unknown or the source is not a voter, 42710 if the target already has a
+    replica; ConsensusError 55006 while the shard's membership is changing, 55000 if the placement rules forbid the
+    move; StorageError 53000 if the target cannot open more files.
     """
     name, source, target = f"shard {shard.id}", move.source, move.target
     if target not in view.known:
@@ -47,12 +49,12 @@ def check_move(view: View, shard: ShardState, move: Move, controller_node: NodeI
     if target in nodes_of(shard.members):
         raise QueryError(f"node {target} has a replica of {name} already", "42710")
     if shard.id in busy or not view.is_fully_placed(shard) or shard.leader is None:
-        raise ConsensusError(f"the members of {name} are changing, or too few", "55006", hint="Try again.")
+        raise ConsensusError(f"{name} is changing its members, or has too few", "55006", hint="Try again.")
     if target not in view.able:
-        raise ConsensusError(f"node {target} is not to hold replicas that vote", "55000")
+        raise ConsensusError(f"node {target} is not eligible to hold voting replicas", "55000")
     if shard.id == META_SHARD and source == controller_node:
         raise ConsensusError(
-            f"node {source} serves, so the meta shard stays on it",
+            f"node {source} is the controller, so the meta shard stays on it",
             "55000",
             hint="Move another of its replicas, or have the node leave.",
         )
@@ -65,23 +67,23 @@ def check_move(view: View, shard: ShardState, move: Move, controller_node: NodeI
         raise ConsensusError(
             f"{name} cannot have a replica on node {target}",
             "55000",
-            hint="A machine holds one replica of a shard, and that of the meta shard in its first process.",
+            hint="A machine holds at most one replica of a shard. Only its first process can hold the meta shard.",
         )
     rest = [NodeId(node) for node in shard.members.voters if node != source]
     if view.crowd(target, rest) > view.crowd(source, rest):
         raise ConsensusError(
-            f"{name} would have more voters in one place than it has now",
+            f"{name} would have more voters in one failure domain than it has now",
             "55000",
-            hint="Choose a node in another place; see cluster.locality.",
+            hint="Choose a node in another failure domain; see cluster.locality.",
         )
 
 
 def scattering(
     view: View, shards: Sequence[ShardState], under_way: Mapping[ShardId, Move], small_bytes: int = SMALL_BYTES
 ) -> ScatterPlan:
-    """Plan how to spread these shards evenly, whatever the thresholds and however lately they changed.
+    """Plan an even spread of these shards, ignoring the balance thresholds and the cooldown.
 
-    Nodes differ afterwards by about one shard, as far as places and moves under way allow.
+    Afterwards the nodes differ by about one shard, as far as failure domains and moves in progress allow.
     """
     if lone_shard(shards) is not None:
         return ScatterPlan([], [])
@@ -92,7 +94,7 @@ def scattering(
     free = {shard.id for shard in movable(view, shards, under_way)}
     working = {shard.id for shard in placed_by_work(view, shards, small_bytes)}
     moves: list[Move] = []
-    for _ in range(PASSES_MAX + (view.factor if view.reserved else 0)):  # a pass clears one replica of each shard
+    for _ in range(PASSES_MAX + (view.factor if view.reserved else 0)):  # each pass clears one replica per shard
         large = [shard for shard in shards if shard.id not in working]
         held = will_hold(large, goals, view.able)
         small = [shard for shard in shards if shard.id in working]
@@ -110,6 +112,6 @@ def scattering(
 
 
 def _moved(shard: ShardState, move: Move) -> ShardState:
-    """The shard when the move has ended."""
+    """The shard's state after the move has finished."""
     voters = {*shard.members.voters, move.target} - {move.source}
     return shard._replace(members=replace(shard.members, voters=tuple(sorted(voters))))

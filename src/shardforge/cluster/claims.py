@@ -1,10 +1,12 @@
-"""Which process is a node, when its data directory may have been copied (docs/internals/identity.md). PURE.
+"""Decides which process owns a node id when the node's data directory may have been copied. PURE.
 
-A *claim* is a number that grows each time a node's id is taken over at another address. Every member remembers the
-highest claim of every other, and speaks with no process that has a lower one. The members that a process asks before it
-takes over are its *witnesses*.
+A *claim* is a fencing number that increases each time a node's id is taken over at another address. Every member
+remembers the highest claim of every other, and rejects any process with a lower one. The members that a process
+consults before a takeover are its *witnesses*. Their responses yield a *floor* for each replica: the highest term and
+log position that the previous process may have voted in or acknowledged. See docs/internals/identity.md.
 
-Invariant: a process votes under a new claim only after all nodes that vote beside it have made that claim durable.
+Invariant: a process votes under a new claim only after all other voters of its shards have persisted that claim.
+
 Source: the promise of Paxos, and the recovery of Viewstamped Replication.
 """
 
@@ -22,26 +24,26 @@ from shardforge.raft.messages import ConfState
 from shardforge.shard.host.floors import Floor
 
 LOT_BITS: Final = 32
-"""The low bits of a claim are drawn by lot, so that two copies of one disk do not make the same claim."""
+"""The number of random low bits in a claim, which keep two copies of one disk from making the same claim."""
 
 
 class Claims:
-    """The claim of this process, and the highest one that it knows of each other node."""
+    """The claim of this process, and the highest known claim of each other node."""
 
     def __init__(self, run: str = "") -> None:
         self.run = run
-        """A random text of this process. A copy that has the same claim differs by it."""
+        """A random id of this process, which distinguishes it from a copy with the same claim."""
         self.own = 0
         self.born_us = 0
-        """`Record.born_us`, which other clusters may ask for."""
+        """`Record.born_us`, which nodes of other clusters may request."""
         self.holds = True
-        """Whether this process may speak as its node."""
+        """Whether this process currently owns its node id."""
         self.known: dict[NodeId, int] = {}
         self.on_higher: Callable[[NodeId], None] = lambda _node: None
-        """Ends all connections with a node's former process."""
+        """A callback that closes all connections to a node's previous process."""
 
     def admit(self, node: NodeId, claim: int) -> bool:
-        """Whether a process with this claim may speak as that node. If so, no lower claim may from now on."""
+        """Whether a process with this claim may act as `node`. If so, lower claims are rejected from now on."""
         known = self.known.get(node, 0)
         if claim > known:
             self.known[node] = claim
@@ -50,31 +52,31 @@ class Claims:
 
 
 class Record(msgspec.Struct, frozen=True):
-    """What a data directory keeps about claims."""
+    """The claim state that is persisted in a data directory."""
 
     claim: int = 0
     address: str = ""
-    """Where the claim was last used. Empty if that is not known."""
+    """The address at which the claim was last used. Empty if unknown."""
     files: str = ""
-    """Names the very files with which it was used, as long as their machine runs. A copy has another name."""
+    """Identifies the physical files with which the claim was used, until the machine reboots. A copy has another id."""
     settled: bool = True
-    """False while witnesses have yet to accept the claim."""
+    """False until the witnesses have accepted the claim."""
     floors: Mapping[ShardId, Floor] = {}
     known: Mapping[NodeId, int] = {}
     superseded: str = ""
-    """Why the directory never starts again; empty if it may."""
+    """The reason why this directory must never start again, or empty if it may."""
     histories: Mapping[NodeId, History] = {}
-    """Those of all members' disks. They wait for cluster version 0.7."""
+    """The disk histories of all members. They require cluster version 0.7."""
     founded: bool = False
-    """Whether the node has founded its cluster. Its identity says so only until it gives a shard away."""
+    """Whether the node founded its cluster. Its identity shows that only until it gives up a shard."""
     born_us: int = 0
-    """When the node founded or joined its cluster, by its own clock. 0 if that is not known."""
+    """When the node founded or joined its cluster, by its own clock. 0 if unknown."""
     born_at: str = ""
-    """The address that it was configured to advertise then, or else to listen on."""
+    """The advertised address that it was configured with at that time, or else its listen address."""
 
 
 class Account(NamedTuple):
-    """How far one replica has come."""
+    """The Raft progress of one replica, as reported during a takeover."""
 
     shard: ShardId
     members: ConfState
@@ -83,11 +85,11 @@ class Account(NamedTuple):
     last: tuple[int, int]
     """The term and the index of its last entry."""
     counted: tuple[int, int] = (0, 0)
-    """A leader's: the term and the index of the last entry that the node in question has acknowledged."""
+    """On a leader, the term and index of the last entry that the inquiring node has acknowledged."""
 
 
 class Inquiry(msgspec.Struct, frozen=True, array_like=True):
-    """A process asks a witness about its own node."""
+    """A process's request to a witness about its own node id."""
 
     cluster_id: str
     node: NodeId
@@ -95,38 +97,39 @@ class Inquiry(msgspec.Struct, frozen=True, array_like=True):
     address: str
     claim: int
     moves: bool = False
-    """Whether it needs the witness's accounts."""
+    """Whether the process needs the witness's accounts."""
     takes_over: bool = False
-    """Whether the witness is to accept the claim. Otherwise the question changes nothing."""
+    """Whether the witness should accept the claim. Otherwise the request has no side effects."""
 
 
 class Testimony(msgspec.Struct, frozen=True, array_like=True):
-    """A witness's answer."""
+    """A witness's response to an `Inquiry`."""
 
     witness: NodeId
     holds: bool
     """False if the witness is taking over its own id."""
     claim: int
-    """The highest claim to the asker's id."""
+    """The highest known claim to the inquiring node's id."""
     address: str
-    """Where the witness takes the asker's node to be."""
+    """The address that the witness has on record for the inquiring node."""
     rival: str
-    """The address at which another process has just answered for that node; empty if none has."""
+    """The address at which another process has just responded as that node, or empty if none has."""
     members: list[NodeId]
     addresses: list[str]
-    """Where further witnesses may be."""
+    """Addresses at which more witnesses may be found."""
     accounts: list[Account]
 
 
 def claim_above(claims: Iterable[int], lot: int) -> int:
-    """A claim that is higher than all of these."""
+    """Return a claim that is higher than all of these, with `lot` as its random bits."""
     return ((max(claims) >> LOT_BITS) + 1) << LOT_BITS | lot
 
 
 def objection(node: NodeId, claim: int, testimonies: Iterable[Testimony], restored_at: str = "") -> str:
-    """Why a process with this claim must stop for good; empty if it need not.
+    """The reason why a process with this claim must stop permanently, or empty if there is none.
 
-    A directory that is `restored_at` the address of a higher claim has replaced that claim's directory, and may go on.
+    If the directory was restored at the address of a higher claim (`restored_at`), it has replaced that claim's
+    directory and may continue.
     """
     for one in testimonies:
         if one.claim > claim and not (restored_at and one.address == restored_at):
@@ -137,12 +140,12 @@ def objection(node: NodeId, claim: int, testimonies: Iterable[Testimony], restor
 
 
 def runs_elsewhere(node: NodeId, address: str) -> str:
-    """The objection to a process whose node has answered at another's address."""
+    """The reason to stop when another process has responded as the same node."""
     return f"another process answers as node {node} at {address}, with a copy or the original of this data directory"
 
 
 def lost_commits(node: NodeId, own: Iterable[Account], testimonies: Collection[Testimony]) -> str:
-    """The objection to a copy that lacks commits of a shard whose only voter it is. It would elect itself."""
+    """The reason to stop a copy that lacks commits of a shard whose only voter it is, since it would elect itself."""
     ends = {one.shard: one.last[1] for one in own if voters_of(one.members) == {node}}
     for account in (account for one in testimonies for account in one.accounts):
         if account.applied > ends.get(account.shard, account.applied):
@@ -157,18 +160,20 @@ def awaited(
     members: Collection[NodeId],
     observers: Collection[NodeId] = (),
 ) -> set[NodeId]:
-    """The witnesses without which a process cannot take over. `members` are those that its own disk names.
+    """The witnesses that must still respond before a takeover. `members` comes from the process's own disk.
 
-    It needs every voter of its shards: one that has not heard of the claim could form a majority with the original.
-    The original may have joined a shard that only silent members know, so too few for one may stay silent.
-    It needs some witness in any case, unless it is the cluster's only voter.
+    Every voter of the node's shards is required, because one that has not seen the claim could form a majority with the
+    original. The original may also have joined a shard that only silent members know about, so the silent members must
+    be too few to make up such a shard. At least one witness is always required, unless the node is the cluster's only
+    voter.
     """
     groups = _groups(own, testimonies)
     if not testimonies and groups.get(META_SHARD, ConfState()).voters != (node,):
         return set(members) - {node}
     if node in observers:
         return set()
-    present = {member for one in testimonies for member in one.members} or set(members)  # a copy may name former ones
+    # A copy may list former members.
+    present = {member for one in testimonies for member in one.members} or set(members)
     silent = present - {node} - {one.witness for one in testimonies}
     beside = {voter for group in groups.values() if node in nodes_of(group) for voter in voters_of(group)}
     unknown = silent.difference(observers)
@@ -183,10 +188,11 @@ def floors_of(
     testimonies: Collection[Testimony],
     has_entry: Callable[[ShardId, int, int], bool],
 ) -> dict[ShardId, Floor]:
-    """The floors of a node's replicas, by witnesses that have accepted its claim.
+    """Compute the floors of a node's replicas from the witnesses that have accepted its claim.
 
-    Each vote went to a voter, and each entry came from one or has to reach one. Where a leader counts on an entry that
-    the copy lacks, the floor is a term higher. That ends the leader's term, and with it what it knows of its followers.
+    The voters' accounts suffice, because every vote went to a voter, and every entry came from a voter or must reach
+    one. If a leader counts on an entry that the copy lacks, the floor is one term higher. That ends the leader's term,
+    and so discards its view of its followers' progress.
     """
     groups = _groups(own, testimonies)
     held = {one.shard for one in own} | {shard for shard, group in groups.items() if node in nodes_of(group)}
@@ -195,12 +201,13 @@ def floors_of(
         if (shard := account.shard) in held:
             before = floors.get(shard, Floor(0, 0, 0))
             misled = account.counted[1] > 0 and not has_entry(shard, *account.counted)
-            last = account.last if witness in voters_of(groups[shard]) else (0, 0)  # no voter may have a learner's end
+            # A learner's last entry may be on no voter.
+            last = account.last if witness in voters_of(groups[shard]) else (0, 0)
             floors[shard] = Floor(max(before.term, account.term + misled), *max(before[1:], last))
     return floors
 
 
 def _groups(own: Iterable[Account], testimonies: Iterable[Testimony]) -> dict[ShardId, ConfState]:
-    """The members of each shard, by the replica that has applied most."""
+    """The membership of each shard, according to the replica with the highest applied index."""
     accounts = [*own, *(account for one in testimonies for account in one.accounts)]
     return {account.shard: account.members for account in sorted(accounts, key=lambda account: account.applied)}

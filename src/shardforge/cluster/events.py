@@ -1,10 +1,11 @@
-"""The cluster's recent events, of which every node keeps a copy in memory. PURE.
+"""Keeps a log of the cluster's recent events, replicated in memory on every node. PURE.
 
-The controller exchanges them with each node in its poll. It offers the events that the node lacks, with a digest of its
-own log. A node whose log differs even then answers with all its events, so a new controller learns those of its
-predecessors, and those that a node has recorded while it was cut off. No majority is needed to record or read an event.
+The controller exchanges events with each node when it polls it. It offers the events that the node lacks, plus a digest
+of its own log. If the node's log still differs, the node responds with all its events. A new controller thereby learns
+the events of its predecessors, and those that a node recorded while partitioned. Recording and reading events needs no
+quorum.
 
-Invariant: merging is commutative and idempotent, so polls may be lost, repeated or reordered.
+Invariant: merging is commutative and idempotent, so polls may be lost, duplicated or reordered.
 """
 
 from __future__ import annotations
@@ -22,31 +23,35 @@ EVENTS_MAX: Final = 200
 
 
 class Event(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """One event. Anybody may read its text, so that has no values of rows and no destinations of backups."""
+    """One event. Its text is readable without authentication, so it must not contain row values or backup
+    destinations.
+    """
 
     position: int
-    """Its time, or more if the log had a later event. So a clock that is behind cannot make a new event the oldest."""
+    """The sort key: the event's time, raised above the log's last event so that a slow clock cannot make it
+    the oldest.
+    """
     node: NodeId
-    """The node that has recorded it. With the position, this identifies the event."""
+    """The node that recorded the event. Together with `position`, this identifies the event."""
     revision: int
     at_us: int
     text: str
 
 
 class Offer(msgspec.Struct, frozen=True, array_like=True):
-    """The controller's part of an exchange."""
+    """The controller's half of an exchange."""
 
     events: list[Event]
     digest: int
 
 
 class EventLog:
-    """One node's copy, oldest first."""
+    """One node's copy of the event log, oldest first."""
 
     def __init__(self, node: NodeId) -> None:
         self._node = node
         self._events: list[Event] = []
-        """It is replaced and never changed."""
+        """Replaced on every change, never modified in place."""
         self._digest = 0
         self._known_to: dict[NodeId, list[Event]] = {}
 
@@ -67,7 +72,7 @@ class EventLog:
         return amended
 
     def offer(self, node: NodeId) -> Offer:
-        """Begin an exchange. If the offer is lost, the node's answer to the next one shows what it lacks."""
+        """Start an exchange. If the offer is lost, the node's response to the next one reveals what it lacks."""
         known, self._known_to[node] = self._known_to.get(node, self._events), self._events
         return Offer([] if known is self._events else sorted(set(self._events).difference(known)), self._digest)
 
@@ -77,7 +82,7 @@ class EventLog:
         return None if offer.digest == self._digest else self._events
 
     def accept(self, node: NodeId, answer: list[Event]) -> None:
-        """Merge a node's answer."""
+        """Merge a node's response."""
         self._known_to[node] = answer
         self._merge(answer)
 

@@ -1,8 +1,10 @@
-"""Chooses the nodes that serve while links are cut.
+"""Chooses the nodes that keep serving during a partial network partition.
 
-Processes on the roster call each other, the controller and the leaders of shards. So those that serve must all reach
-each other, both ways. The other nodes are *excluded*: they have no sessions and lead nothing, but they keep their
-replicas and their votes. Each choice begins from the last one, and ends as few nodes' sessions as it can.
+Processes on the roster call each other, the controller and the shard leaders, so all serving nodes must be able to
+reach each other in both directions. The remaining nodes are *excluded*: they have no sessions and lead no shards, but
+keep their replicas and their votes. Each choice starts from the previous one, and ends the sessions of as few nodes as
+possible.
+
 PURE. Source: Bron and Kerbosch, for the maximal cliques of a graph.
 """
 
@@ -16,7 +18,10 @@ from shardforge.cluster.links import Connectivity, Link
 from shardforge.ids import NodeId
 
 CHOICES_MAX: Final = 128
-"""Each further cut may double the choices. Those that keep the nodes which serve are tried first."""
+"""The maximum number of candidate sets to examine, since each cut may double them.
+
+Sets that keep the currently serving nodes are tried first.
+"""
 
 type Nodes = frozenset[NodeId]
 
@@ -29,10 +34,10 @@ def excluded_nodes(
     before: Nodes,
     badly_linked: Nodes = frozenset(),
 ) -> Nodes:
-    """The nodes that must not serve. `meta` are the meta shard's voters, and `before` is the last answer.
+    """Return the nodes that must not serve. `meta` lists the meta shard's voters, and `before` is the previous result.
 
-    A link on probation counts as cut, unless a majority can serve only with it.
-    The `badly_linked` nodes are excluded rather than others.
+    A link on probation counts as cut, unless no majority can serve without it. The `badly_linked` nodes are excluded in
+    preference to others.
     """
     voting = links.running.difference(observers)
 
@@ -64,7 +69,7 @@ def excluded_nodes(
 
 
 def _apart(cuts: Iterable[Link]) -> dict[NodeId, set[NodeId]]:
-    """The nodes with which each node cannot work, because one of the two does not reach the other."""
+    """Map each node to the nodes from which it is cut off in either direction."""
     apart: dict[NodeId, set[NodeId]] = {}
     for source, target in cuts:
         apart.setdefault(source, set()).add(target)
@@ -75,7 +80,7 @@ def _apart(cuts: Iterable[Link]) -> dict[NodeId, set[NodeId]]:
 def _cliques(
     apart: Mapping[NodeId, set[NodeId]], chosen: Nodes, left: list[NodeId], tried: list[NodeId]
 ) -> Iterator[Nodes]:
-    """The sets without a cut that add as many nodes of `left` to `chosen` as fit, and could take none of `tried`."""
+    """Yield the maximal cut-free sets that extend `chosen` with nodes of `left` and admit no node of `tried`."""
     if not left and not tried:
         yield chosen
         return

@@ -1,8 +1,11 @@
-"""Predicts what a cut would gain: the work of a shard's leader, divided by that of the busier leader afterwards. PURE.
+"""Predicts the gain of splitting a shard at a given key (a "cut"). PURE.
 
-A commit that the cut divides costs more than before. The smaller part is written as intents first, and both leaders get
-further calls. So a cut through most transactions gains nothing, however evenly it divides the keys.
-A gain counts only if the older and the newer half of the sample both have it. That rules out keys that only grow.
+The gain is the leader's current work divided by the work of the busier leader after the split. A commit that spans the
+cut costs more than before: its smaller part is first written as intents, and both leaders receive extra calls. A cut
+that divides most transactions therefore gains nothing, however evenly it divides the keys.
+
+A gain counts only if both the older and the newer half of the sample show it. That rules out monotonically increasing
+keys.
 """
 
 from __future__ import annotations
@@ -16,21 +19,21 @@ from shardforge.cluster.splitpoint import Candidate, boundary, choose, near_midd
 from shardforge.scheduler.yielding import yield_point
 from shardforge.shard.leader.work_sample import Piece
 
-# The prices are rough, and their unit is a written key.
+# The costs are rough estimates, in units of one written key.
 _REQUEST: Final = 2.0
-"""A key that is read or locked, with its share of a call."""
+"""The cost of reading or locking a key, including its share of a call."""
 _CALL: Final = 2.0
 _COMMIT: Final = 4.0
 _INTENTS: Final = 2
-"""Writes cost this many times as much as intents."""
+"""The cost multiplier for writes that go through intents."""
 
 GAIN_MIN: Final = 1.5
-"""Predictions were up to half too hopeful. So a cut that promises this at least loses nothing."""
+"""The minimum predicted gain for a split. Predictions can be 50% too high, so this at least avoids a loss."""
 KEYS_MIN: Final = 64
-"""A sample of fewer keys says nothing of where the load lies."""
+"""The minimum sample size. Fewer keys do not show how the load is distributed."""
 CUTS_MAX: Final = 64
 ALIKE: Final = 0.95
-"""Gains within this share of the best one differ only by the sample's chance."""
+"""Gains of at least this fraction of the best one are treated as equal, since they differ only by sampling noise."""
 
 
 class Forecast(NamedTuple):
@@ -39,15 +42,18 @@ class Forecast(NamedTuple):
     at: bytes = b""
     gain: float = 1.0
     has_headroom: bool = False
-    """Whether the leader could still carry more by gathering more commits in each turn."""
+    """Whether the leader could handle more load by batching more commits into each group commit."""
 
     def pays(self, *, is_ordered: bool) -> bool:
-        """Whether to split. `is_ordered`: the shard is above `sharding.max_shard_load`, so it counts as full."""
+        """Whether to split.
+
+        `is_ordered` means that the shard exceeds `sharding.max_shard_load` and counts as saturated.
+        """
         return self.gain >= GAIN_MIN and (is_ordered or not self.has_headroom)
 
 
 def forecast(sample: Sequence[Piece], start: bytes, end: bytes, *, gathers_most: bool) -> Forecast:
-    """The cut inside (start, end) that gains most. `gathers_most`: the leader's turns have their longest gap."""
+    """Find the best cut inside (start, end). `gathers_most` means that the group commit interval is at its maximum."""
     keys = sorted([key for piece in sample for key in piece.keys])
     if len(keys) < KEYS_MIN:
         return Forecast()
@@ -59,7 +65,7 @@ def forecast(sample: Sequence[Piece], start: bytes, end: bytes, *, gathers_most:
     best = _best(sample, [one for one in between if one.keeps_together and start < one.at < end])
     if not best:
         return Forecast()
-    cut = min(best, key=lambda one: (not one.is_between_tables, -best[one]))  # a row stays with its entries
+    cut = min(best, key=lambda one: (not one.is_between_tables, -best[one]))  # keep rows with their index entries
     commits = _work([piece for piece in sample if piece.locked is not None], b"")
     return Forecast(cut.at, best[cut], not gathers_most and 2 * commits >= _work(sample, b""))
 
@@ -67,7 +73,7 @@ def forecast(sample: Sequence[Piece], start: bytes, end: bytes, *, gathers_most:
 def cut_for_size(
     sample: Sequence[Piece], candidates: Sequence[Candidate], total: int, start: bytes, end: bytes
 ) -> bytes | None:
-    """Of the cuts near the middle of a shard's bytes, one that suits its work. None: there is no cut at all."""
+    """Choose the best cut for the load among those near the shard's midpoint by size. None if no cut exists."""
     near = near_middle(candidates, total, start, end)
     if not near or sum([len(piece.keys) for piece in sample]) < KEYS_MIN:
         return choose(candidates, total, start, end)
@@ -76,7 +82,7 @@ def cut_for_size(
 
 
 def _best(sample: Sequence[Piece], candidates: Sequence[Candidate]) -> dict[Candidate, float]:
-    """The candidates that gain about the most, with their gains. Of many it tries some, and those between tables."""
+    """Return the nearly best candidates with their gains. If there are many, try a sample plus table boundaries."""
     tried = [*_thinned(candidates), *_thinned([one for one in candidates if one.is_between_tables])]
     halves = [half for half in (sample[: len(sample) // 2], sample[len(sample) // 2 :]) if _work(half, b"")]
     before = [_work(half, b"") for half in halves]
@@ -89,14 +95,14 @@ def _best(sample: Sequence[Piece], candidates: Sequence[Candidate]) -> dict[Cand
 
 
 def _thinned(candidates: Sequence[Candidate]) -> Sequence[Candidate]:
-    """About `CUTS_MAX` of them, evenly spread over what lies below them."""
+    """Sample about `CUTS_MAX` candidates, evenly spaced by the amount of data below them."""
     if len(candidates) <= CUTS_MAX:
         return candidates
     return list({one.below * CUTS_MAX // candidates[-1].below: one for one in reversed(candidates)}.values())
 
 
 def _work(pieces: Iterable[Piece], at: bytes) -> float:
-    """The work of the busier leader after a cut. With an empty key it is that of the whole shard."""
+    """The work of the busier leader after a cut at `at`. An empty key gives the work of the whole shard."""
     left = right = 0.0
     for keys, weight, locked in pieces:
         place = bisect_left(keys, at)
@@ -105,7 +111,7 @@ def _work(pieces: Iterable[Piece], at: bytes) -> float:
             left += _REQUEST * below
             right += _REQUEST * above
             continue
-        # The part with most writes has the commit record, and needs no intents.
+        # The side with more writes holds the commit record, and needs no intents.
         left += below and (_COMMIT + below) * (1 if below > above else _INTENTS)
         right += above and (_COMMIT + above) * (_INTENTS if below > above else 1)
         if (below or (locked and locked[0] < at)) and (above or (locked and locked[-1] >= at)):

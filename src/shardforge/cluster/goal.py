@@ -1,10 +1,11 @@
-"""The next membership change of a shard, on the way from where its replicas are to where they belong.
+"""Computes the next membership change that moves a shard's replicas toward their goal.
 
-`placement.py` says where they belong. The change happens in steps: a new replica first follows without a vote. It gets
-one when it has caught up.
+`placement.py` computes the goal. It is reached in steps: a new replica first joins as a learner, and is promoted to
+voter once it has caught up.
 
-Invariant: a majority of the voters is alive before, during and after each step. A step that would break this waits
-until silent nodes answer again or count as down. A shard takes one step at a time.
+Invariant: a majority of the voters is alive before, during and after each step. A step that would violate this waits
+until the silent nodes respond again or are declared down. A shard takes one step at a time.
+
 PURE. Source: Ongaro's thesis, chapter 4.
 """
 
@@ -18,11 +19,11 @@ from shardforge.raft.confchange import Change, ChangeKind, ConfChange, apply, re
 from shardforge.raft.messages import ConfState
 
 CAUGHT_UP_ENTRIES = 500
-"""A learner that lags by fewer entries may vote."""
+"""The maximum lag, in entries, at which a learner can be promoted."""
 
 
 class Goal(NamedTuple):
-    """Where replicas belong."""
+    """The nodes on which a shard's replicas should be."""
 
     voters: frozenset[NodeId]
     learners: frozenset[NodeId]
@@ -34,17 +35,17 @@ class Goal(NamedTuple):
 
 
 def voters_of(members: ConfState) -> set[NodeId]:
-    """Everyone whose vote counts."""
+    """The incoming and the outgoing voters."""
     return {NodeId(node) for node in (*members.voters, *members.voters_outgoing)}
 
 
 def nodes_of(members: ConfState) -> set[NodeId]:
-    """Everyone who has a replica."""
+    """All nodes that have a replica."""
     return voters_of(members) | {NodeId(node) for node in (*members.learners, *members.learners_next)}
 
 
 class Step(NamedTuple):
-    """The next step for one shard: give nodes an empty replica, and then change the group."""
+    """The next step for one shard: create empty replicas on the `create` nodes, then apply `change`."""
 
     create: tuple[NodeId, ...]
     change: ConfChange
@@ -57,9 +58,9 @@ def next_step(
     last: int,
     alive: Collection[NodeId],
 ) -> Step | None:
-    """The next step of a shard towards the goal; None: it is reached, or has to wait.
+    """Return the shard's next step toward the goal, or None if the goal is reached or the shard must wait.
 
-    `match` and `last` tell who has caught up, `alive` who answers now.
+    `match` and `last` show which replicas have caught up. `alive` lists the nodes that currently respond.
     """
     if members.voters_outgoing or not goal.voters:
         return None
@@ -80,7 +81,7 @@ def next_step(
 
 
 def without(members: ConfState, node: NodeId, working: Collection[NodeId]) -> ConfChange | None:
-    """The change that removes a replica that has to be rebuilt; None: too few of the others work."""
+    """Return the change that removes a replica so that it can be rebuilt, or None if too few of the others work."""
     change = ConfChange((Change(ChangeKind.REMOVE, node),))
     voters = voters_of(members) - {node}
     return change if voters and not members.voters_outgoing and _bears(members, change, working) else None
@@ -89,10 +90,11 @@ def without(members: ConfState, node: NodeId, working: Collection[NodeId]) -> Co
 def may_remove(
     members: ConfState, change: ConfChange, match: Mapping[NodeId, int], first: int, *, is_damaged: bool
 ) -> bool:
-    """Whether a leader, whose log begins at entry `first`, can do without the replicas that a change removes.
+    """Whether it is safe for a leader, whose log starts at index `first`, to remove the replicas in a change.
 
-    They may be the last intact copies. So the leader must have no known damage, and its log must reach a majority of
-    the remaining voters: a snapshot reads all of the leader's data, and may be the first to find corruption there.
+    They may be the last intact copies. The leader must therefore have no known corruption, and a majority of the
+    remaining voters must be able to catch up from its log. A snapshot would read all of the leader's data, and might be
+    the first read to find corruption there.
     """
     if all(one.kind is not ChangeKind.REMOVE for one in change.changes):
         return True
@@ -104,7 +106,7 @@ def may_remove(
 def vote_for(
     members: ConfState, whole: Collection[NodeId], match: Mapping[NodeId, int], last: int
 ) -> ConfChange | None:
-    """The change that gives a learner a vote, so that it can lead in place of a damaged replica; None: none can yet."""
+    """Return a change that promotes a learner to take over from a corrupt leader, or None if no learner is ready."""
     for node in sorted(NodeId(node) for node in members.learners):
         if node in whole and _caught_up(match.get(node, 0), last) and not members.voters_outgoing:
             return ConfChange((Change(ChangeKind.ADD_VOTER, node),))
@@ -115,7 +117,7 @@ def _change_of_voters(members: ConfState, goal: Goal) -> ConfChange:
     voters = voters_of(members)
     changes = [Change(ChangeKind.ADD_VOTER, node) for node in sorted(goal.voters - voters)]
     if voters.isdisjoint(goal.voters):
-        return ConfChange(tuple(changes))  # the others go once a new one leads: until then nobody else could
+        return ConfChange(tuple(changes))  # remove the old voters only once a new one can take over as leader
     for node in sorted(voters - goal.voters):
         kind = ChangeKind.ADD_LEARNER if node in goal.learners else ChangeKind.REMOVE
         changes.append(Change(kind, node))
@@ -123,12 +125,15 @@ def _change_of_voters(members: ConfState, goal: Goal) -> ConfChange:
 
 
 def _caught_up(match: int, last: int) -> bool:
-    """Whether a learner may vote: one that has nothing yet may have a large state to fetch before a short log."""
+    """Whether a learner can be promoted.
+
+    An empty one cannot, because it may need a large snapshot despite a short log.
+    """
     return match >= last or (match > 0 and match + CAUGHT_UP_ENTRIES >= last)
 
 
 def _bears(members: ConfState, change: ConfChange, alive: Collection[NodeId]) -> bool:
-    """Whether a majority of the voters is alive, before the change, during it and after it."""
+    """Whether a majority of the voters is alive before, during and after the change."""
     before = restore(members)
     after = apply(before, change)
     return all(2 * sum(node in alive for node in half) > len(half) for half in (before.incoming, after.incoming))

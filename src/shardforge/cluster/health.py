@@ -1,8 +1,9 @@
-"""Finds the replicas that do not work, and says why: quarantined, damaged, stopped, silent, stuck, or far behind.
+"""Finds unhealthy replicas and describes why: quarantined, corrupt, stopped, silent, stuck, or far behind.
 
-A replica is behind as long as it has not applied what its leader had applied when that was looked at last; so one that
-keeps up under load is never behind for long, however many entries it lacks.
-PURE: the caller tells the time.
+A replica is behind until it has applied the index that its leader had applied when the last sample was taken. A replica
+that keeps up under load is therefore never behind for long, however many entries it lacks.
+
+PURE: the caller passes in the time.
 """
 
 from __future__ import annotations
@@ -13,29 +14,29 @@ from typing import NamedTuple
 from shardforge.ids import NodeId, ShardId
 
 BEHIND_SECONDS = 10.0
-"""A replica that is behind for so long does not count as one."""
+"""A replica that has been behind for this long is reported as unhealthy."""
 SILENT = "the node does not answer"
 QUARANTINED = "quarantined"
 DAMAGED = "damaged"
-"""The first words of these problems."""
+"""The prefixes of the corresponding problem descriptions."""
 
 type Problems = dict[ShardId, dict[NodeId, str]]
-"""The replicas' problems in words, by shard and node."""
+"""Problem descriptions, by shard and node."""
 
 
 class ReplicaState(NamedTuple):
-    """One replica, as its node sees it."""
+    """The state of one replica, as its node reports it."""
 
     applied: int
     failure: str = ""
     damage: str = ""
     last: int = 0
-    """The newest entry of its log."""
+    """The index of the last entry in its log."""
     quarantine: str = ""
 
 
 class GroupState(NamedTuple):
-    """One shard's group."""
+    """The state of one shard's Raft group."""
 
     applied: int
     """The index that the group's leader has applied."""
@@ -56,16 +57,16 @@ class Health:
         self.problems: Problems = {}
         """The problems that the last check found."""
         self.working: dict[ShardId, set[NodeId]] = {}
-        """The nodes whose replicas vote and answer, damaged ones included."""
+        """For each shard, the nodes whose replicas respond and can vote, including corrupt ones."""
         self._awaited: dict[tuple[ShardId, NodeId], _Awaited] = {}
         self._stuck: dict[tuple[ShardId, NodeId], _Awaited] = {}
-        """The replicas whose logs have more than they have applied, and since when they stand at that entry."""
+        """The replicas with unapplied entries: their applied index, and since when it has not advanced."""
         self._silent: set[NodeId] = set()
         self._with_node: set[tuple[ShardId, NodeId]] = set()
-        """The replicas that have not been well since their node was silent. The node's events tell of them."""
+        """Replicas that have been unhealthy ever since their node went silent. The node's own events cover them."""
 
     def tick(self, groups: Mapping[ShardId, GroupState], alive: Collection[NodeId], now: float) -> list[str]:
-        """Look at every replica; what has changed since the last time, in words."""
+        """Check every replica, and return descriptions of what has changed since the last check."""
         self.working = {
             shard: {node for node, replica in group.replicas.items() if node in alive and not replica.failure}
             for shard, group in groups.items()
@@ -100,7 +101,7 @@ class Health:
         new: Mapping[tuple[ShardId, NodeId], str],
         alive: Collection[NodeId],
     ) -> list[str]:
-        """New problems and those that are over. How far a replica is behind is no news."""
+        """Describe new and resolved problems. A change in how far a replica lags is not reported."""
         silent = {node for (_, node), problem in new.items() if problem == SILENT}
         lost, back = silent - self._silent, self._silent.intersection(alive)
         self._silent = (self._silent | lost) - back
@@ -111,7 +112,7 @@ class Health:
             *(f"node {node} does not answer" for node in sorted(lost)),
             *(f"node {node} answers again" for node in sorted(back)),
             *(f"shard {shard}, node {node}: {new[shard, node]}" for shard, node in sorted(begun)),
-            *(f"shard {shard}, node {node}: well again" for shard, node in sorted(ended)),
+            *(f"shard {shard}, node {node}: healthy again" for shard, node in sorted(ended)),
         ]
 
 
@@ -119,16 +120,16 @@ def _problem(replica: ReplicaState, applied: int, behind_seconds: float, *, lone
     if replica.quarantine:
         return f"{QUARANTINED}: {replica.quarantine}"
     if replica.damage:
-        return f"{DAMAGED}, {'and there is no other copy' if lone else 'to be made anew'}: {replica.damage}"
+        return f"{DAMAGED}, {'and there is no other copy' if lone else 'to be rebuilt'}: {replica.damage}"
     if replica.failure:
         return f"stopped: {replica.failure}"
-    if replica.applied and behind_seconds > BEHIND_SECONDS:  # one that has nothing yet is being copied
+    if replica.applied and behind_seconds > BEHIND_SECONDS:  # an empty replica is still receiving its snapshot
         return f"behind for {behind_seconds:.0f} s, by {applied - replica.applied} entries"
     return ""
 
 
 def _stuck(replica: ReplicaState, seconds: float) -> str:
-    """A leader is never behind, so only its own log tells that it does not go on."""
+    """Describe a replica that has stopped applying its log. This also covers a leader, which is never behind."""
     if seconds <= BEHIND_SECONDS:
         return ""
     return f"has applied nothing for {seconds:.0f} s; {replica.last - replica.applied} entries wait"

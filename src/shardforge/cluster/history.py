@@ -1,9 +1,10 @@
-"""The history of a node's disk, by which its peers detect a rollback (docs/internals/rollbacks.md). PURE.
+"""Defines the history of a node's disk, which lets its peers detect a rollback. PURE.
 
-A *run* is the life of one process on the disk. Its counter grows about once a second while logs are written.
-Every node stores the last runs of every member. A disk that lacks a run or a count that a peer remembers has gone back.
+A *run* is the lifetime of one process on the disk. Its counter increases about once per second while logs are written.
+Every node stores the recent runs of every member. A disk that lacks a run or a count that a peer remembers has been
+rolled back. The node then needs new floors (`claims.py`). See docs/internals/rollbacks.md.
 
-Invariant: a node publishes a run or a count only after it is durable, so no crash makes a disk look rolled back.
+Invariant: a node publishes a run or a count only after it is durable, so a crash never looks like a rollback.
 """
 
 from __future__ import annotations
@@ -16,26 +17,26 @@ from msgspec.structs import replace
 from shardforge.ids import ShardId
 
 RUNS_MAX: Final = 16
-"""A peer that has missed more restarts of a node than this can no longer check it."""
+"""The number of runs in a history. A peer that has missed more restarts of a node can no longer check it."""
 
 
 class Run(NamedTuple):
-    """One process on a disk."""
+    """The lifetime of one process on a disk."""
 
     began: int
-    """The wall clock at its start, or more, so that it grows from run to run. It identifies the run."""
+    """The run's id: the wall clock at its start, raised if necessary so that ids always increase."""
     writes: int = 0
 
 
 class Ballot(NamedTuple):
-    """The shortest log for which a node has voted in a shard, in a run that some member had not checked yet."""
+    """The shortest log for which a node voted in a shard, during a run that not every member had verified yet."""
 
     run: int
     shard: ShardId
     last: tuple[int, int]
     """The term and the index of the candidate's last entry."""
     floored: int = 0
-    """The voter's `History.floored` at that time. A later takeover changes the history's."""
+    """The voter's `History.floored` at the time of the vote. A later takeover changes only the history's value."""
 
 
 class Conflict(NamedTuple):
@@ -44,45 +45,45 @@ class Conflict(NamedTuple):
     shard: ShardId
     start: bytes
     end: bytes
-    """Its keys. The other history may have split or merged them differently."""
+    """The replica's key span. The diverged history may have split or merged these keys differently."""
     reason: str
     found_us: int
-    """Distinguishes it from an earlier conflict, whose loss was accepted."""
+    """Distinguishes this from an earlier conflict whose data loss was already accepted."""
 
 
 class History(msgspec.Struct, frozen=True, array_like=True):
-    """What is known of one node's disk. Only `lost` is set by other nodes."""
+    """The known history of one node's disk. Other nodes set only `lost`."""
 
     runs: tuple[Run, ...] = ()
     ballots: tuple[Ballot, ...] = ()
     conflicts: tuple[Conflict, ...] = ()
     revision: int = 0
-    """Counts the changes of the ballots and conflicts."""
+    """Incremented whenever the ballots or conflicts change."""
     lost: int = 0
-    """The newest run of which the disk has lost something, or 0."""
+    """The newest run from which the disk has lost writes, or 0."""
     floored: int = 0
-    """The newest run that began with new floors. These cover whatever was lost before."""
+    """The newest run that started with new floors, which cover everything that was lost before it."""
 
     @property
     def is_behind(self) -> bool:
-        """Whether the disk has gone back, and has no floors for that yet."""
+        """Whether the disk has been rolled back and has no floors for that yet."""
         return self.lost > 0 and self.lost >= self.floored
 
     def loss_shown_by(self, other: History) -> int:
-        """Return `lost` after a comparison with another version of this history."""
+        """Return the new value of `lost` after comparing with another version of this history."""
         last = other.runs[-1]
         is_dropped = len(self.runs) == RUNS_MAX and last.began < self.runs[0].began
         has_it = is_dropped or any(run.began == last.began and run.writes >= last.writes for run in self.runs)
         return max(self.lost, other.lost, 0 if has_it else last.began)
 
     def with_run(self, run: Run) -> History:
-        """Begin a run, or update the last one."""
+        """Add a run, or update the last one."""
         runs = (*(one for one in self.runs if one.began != run.began), run)[-RUNS_MAX:]
         return replace(self, runs=runs, ballots=tuple(one for one in self.ballots if one.run >= runs[0].began))
 
 
 def merged(one: History, other: History) -> History:
-    """Combine two versions of a history, in whichever order they have arrived. Each has a run."""
+    """Merge two versions of a history, regardless of their order. Each must have at least one run."""
     older, newer = sorted((one, other), key=lambda history: (history.runs[-1], history.revision))
     return replace(newer, lost=newer.loss_shown_by(older))
 
@@ -93,7 +94,7 @@ def is_news(before: History, after: History) -> bool:
 
 
 def unsafe_ballots(before: History, after: History) -> list[Ballot]:
-    """Return the new ballots that a node has cast after a rollback, and before it had floors."""
+    """Return the new ballots that a node cast after a rollback and before it had floors."""
     if not after.lost:
         return []
     known = set(before.ballots)

@@ -1,8 +1,10 @@
-"""The cluster key: the secret by which nodes prove to each other that they are members. PURE.
+"""Defines the cluster key, the shared secret with which members authenticate to each other. PURE.
 
-The first controller that knows of keys stores one in the meta shard, and gives it to every member. The key becomes
-*required* once all members hold it. So a running cluster gets its key during an upgrade, and loses no member.
-A rotation takes three steps, and each begins only when all members have stored the one before:
+The first controller that supports keys stores one in the meta shard and distributes it to every member. The key becomes
+*required* once all members hold it. A running cluster can therefore adopt a key during an upgrade without losing a
+member.
+
+A rotation has three steps. Each starts only when all members have stored the previous one:
 
     step      members prove    and also accept
     3n        old
@@ -32,7 +34,7 @@ ROTATION_STEPS: Final = 3
 
 
 class KeyState(msgspec.Struct, frozen=True, array_like=True):
-    """A node tells with this which key it holds, without giving the secret away."""
+    """Identifies the key that a node holds, without revealing the secret."""
 
     digest: bytes
     required: bool
@@ -44,11 +46,14 @@ class ClusterKey(msgspec.Struct, frozen=True, array_like=True):
 
     secret: str = ""
     required: bool = False
-    """Whether a node that does not prove the secret is refused."""
+    """Whether a node that cannot prove the secret is rejected."""
     other: str = ""
     """The second secret that is accepted during a rotation."""
     step: int = 0
-    """The steps of all rotations so far. It stays 0 below cluster version 0.7, whose nodes would drop it."""
+    """The total number of rotation steps so far.
+
+    It stays 0 until cluster version 0.7, because older nodes would drop it.
+    """
 
     @property
     def accepted(self) -> tuple[str, ...]:
@@ -65,22 +70,22 @@ class ClusterKey(msgspec.Struct, frozen=True, array_like=True):
 
 
 def holds(state: KeyState, key: ClusterKey) -> bool:
-    """Whether a node in that state has nothing to learn from `key`."""
+    """Whether a node in this state already has `key`, or a later state of it."""
     return state.digest == key.state.digest and state.required >= key.required and state.step >= key.step
 
 
 def replaces(given: ClusterKey, own: ClusterKey) -> bool:
-    """Whether a node takes the key that it is given. The call of a former controller may come late."""
+    """Whether a node should adopt the given key. A delayed call from a former controller may carry an older one."""
     return given != own and (given.step, given.required) >= (own.step, own.required)
 
 
 def all_hold(members: Iterable[Member], holders: Collection[NodeId]) -> bool:
-    """Whether the key may take its next step, given the nodes that have stored it."""
+    """Whether all members have stored the key, so that it can advance to its next step."""
     return all(member.id in holders for member in present(members))
 
 
 def advanced(key: ClusterKey) -> ClusterKey:
-    """The key that follows once all members hold this one. It is the same if nothing is left to do."""
+    """Return the key that follows once all members hold this one. It is unchanged if nothing is left to do."""
     if not key.other:
         return replace(key, required=True)
     if key.step % ROTATION_STEPS == 1:
@@ -89,17 +94,20 @@ def advanced(key: ClusterKey) -> ClusterKey:
 
 
 def rotation_goal(key: ClusterKey) -> int:
-    """The last step of the next rotation. One in progress does not count: a former member may know its secret."""
+    """The final step of the next rotation.
+
+    One in progress does not count, since a former member may know its secret.
+    """
     return key.step + -key.step % ROTATION_STEPS + ROTATION_STEPS
 
 
 def leaving(members: Iterable[Member]) -> list[NodeId]:
-    """The members that delay a rotation, because they would take the new secret with them."""
+    """The draining members. They delay a rotation, because they would leave knowing the new secret."""
     return [member.id for member in members if member.state == DRAINING]
 
 
 def begun(key: ClusterKey, goal: int, members: Iterable[Member], new_secret: Callable[[], str]) -> ClusterKey:
-    """The first step of the rotation that ends at `goal`. The key stays if that has begun, or cannot begin yet."""
+    """Return the first step of the rotation that ends at `goal`, or `key` if it has started or cannot start yet."""
     if key.required and key.step == goal - ROTATION_STEPS and not leaving(members):
         return ClusterKey(key.secret, True, new_secret(), key.step + 1)
     return key

@@ -1,12 +1,16 @@
-"""Chooses each shard's leader: a node that goes on voting, the shard's user, or the voter with room for it.
+"""Chooses the leadership transfers that drain and balance nodes.
 
-A leader that is to lose its vote hands over first, to a voter that stays and answers. A cluster's only data shard is
-led by the controller. Where there are several, a reserved process leads none that another voter can lead.
-A shard goes to its user if that is less busy than its leader. The others are spread by weight (`work.py`), between
-nodes that differ by more than the band, if that brings them nearer to each other by more than the weight that moves.
-Where the two nodes share no shard, a chain of nodes between them passes one on each.
-A leader that was not heard lately is left alone: the controller may have stalled, or else Raft elects another.
-The meta shard's leader is the controller; it is changed only when it must not vote any more.
+A leader that is about to lose its vote first transfers to a responsive voter that stays. If the cluster has only one
+data shard, the controller leads it. If it has several, a reserved process leads none that another voter can lead.
+
+A shard's "user" is the node that sends most of its requests, and becomes the leader if it is less busy than the current
+one. The remaining shards are balanced by weight (`work.py`). A transfer is made between nodes that differ by more than
+the tolerance band, if it narrows their gap by more than the weight transferred. If the two nodes share no shard, a
+chain of intermediate nodes each passes one leadership along.
+
+A leader that has not responded recently is left alone: either the controller has stalled, or Raft will elect another.
+The meta shard's leader is the controller, and is changed only when it must give up its vote.
+
 PURE. Source: augmenting paths, as in bipartite matching.
 """
 
@@ -24,11 +28,13 @@ from shardforge.cluster.work import lone_shard, stays_with_user, weights
 from shardforge.ids import META_SHARD, NodeId, ShardId
 
 SEARCHES_MAX = 4
-"""After this many nodes without a chain, a round looks only for single transfers: a search may visit every shard."""
+"""After this many failed chain searches, a round considers only direct transfers, since a search may visit
+every shard.
+"""
 
 
 class Transfer(NamedTuple):
-    """A shard's leadership goes from one node to another."""
+    """A transfer of a shard's leadership from one node to another."""
 
     shard: ShardId
     source: NodeId
@@ -44,12 +50,13 @@ def transfers_of(
     resting: Collection[ShardId],
     room: int,
 ) -> list[Transfer]:
-    """Leaderships to hand over now: those that must be, and at most `room` of those that would better be.
+    """Return the transfers to start now: all mandatory ones, and at most `room` that only improve the balance.
 
-    A shard without a goal has its voters where they belong. `resting` shards are handed over only when they must be.
+    A shard without a goal already has the right voters. `resting` shards are in their cooldown, and get only mandatory
+    transfers.
     """
     scales, lone = _Scales(view, shards), lone_shard(shards)
-    wanted: dict[NodeId, Transfer] = {}  # one for each node, which is busier afterwards
+    wanted: dict[NodeId, Transfer] = {}  # at most one per target, since each makes it busier
     for shard in sorted(shards, key=lambda shard: (-shard.load, shard.id)):
         leader, goal = shard.leader, goals.get(shard.id)
         if leader is None or leader not in view.sight.alive or leader in view.excluded:
@@ -81,25 +88,25 @@ def transfers_of(
 
 
 class _Scales:
-    """The weight that each carrier leads, while transfers are chosen."""
+    """Tracks the weight that each carrier (`View.carriers`) leads while transfers are being chosen."""
 
     def __init__(self, view: View, shards: Sequence[ShardState]) -> None:
         self.made: list[Transfer] = []
         self.led = dict.fromkeys(sorted(view.carriers), 0.0)
         self.offers: dict[NodeId, dict[ShardId, list[NodeId]]] = {node: {} for node in self.led}
-        """The shards that each node may hand over, the heaviest first, with the nodes that may take them."""
+        """The shards that each node can transfer, heaviest first, each with its eligible targets."""
         self._weight = weights(shards)
         for shard in shards:
             if shard.leader in self.led:
                 self.led[shard.leader] += self._weight[shard.id]
 
     def lightest(self, shard: ShardState, nodes: Sequence[NodeId]) -> NodeId:
-        """The node that leads least. A reserved one comes first for the meta shard, and last for any other."""
+        """The node that leads the least weight. A reserved node ranks first for the meta shard, and last for others."""
         reserved = -math.inf if shard.id == META_SHARD else math.inf
         return min(nodes, key=lambda node: self.led.get(node, reserved))
 
     def make(self, transfer: Transfer) -> None:
-        """Count a transfer as made."""
+        """Record a transfer and update the weights."""
         shard, source, target = transfer
         if source in self.led:
             self.led[source] -= self._weight[shard]
@@ -109,7 +116,7 @@ class _Scales:
         self.made.append(transfer)
 
     def spread(self, threshold: float, most: int) -> None:
-        """Relieve the heaviest nodes, until `most` transfers are made in all."""
+        """Offload the heaviest nodes until the total number of transfers reaches `most`."""
         led, sources = self.led, list(self.led)
         band = threshold * sum(led.values()) / max(1, len(led))
         while sources and len(self.made) < most:
@@ -123,7 +130,7 @@ class _Scales:
                 sources.remove(source)
 
     def _chain(self, source: NodeId, band: float, longest: int) -> list[Transfer]:
-        """The fewest transfers that relieve a node, by a breadth-first search."""
+        """Find the shortest chain of transfers that offloads a node, by breadth-first search."""
         led, seen = self.led, {source}
         paths: deque[tuple[NodeId, list[Transfer]]] = deque([(source, [])])
         while paths:
@@ -139,7 +146,10 @@ class _Scales:
         return []
 
     def _helps(self, chain: Sequence[Transfer]) -> bool:
-        """Whether the sum of squares falls by more than noise could undo. For one transfer this is `worthwhile`."""
+        """Whether the sum of squared weights falls by more than noise could undo.
+
+        For one transfer this is `worthwhile`.
+        """
         after: dict[NodeId, float] = {}
         for shard, source, target in chain:
             after[source] = after.get(source, self.led[source]) - self._weight[shard]

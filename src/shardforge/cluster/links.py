@@ -1,9 +1,11 @@
-"""Finds the links between nodes that are cut, and tells a cut from a node that stalls or has ended.
+"""Detects cut links between nodes, and distinguishes them from nodes that have stalled or stopped.
 
-Each node probes every other one in rounds, and numbers its rounds. Its report travels with its probes and answers, and
-others pass it on while it tells of trouble. A round counts against a link only if nothing came back over it although
-the other node has made a new round. A node that stalls makes no rounds, so no stall adds up to a cut.
-PURE: rounds are counted, and no clock is read. Source: the heartbeat counters of gossiping failure detectors.
+Each node probes every other node in numbered rounds. Its report is piggybacked on its probes and responses, and other
+nodes relay it while it shows a problem. A round counts against a link only if no response came back over it although
+the other node is known to have completed a new round. A stalled node completes no rounds, so a stall is never mistaken
+for a cut.
+
+PURE: time is measured in rounds, and no clock is read. Source: the heartbeat counters of gossip failure detectors.
 """
 
 from __future__ import annotations
@@ -21,48 +23,48 @@ from shardforge.ids import NodeId
 
 ROUND_SECONDS: Final = 0.5
 CUT_ROUNDS: Final = 5
-"""A link is cut when this many rounds in a row count against it."""
+"""A link is considered cut when this many consecutive rounds count against it."""
 DOUBT_ROUNDS: Final = 3
-"""While one link is cut, this many are enough for others. So cuts of one moment are judged together."""
+"""The lower threshold that applies once any link is cut, so that simultaneous cuts are evaluated together."""
 RUNNING_ROUNDS: Final = 10
-"""A node runs until its newest report is so old. Each node that passes a report on adds a round."""
+"""A node counts as running until its newest report is older than this. Each relay adds one round to the age."""
 
 
 class Link(NamedTuple):
-    """The way from one node to another. It works if the source's calls are answered."""
+    """A directed link between two nodes. It works if the source's calls get responses."""
 
     source: NodeId
     target: NodeId
 
 
 class LinkReport(msgspec.Struct, frozen=True, array_like=True):
-    """The links from one node, as of one of its rounds."""
+    """The state of one node's outgoing links, as of one of its rounds."""
 
     node: NodeId
     round: int
     age: int = 0
-    """In rounds."""
+    """The report's age in rounds."""
     unanswered: dict[NodeId, int] = {}
-    """The nodes that have not answered in this round, and how many rounds count against the link to each."""
+    """The nodes that did not respond in this round, each with the number of rounds that count against its link."""
     distrusted: list[NodeId] = []
-    """The nodes to which the link is cut, or on probation."""
+    """The nodes whose links are cut or on probation."""
     ended: int = 0
-    """The incarnation of its process, if that serves no more because the node is excluded."""
+    """The incarnation of its process, if that has stopped serving because the node is excluded."""
     condition: Condition | None = None
 
     @property
     def tells_of_trouble(self) -> bool:
-        """Whether others pass it on. A node without trouble reaches everybody by itself."""
+        """Whether other nodes relay this report. A node without link problems reaches all others directly."""
         return bool(self.unanswered or self.distrusted or self.ended)
 
 
 class Connectivity(NamedTuple):
-    """All links, as one node has heard of them."""
+    """The state of all links, as known to one node."""
 
     running: frozenset[NodeId]
     cut: frozenset[Link] = frozenset()
     on_probation: frozenset[Link] = frozenset()
-    """These were cut, and have not worked for long since. Their targets may have ended."""
+    """Links that were cut and have not yet worked for long enough. Their targets may have stopped."""
 
     def faults(self) -> dict[Link, bool]:
         """The distrusted links between running nodes, and whether each is cut now."""
@@ -83,7 +85,7 @@ class _Record:
         self.probation.note_good_round()
 
     def note_silence(self) -> None:
-        """The other node has made a round, and has not answered."""
+        """Record that the other node completed a round but did not respond."""
         self.against += 1
         if self.against == CUT_ROUNDS:
             self.probation.begin()
@@ -92,27 +94,27 @@ class _Record:
 
 
 class LinkTable:
-    """One node's own links, and the newest report of each node that runs."""
+    """One node's own links, and the newest report of each running node."""
 
     def __init__(self, node: NodeId, first_round: int) -> None:
-        """`first_round` should lie above the rounds of the node's earlier runs, or their reports have to grow old."""
+        """`first_round` should exceed the rounds of the node's earlier runs, or peers ignore it until those expire."""
         self.own = LinkReport(node, first_round)
         self.reports: dict[NodeId, LinkReport] = {}
         self._records: dict[NodeId, _Record] = {}
 
     def hear(self, reports: Iterable[LinkReport]) -> None:
-        """Keep the reports that are news."""
+        """Store the reports that are newer than the known ones."""
         for report in reports:
             known = self.reports.get(report.node)
             if report.node != self.own.node and (known is None or report.round > known.round):
                 self.reports[report.node] = replace(report, age=report.age + 1)
 
     def told(self) -> list[LinkReport]:
-        """The reports that go with a probe or its answer."""
+        """The reports to attach to a probe or its response."""
         return [self.own, *(one for one in self.reports.values() if one.tells_of_trouble and one.age < RUNNING_ROUNDS)]
 
     def end_round(self, answered: Mapping[NodeId, bool]) -> None:
-        """Note which of the other nodes have answered in this round."""
+        """Finish a round, recording which of the other nodes responded."""
         aged = (replace(report, age=report.age + 1) for report in self.reports.values())
         self.reports = {report.node: report for report in aged if report.age <= RUNNING_ROUNDS}
         self._records = records = {node: self._records.get(node) or _Record() for node in answered}
@@ -135,15 +137,15 @@ class LinkTable:
         self.own = replace(self.own, condition=condition)
 
     def conditions(self) -> dict[NodeId, Condition]:
-        """Those of the other nodes that run."""
+        """The conditions of the other running nodes."""
         return {node: report.condition for node, report in self.reports.items() if report.condition is not None}
 
     def note_end(self, incarnation: int) -> None:
-        """Set `LinkReport.ended`. The report gets a new number, so that others take it as news."""
+        """Set `LinkReport.ended`, and advance the round so that other nodes accept the report as new."""
         self.own = replace(self.own, round=self.own.round + 1, ended=incarnation)
 
     def connectivity(self) -> Connectivity:
-        """What all reports say together."""
+        """Combine all reports into one view of the links."""
         reports = [self.own, *self.reports.values()]
         running = frozenset(report.node for report in reports)
         distrusted = {Link(report.node, node) for report in reports for node in report.distrusted}
@@ -154,19 +156,19 @@ class LinkTable:
         return Connectivity(running, cut, frozenset(distrusted - cut))
 
     def detours(self) -> dict[NodeId, list[NodeId]]:
-        """The shortest way round each distrusted link from here that has one."""
+        """The shortest indirect route to each node whose direct link is distrusted, if one exists."""
         if not self.own.distrusted:
             return {}
         ways = self._ways()
         return {node: ways[node] for node in self.own.distrusted if node in ways}
 
     def is_isolated(self) -> bool:
-        """Whether cuts keep this node from at least half of the nodes that run, also by detours."""
+        """Whether cuts separate this node from at least half of the running nodes, even with detours."""
         has_cut = any(node in self.reports for node in self.own.distrusted)
         return has_cut and 2 * len(self._ways()) <= len(self.reports) + 1
 
     def _ways(self) -> dict[NodeId, list[NodeId]]:
-        """The shortest way to each node that can be reached from here, by a breadth-first search."""
+        """The shortest route to each reachable node, by breadth-first search."""
         reports = {self.own.node: self.own, **self.reports}
         ways: dict[NodeId, list[NodeId]] = {self.own.node: []}
         reached = [self.own.node]
@@ -178,7 +180,7 @@ class LinkTable:
         return ways
 
     def unheard_here(self) -> set[NodeId]:
-        """The nodes that have just said that this one does not answer them."""
+        """The nodes that have recently reported that this node does not respond to them."""
         here = self.own.node
         return {node for node, one in self.reports.items() if here in one.unanswered and one.age <= CUT_ROUNDS}
 
@@ -193,7 +195,7 @@ def _doubted(reports: Sequence[LinkReport], running: Collection[NodeId]) -> set[
 
 
 def in_words(faults: Mapping[Link, bool]) -> list[str]:
-    """A clause for each link of `Connectivity.faults`, or for both directions where they are alike."""
+    """Describe each link of `Connectivity.faults` in a clause, combining both directions if they match."""
     clauses = []
     for (source, target), cut in faults.items():
         both = faults.get(Link(target, source)) == cut

@@ -1,9 +1,10 @@
-"""Tracks whether nodes answer: each is alive, silent, or down for so long that others take its place.
+"""Classifies nodes as alive, silent, or down (silent for long enough that their replicas are replaced).
 
-Silence is what the controller did not hear while it listened. A node that was never heard counts from the moment
-at which listening began, so a new controller takes nobody for lost; time in which this process stood still is not
-held against the others either. Only a node that was heard lately is alive: in between it is neither.
-PURE: the caller tells the time. Source: the failure detector of Raft's check-quorum, stretched to `down_after`.
+Silence is measured only while the controller is listening. A node that has never responded counts from when listening
+began, so a new controller does not immediately declare nodes down. Time during which this process was paused does not
+count either. A node is alive only if it has responded recently, so it may be neither alive nor silent.
+
+PURE: the caller passes in the time. Source: the failure detector of Raft's check-quorum, extended to `down_after`.
 """
 
 from __future__ import annotations
@@ -16,7 +17,10 @@ from shardforge.ids import NodeId
 
 
 class Sight(NamedTuple):
-    """The nodes at one moment. `down` are `silent` too; who is in none is not known."""
+    """A snapshot of node liveness.
+
+    `down` is a subset of `silent`. A node in none of the sets is in an unknown state.
+    """
 
     alive: frozenset[NodeId]
     silent: frozenset[NodeId] = frozenset()
@@ -24,7 +28,7 @@ class Sight(NamedTuple):
 
 
 class Liveness:
-    """When each node was last heard; all times in seconds of one monotonic clock."""
+    """Tracks when each node last responded. All times are in seconds of one monotonic clock."""
 
     def __init__(self, own: NodeId, now: float, *, silent_after: float, down_after: float) -> None:
         self.heard_at: dict[NodeId, float] = {}
@@ -36,32 +40,32 @@ class Liveness:
         self.down_after = down_after
 
     def listen(self, now: float) -> None:
-        """Say that this process runs; to be called every round. A long pause restarts the count of silence."""
+        """Record that this process is running. Call it every round. A long pause resets the silence timers."""
         if now - self._listened_at > self._silent_after:
             self._listening_since = now
         self._listened_at = now
 
     def hear(self, node: NodeId, now: float) -> None:
-        """The node has answered."""
+        """Record a response from the node."""
         self.heard_at[node] = now
 
     def forget(self, node: NodeId) -> None:
-        """The node is no member any more."""
+        """Forget a node that is no longer a member."""
         self.heard_at.pop(node, None)
         self._heard_of_at.pop(node, None)
 
     def silence(self, node: NodeId, now: float) -> float:
-        """The seconds for which this process has listened to the node in vain."""
+        """The seconds for which this process has been listening without a response from the node."""
         if node == self._own:
             return 0.0
         return now - max(self.heard_at.get(node, self._listening_since), self._listening_since)
 
     def hear_of(self, nodes: Iterable[NodeId], now: float) -> None:
-        """Others say that these nodes run. They may be silent behind a cut link, but they are not down."""
+        """Record that peers report these nodes as running. They may be silent behind a cut link, but are not down."""
         self._heard_of_at.update(dict.fromkeys(nodes, now))
 
     def sight(self, nodes: Iterable[NodeId], now: float) -> Sight:
-        """How these nodes are now."""
+        """Classify these nodes as of `now`."""
         silences = {node: self.silence(node, now) for node in nodes}
         return Sight(
             frozenset(node for node in silences if self._alive(node, now)),

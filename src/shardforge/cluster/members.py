@@ -1,9 +1,11 @@
-"""The nodes of a cluster as rows of the meta shard, and who may become one or cease to be.
+"""Defines the membership rows in the meta shard, and the rules for joining and leaving.
 
-A node's id is given once and never again, also when the node has left: its record stays, as `left`. A newcomer is known
-by the token of its request, so that a request that is repeated, because its answer was lost, gets the same id. Nobody
-goes unless those that stay, and answer now, are a majority of the voters that there will be then. Voters
-are counted by machines.
+A node id is never reused: the row of a node that has left remains, in state `left`. A joining node is identified by the
+token in its request, so a retry after a lost response gets the same id. A node may leave only if the remaining nodes
+that currently respond form a majority of the resulting voters. Voters are counted per machine.
+
+A machine may run several processes, each of which is a node. All but its first are called "further" processes.
+
 PURE.
 """
 
@@ -22,12 +24,12 @@ from shardforge.versions import OLDEST, ClusterVersion, knows
 
 ACTIVE = "active"
 DRAINING = "draining"
-"""The node's replicas are being moved away; then it has left."""
+"""The node's replicas are being moved away. Its state then becomes `left`."""
 LEFT = "left"
 
 
 class Member(msgspec.Struct, frozen=True):
-    """One node. `address` is where the others reach it, as "host:port"."""
+    """One node. `address` is the "host:port" at which other nodes reach it."""
 
     id: NodeId
     address: str
@@ -38,13 +40,13 @@ class Member(msgspec.Struct, frozen=True):
     observer: bool = False
     """An observer's replicas never vote."""
     locality: str = ""
-    """Where it stands, as tags from the widest place to the narrowest: "zone=a,host=h1"."""
+    """Its location, as tags from the widest failure domain to the narrowest: "zone=a,host=h1"."""
     machine: NodeId | None = None
-    """The first process of its machine, if it is a further one (`processes.py`)."""
+    """For a further process, the first process of its machine (`processes.py`)."""
     process: int = 1
     """The number of the process on its machine."""
     left_of: int = 0
-    """How many machines the cluster had when this node was taken out."""
+    """The peak number of machines in the cluster, as of this node's removal."""
     name: str = ""
     """See `names.py`."""
 
@@ -55,7 +57,7 @@ class Member(msgspec.Struct, frozen=True):
 
     @property
     def may_vote(self) -> bool:
-        """Whether replicas that vote belong on it."""
+        """Whether the node is eligible to hold voting replicas."""
         return self.state == ACTIVE and not self.observer
 
 
@@ -63,74 +65,75 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Member)
 
 MEMBERS_START = meta_key("node")
-"""The common beginning of all members' keys."""
+"""The common prefix of all members' keys."""
 
 
 def member_key(node: NodeId) -> bytes:
-    """Where a member's row is."""
+    """The key of a member's row."""
     return meta_key("node", node)
 
 
 def encode_member(member: Member) -> bytes:
-    """A member as its row's value."""
+    """Encode a member as its row's value."""
     return _encoder.encode(member)
 
 
 def decode_member(value: bytes) -> Member:
-    """A row's value as a member."""
+    """Decode a member from its row's value."""
     return _decoder.decode(value)
 
 
 def present(members: Iterable[Member]) -> list[Member]:
-    """The members that have not left, by id."""
+    """The members that have not left, sorted by id."""
     return sorted((m for m in members if m.state != LEFT), key=lambda member: member.id)
 
 
 def machine_count(members: Iterable[Member]) -> int:
-    """The number of machines that these members run on, without observers."""
+    """The number of machines that these members run on, excluding observers."""
     return len({member.first for member in members if not member.observer})
 
 
 def machines_ever(members: Collection[Member]) -> int:
-    """The most machines that the cluster has had at a time. It is not healthy with fewer copies than it had then."""
+    """The peak number of machines in the cluster. It is unhealthy with fewer copies than it had at that size."""
     staying = machine_count(member for member in members if member.state == ACTIVE)
     return max([staying, *(member.left_of for member in members)])
 
 
 def taken_out(members: Collection[Member], member: Member) -> list[Member]:
-    """The records of a node that is to leave, and of its machine's further processes."""
+    """Return the rows that mark a node, and its machine's further processes, as draining."""
     most = machines_ever(members)
     return [replace(one, state=DRAINING, left_of=most) for one in (member, *further(members, member.id))]
 
 
 def like_its_machine(member: Member, members: Iterable[Member]) -> Member:
-    """A further process is an observer exactly if its first one is. Rows of earlier versions say that all are."""
+    """Copy the observer flag from the machine's first process. Rows of earlier releases set it on all further ones."""
     first = next((one for one in members if one.id == member.machine), member)
     return replace(member, observer=first.observer)
 
 
 def further(members: Iterable[Member], machine: NodeId) -> list[Member]:
-    """The further processes of the machine whose first one is this node."""
+    """The further processes of the machine whose first process is `machine`."""
     return [member for member in present(members) if member.machine == machine]
 
 
 def superseded(members: Iterable[Member], newcomer: Member) -> list[Member]:
-    """The members whose place a new process of their machine takes: it has their number, so their folder is gone.
+    """The members that a new process replaces. It has their process number, so their directory must be gone.
 
-    They are drained like any node. So one that has the only replica of a shard stays a member until its folder is back.
+    They are drained like any node, so one that has a shard's only replica remains a member until its directory is
+    restored.
     """
     others = further(members, newcomer.machine) if newcomer.machine else []
     return [member for member in others if member.process == newcomer.process and member.id != newcomer.id]
 
 
 def former_selves(members: Iterable[Member], newcomer: Member) -> list[Member]:
-    """The members at whose address a new machine was found: it has lost its disk."""
+    """The members that had the same address as a newly joining machine, which has therefore lost its disk."""
     there = [one for one in present(members) if one.address == newcomer.address and one.id != newcomer.id]
     return [] if newcomer.machine else [one for one in there if not one.machine]
 
 
 def odd(count: int) -> int:
-    """The largest odd number up to this one; 0 below 1."""
+    """The largest odd number that is at most `count`, or 0 if `count` is below 1."""
     return max(0, count - (count % 2 == 0))
 
 
@@ -148,10 +151,10 @@ def admit(
     process: int = 1,
     needed: ClusterVersion = OLDEST,
 ) -> Member:
-    """The record of a node that asks to join; an earlier one when the request was repeated.
+    """Return the row for a node that requests to join. A retried request gets its existing row.
 
-    Raises: StorageError F0000 when the node has left or the id that it wants was given before, ConsensusError 55000
-    when its release does not know the cluster version that is `needed`.
+    Raises: StorageError F0000 if the node has left or its requested id was already assigned; ConsensusError 55000 if
+    its release does not support the `needed` cluster version.
     """
     if not knows(version, needed):
         raise ConsensusError(
@@ -176,14 +179,14 @@ def admit(
             hint="Leave cluster.node_id at 0, and the cluster chooses one.",
         )
     chosen = wanted or max(taken, default=0) + 1
-    # A process that starts while its machine leaves would get replicas, and then stop with the machine.
+    # Otherwise a process that starts while its machine is leaving would get replicas, then stop with the machine.
     state = DRAINING if any(one.id == machine and one.state != ACTIVE for one in members) else ACTIVE
     member = Member(NodeId(chosen), address, state, token, version, now_us, observer, locality, machine, process)
     return like_its_machine(member, members)
 
 
 def drained(members: Sequence[Member], node: NodeId, factor: int, alive: Collection[NodeId]) -> Member:
-    """The record of a node that is to leave. A first process takes its machine along.
+    """Return the row of a node that starts to leave. Removing a first process removes its whole machine.
 
     Raises: QueryError 42704, ConsensusError 55000.
     """
@@ -197,7 +200,7 @@ def drained(members: Sequence[Member], node: NodeId, factor: int, alive: Collect
             "55000",
             hint="Stop it instead; its data directory is the cluster.",
         )
-    # The shards of a running node keep an even number of voters, so that their majority stays as large.
+    # When a running node leaves, its shards may keep an even number of voters so that the quorum does not shrink.
     wanted = min(len(rest), odd(min(factor, len(rest) + (node in alive))))
     answering = sum(other in alive for other in rest)
     if member.may_vote and 2 * answering <= wanted:
@@ -210,9 +213,9 @@ def drained(members: Sequence[Member], node: NodeId, factor: int, alive: Collect
 
 
 def decommissioned(members: Sequence[Member], node: NodeId, factor: int, sight: Sight) -> Member:
-    """The record of a node that will not come back.
+    """Return the row of a node that is permanently lost.
 
-    Raises: QueryError 42704, ConsensusError 55006 unless it is known to be silent, 55000 as for one that leaves.
+    Raises: QueryError 42704; ConsensusError 55006 unless the node is known to be silent, 55000 as in `drained`.
     """
     member = _existing(members, node)
     if node not in sight.silent:

@@ -1,7 +1,7 @@
-"""Chooses the neighbours that may become one shard. PURE.
+"""Chooses adjacent shards to merge. PURE.
 
-Both together hold less than a quarter of what splits a shard, and their work is far from a split for load
-(`work.overloaded`). A boundary that was made by hand is sticky: it stays until it goes by hand.
+Their combined size must be below a quarter of the split threshold, and their load far below what triggers a load-based
+split (`work.overloaded`). A manually created boundary is sticky: it remains until it is removed manually.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from shardforge.cluster.work import PRESSED, fair_load
 from shardforge.ids import META_SHARD, NodeId, ShardId
 
 SMALL_SHARE = 0.25
-"""A shard is small below this share of the size that splits it."""
+"""Shards are small enough to merge below this fraction of the split size."""
 QUIET_SHARE = 0.5
-"""A shard is quiet below this share of the load at which it may be split."""
+"""Shards are quiet enough to merge below this fraction of the load that can trigger a split."""
 IDLE_SHARE = 0.1
-"""A shard below this share of that load takes no work off its neighbour, however loaded that is."""
+"""Below this fraction of that load, a shard does not relieve its neighbour, however loaded the neighbour is."""
 ROOM_TIMES = 2
-"""The disks of the left shard must have this many times the right one's bytes free, for its log and compactions."""
+"""The left shard's disks need this many times the right shard's size free, for its log and compactions."""
 
 
 class Limits(NamedTuple):
@@ -39,9 +39,9 @@ class Limits(NamedTuple):
 def small_neighbours(
     view: View, shards: Sequence[ShardState], limits: Limits, busy: Collection[ShardId], sticky: Collection[ShardId]
 ) -> list[tuple[ShardId, ShardId]]:
-    """Pairs of shards that may become one, of all shards in the order of their keys.
+    """Return the pairs of shards that can be merged. `shards` lists all shards in key order.
 
-    `busy` shards are moving, or on their way to another leader; `sticky` shards begin where somebody wanted it.
+    `busy` shards are moving or changing their leader. `sticky` shards start at a manually created boundary.
     """
     fair = fair_load(view, shards, limits.load)
 

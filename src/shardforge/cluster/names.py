@@ -1,8 +1,9 @@
-"""The names of nodes: who may have one, and which node a name means. PURE.
+"""Assigns names to nodes, and resolves a name to a node id. PURE.
 
-A node's configuration is the source of its name, and each of its reports repeats it. So the name comes back after a
+A node's name comes from its configuration, and each of its reports repeats it. The name is therefore restored after a
 controller of release 0.6 has rewritten the member's row without it.
-Invariant: no two members that have not left have the same name.
+
+Invariant: names are unique among the members that have not left.
 """
 
 from __future__ import annotations
@@ -18,9 +19,9 @@ from shardforge.ids import NodeId
 
 
 def named(members: Iterable[Member], member: Member, name: str) -> list[Member]:
-    """The rows that give a member a name, its own first. Raises StorageError F0000 if another one keeps it.
+    """Return the rows that assign a name to a member, its own first. Raises StorageError F0000 if the name is taken.
 
-    A node that is leaving gives its name up, because it may have to wait for its replacement.
+    A draining node gives up its name, because it may be waiting for the replacement that needs the name.
     """
     holders = [one for one in present(members) if name and one.name == name and one.id != member.id]
     for holder in holders:
@@ -34,7 +35,7 @@ def named(members: Iterable[Member], member: Member, name: str) -> list[Member]:
 
 
 def resolve(status: Mapping[str, Any], node: str) -> NodeId:
-    """The id that a number or a name stands for, by a status document. Raises QueryError 42704 for an unknown name."""
+    """Resolve a number or a name to a node id, using a status document. Raises QueryError 42704 for an unknown name."""
     if node.isascii() and node.isdecimal() and len(node) < 10:
         return NodeId(int(node))
     for one in status["nodes"]:
@@ -46,5 +47,5 @@ def resolve(status: Mapping[str, Any], node: str) -> NodeId:
 
 
 def label(node: int, name: str) -> str:
-    """A node as messages show it."""
+    """Format a node for messages."""
     return f"node {node} ({name})" if name else f"node {node}"

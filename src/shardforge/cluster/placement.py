@@ -1,18 +1,23 @@
-"""Where the replicas of one shard belong: what breaks a rule, what is better, and the goal that follows.
+"""Computes the goal of one shard: the nodes on which its voters and learners should be.
 
-Every shard has `replication.factor` voters, each on another machine, as far as there are machines. Only a move between
-two processes of a machine has two replicas there for a moment. The meta shard stays with first processes, and has five
-voters where five machines can vote, because nothing is served without it.
-A node's locality is a list of tags from the widest to the narrowest place
-("zone=a,host=h1"); two nodes share as much as their lists begin alike, and a node without tags shares nothing.
-Replicas are *crowded* where pairs of them share a place, counted place by place, the widest first: so losing the
-widest place costs as few votes as possible, and a majority only where nothing else is possible.
-Who votes already goes on, unless it leaves, or is down and another can take its place. Being crowded is no reason to
-drop a voter here: that is repaired by moves (`rebalance.py`), a few at a time, because new tags concern all shards.
-Invariant: no goal lets fewer disks acknowledge a commit than do now, unless the operator shrinks the cluster
-(`View.fewest_voters`). So a shard has an even number of voters while one of its machines is missing.
-Further invariants are in `goal.py`, whose `next_step` carries out one goal as well as another.
-PURE. Source: CockroachDB's allocator for the vocabulary; greedy choice is best here, as places are nested.
+Every shard has `replication.factor` voters, each on a different machine, if there are enough machines. A machine holds
+two replicas of a shard only briefly, during a move between two of its processes. The meta shard is placed only on the
+first process of each machine. It has five voters if five machines can vote, because nothing can be served without it.
+
+A node's locality lists its failure domains ("places" in the code) from the widest to the narrowest: "zone=a,host=h1".
+Two nodes share the domains in the common prefix of their lists, and a node without tags shares none. A shard's
+*crowding* counts the pairs of replicas that share a domain, level by level, widest first. Minimizing it means that
+losing a widest domain costs as few votes as possible, and a majority only if that is unavoidable.
+
+An existing voter stays unless its node is leaving, or is down and can be replaced. Crowding alone never removes a voter
+here. It is fixed by moves (`rebalance.py`), a few at a time, because a change of tags affects all shards at once.
+
+Invariant: no goal reduces the number of disks that must acknowledge a commit, unless the operator shrinks the cluster
+(`View.fewest_voters`). A shard therefore has an even number of voters while one of its machines is missing. `goal.py`
+has further invariants, which its `next_step` maintains for any goal.
+
+PURE. Source: CockroachDB's allocator for the vocabulary. A greedy choice is optimal here, because the domains are
+nested.
 """
 
 from __future__ import annotations
@@ -32,34 +37,34 @@ from shardforge.raft.messages import ConfState
 META_VOTERS = 5
 
 Crowding = tuple[int, ...]
-"""Pairs that share a place of each width, the widest first; the smaller the better."""
+"""The number of replica pairs that share a failure domain at each level, widest first. Smaller is better."""
 
 
 class ShardState(NamedTuple):
-    """One shard, as its leader knows it."""
+    """The state of one shard, as its leader reports it."""
 
     id: ShardId
     members: ConfState
     leader: NodeId | None = None
     size_bytes: int = 0
     load: float = 0.0
-    """Requests a second."""
+    """Requests per second."""
     own_share: float = 0.0
-    """The share of them that the leader's own clients send."""
+    """The fraction of the requests that come from the leader's own clients."""
     user: NodeId | None = None
-    """The node that has sent most of them for a while."""
+    """The node that has consistently sent most of the requests."""
     occupied: bool = False
-    """Whether a load or a large transaction is under way, which a change of the leader would end."""
+    """Whether a bulk load or a large transaction is in progress, which a leader change would abort."""
     shunned: frozenset[NodeId] = frozenset()
-    """The voters that should not become its leader: their replica has a problem, or they gave it away lately."""
+    """The voters that should not become leader, because they are unhealthy or recently gave up the leadership."""
     arrived: frozenset[NodeId] = frozenset()
-    """The voters that got their replica lately, and keep it for now."""
+    """The voters that recently received their replica, and must keep it for now."""
     copied_bytes: int = 0
-    """The bytes that have arrived of the snapshots that its members are pulling."""
+    """The bytes received so far of the snapshots that its members are fetching."""
 
 
 class Move(NamedTuple):
-    """A shard's vote goes from one node to another."""
+    """A move of a shard's voting replica from one node to another."""
 
     shard: ShardId
     source: NodeId
@@ -67,13 +72,16 @@ class Move(NamedTuple):
 
 
 def places(locality: str) -> tuple[str, ...]:
-    """The places of a locality, from the widest to the narrowest: each as the tags up to there."""
+    """Split a locality into its failure domains, widest first. Each is named by the tags up to its level."""
     tags = [tag.strip() for tag in locality.split(",") if tag.strip()]
     return tuple(",".join(tags[: depth + 1]) for depth in range(len(tags)))
 
 
 class _Places(dict[NodeId, tuple[str, ...]]):
-    """Where each node stands, as many places for each; what a locality does not name is the machine's own."""
+    """The failure domains of each node, padded to equal depth.
+
+    Levels that a locality omits are unique to the machine.
+    """
 
     def __init__(self, members: Sequence[Member]) -> None:
         super().__init__()
@@ -87,7 +95,7 @@ class _Places(dict[NodeId, tuple[str, ...]]):
 
 
 class View:
-    """The nodes at one moment, as far as placement asks."""
+    """A snapshot of the cluster's nodes, with everything that placement needs to know about them."""
 
     def __init__(
         self,
@@ -99,10 +107,15 @@ class View:
         excluded: Collection[NodeId] = frozenset(),
         roomless: Collection[NodeId] = frozenset(),
     ) -> None:
-        """`full`: nodes whose disks are: they get nothing more, and lead nothing that another can lead.
+        """Classify the members for placement.
 
-        `excluded`: nodes that are sick, or behind cut links. They get nothing either, and hand over by themselves.
-        `roomless`: nodes that can open no more files. They get no new replica, and lead as before.
+        `full` lists the nodes whose disks are full. They receive no new replicas, and lead no shard that another node
+        can lead.
+
+        `excluded` lists the nodes that are sick or behind cut links. They receive no new replicas either, and transfer
+        their leaderships on their own.
+
+        `roomless` lists the nodes that cannot open more files. They receive no new replicas, but keep leading.
         """
         members = list(members)
         known = present(members)
@@ -112,12 +125,15 @@ class View:
         self.use = use or {}
         self._copies = max(1, min(factor, machine_count(active)))
         self._promised = odd(min(factor, machines_ever(members)))
-        """The voters that shards have had, and are to have again when missing machines are replaced."""
+        """The number of voters that shards have had, and should have again once missing machines are replaced."""
         self.factor = factor = odd(self._copies)
-        """The voters of a new shard. Where an even number of machines is too few, one more replica only learns."""
+        """The number of voters of a new shard.
+
+        With too few machines and an even count, the extra replica is a learner.
+        """
         self._further = {member.id: member.machine for member in known if member.machine}
         self.able = frozenset(member.id for member in active if not member.observer)
-        """The nodes on which voters belong."""
+        """The nodes that are eligible to hold voters."""
         self._firsts = self.able.difference(self._further)
         self.up = self.able - sight.down
         self.excluded = frozenset(excluded)
@@ -126,9 +142,9 @@ class View:
         """The nodes that a replica may be moved to."""
         sizes = Counter(map(self.machine_of, self.able))
         self.reserved = frozenset(node for node in self._firsts if sizes[node] >= RESERVING_PROCESSES)
-        """The first processes of large machines. Any of them may become the controller, so all are kept free of data.
+        """The first processes of large machines. Any of them may become the controller, so none holds data shards.
 
-        They depend on the members alone. So no shard moves because the controller changes or a process starts again.
+        The set depends only on the membership, so no shard moves because the controller changes or a process restarts.
         """
         self.carriers = self.ready - self.reserved or self.ready
         """The nodes over which data shards are spread."""
@@ -138,22 +154,24 @@ class View:
         self._wanted = frozenset(self.observers - sight.down)
         most = min(META_VOTERS, len(self._firsts)) if machines_ever(members) >= META_VOTERS else factor
         self._meta_is_wider = 1 < factor < most and self._bears_loss(most) >= self._bears_loss(factor)
-        """Whether five voters, or four of them, bear the loss of each place that `factor` voters would bear."""
+        """Whether five voters (or four of them) survive the loss of every failure domain that `factor` voters do."""
         self._meta_voters = most if self._meta_is_wider and most == META_VOTERS else factor
         counts = {factor, self._meta_voters, self._copies, most if self._meta_is_wider else factor}
         self.best = {count: self.crowding(choose(self, (), self.ready, count, {})) for count in counts}
-        """For each number of voters, how crowded they have to be."""
+        """The lowest achievable crowding for each number of voters."""
 
     def _bears_loss(self, count: int) -> list[bool]:
-        """For each width of places, the widest first: whether the best voters keep a majority without any one."""
+        """For each domain level, widest first: whether `count` optimally placed voters survive losing any one
+        domain.
+        """
         chosen: list[NodeId] = []
-        for _ in range(count):  # not by `choose`: the number of voters must not change with who answers
+        for _ in range(count):  # not `choose`: the number of voters must not depend on which nodes respond
             chosen.append(min(self._firsts - {*chosen}, key=lambda node: (self.crowd(node, chosen), node)))
         crowds = [self.crowd(node, chosen) for node in chosen]
         return [all(2 * (others + 1) < count for others in width) for width in zip(*crowds, strict=True)]
 
     def voters_wanted(self, shard: ShardState) -> int:
-        """How many voters a shard is to have. The meta shard grows to five only while five machines answer."""
+        """The target number of voters. The meta shard grows to five only while five machines respond."""
         may_grow = len(self.ready & self._firsts) >= META_VOTERS or len(shard.members.voters) > self.factor
         usual = self._meta_voters if shard.id == META_SHARD and may_grow else self.factor
         if len(shard.members.voters) <= usual:
@@ -161,9 +179,9 @@ class View:
         return max(usual, min(self.fewest_voters(shard), len(self._firsts)))
 
     def fewest_voters(self, shard: ShardState) -> int:
-        """The fewest voters whose majority is as large as the shard's is now: two for three, and four for five.
+        """The fewest voters whose quorum is as large as the shard's current one: two for three, and four for five.
 
-        An operator gets below that by a lower factor, or by letting a running machine leave that no other replaces.
+        An operator can go below that by lowering the factor, or by removing a running machine without replacing it.
         """
         machines = {self.machine_of(NodeId(node)) for node in shard.members.voters}
         promised = max(self._promised, META_VOTERS if shard.id == META_SHARD and self._meta_is_wider else 0)
@@ -173,15 +191,15 @@ class View:
         return max(1, fewest)
 
     def can_spare_a_voter(self, shard: ShardState) -> bool:
-        """Whether a damaged voter may go now. If not, the shard first gets another one, or waits for a machine.
+        """Whether a corrupt voter can be removed now. If not, the shard must first add a voter or wait for a machine.
 
-        The four voters of a meta shard whose cluster misses no machine would wait for ever.
+        A meta shard with four voters need not wait if no machine is missing, because it would wait forever.
         """
         count = len(shard.members.voters)
         return count > self.fewest_voters(shard) or count >= max(self._promised, self.voters_wanted(shard))
 
     def copies_wanted(self, shard: ShardState) -> int:
-        """How many replicas a shard is to have besides those of observers."""
+        """The target number of replicas, excluding those on observers."""
         return max(self._copies, self.voters_wanted(shard))
 
     def machine_of(self, node: NodeId) -> NodeId:
@@ -189,30 +207,33 @@ class View:
         return self._further.get(node, node)
 
     def homes(self, shard: ShardState) -> frozenset[NodeId]:
-        """The nodes that may vote in a shard. Further processes come and go, and need the meta shard for both."""
+        """The nodes that may vote in a shard.
+
+        Further processes need the meta shard to join and leave, so cannot hold it.
+        """
         return self._firsts if shard.id == META_SHARD else self.able
 
     def apart(self, nodes: Iterable[NodeId]) -> list[NodeId]:
-        """The nodes in their order, without those that share a machine with an earlier one."""
+        """Keep only the first of these nodes from each machine, preserving their order."""
         found: dict[NodeId, NodeId] = {}
         for node in nodes:
             found.setdefault(self.machine_of(node), node)
         return list(found.values())
 
     def allows(self, shard: ShardState, source: NodeId, target: NodeId) -> bool:
-        """Whether a shard's replica may move: the target has room, and no other one is on its machine."""
+        """Whether a move is legal: the target is eligible and has room, and its machine has no other replica."""
         if target in self.roomless:
             return False
         taken = {self.machine_of(node) for node in nodes_of(shard.members) - {source}}
         return target != source and target in self.homes(shard) and self.machine_of(target) not in taken
 
     def suits(self, shard: ShardState, source: NodeId, target: NodeId) -> bool:
-        """Whether a replica may move, and its shard is no more crowded then."""
+        """Whether a move is legal and does not increase the shard's crowding."""
         rest = [NodeId(node) for node in shard.members.voters if node != source]
         return self.allows(shard, source, target) and self.crowd(target, rest) <= self.crowd(source, rest)
 
     def willing(self, holders: Collection[NodeId]) -> frozenset[NodeId]:
-        """The nodes that answer, and hold a shard already or have room for it."""
+        """The nodes that respond and either hold the shard already or have room for it."""
         return frozenset(self.sight.alive) - self.roomless.difference(holders) if self.roomless else self.sight.alive
 
     def use_of(self, node: NodeId) -> ProcessUse:
@@ -220,28 +241,28 @@ class View:
         return self.use.get(node, ProcessUse())
 
     def crowd(self, node: NodeId, others: Iterable[NodeId]) -> Crowding:
-        """How many of the others share each of a node's places."""
+        """For each of the node's failure domains, the number of `others` that share it."""
         rows = [self.places[other] for other in others if other != node]
         counts = []
         for depth, place in enumerate(self.places[node]):
-            rows = [row for row in rows if row[depth] == place]  # places are nested
+            rows = [row for row in rows if row[depth] == place]  # domains are nested
             counts.append(len(rows))
         return tuple(counts)
 
     def crowding(self, nodes: Collection[NodeId]) -> Crowding:
-        """How crowded replicas on these nodes are."""
+        """The crowding of replicas on these nodes."""
         totals = [0] * self._depth
         for depth in range(self._depth):
             column = [self.places[node][depth] for node in nodes]
             distinct = set(column)
             if len(distinct) == len(column):
-                break  # nor do they share narrower places
+                break  # then they share no narrower domain either
             counts = [column.count(place) for place in distinct]
             totals[depth] = sum(count * (count - 1) // 2 for count in counts)
         return tuple(totals)
 
     def is_fully_placed(self, shard: ShardState) -> bool:
-        """Whether nothing but moves is to be done: all its voters are there and up, as are the observers."""
+        """Whether the shard needs no repair: all its voters and observers are present and up."""
         members = shard.members
         holders = nodes_of(members) - self.observers
         return (
@@ -264,10 +285,10 @@ def choose(
     holders: Collection[NodeId] = (),
     spared: Collection[NodeId] = (),
 ) -> list[NodeId]:
-    """The best nodes of other machines, best first: least crowded, then least full, then the lowest id.
+    """Choose up to `count` nodes on distinct unused machines: least crowded, then least full, then lowest id.
 
-    A node that holds the shard already is preferred to one as little crowded; one that does not hold it, and is silent,
-    sick or has no room, comes last. A `spared` node comes after fuller ones.
+    At equal crowding, a node that already holds the shard is preferred. A node that does not hold it, and is silent,
+    sick or without room, ranks last. A `spared` node ranks after fuller ones.
     """
     chosen = list(taken)
     machines = {view.machine_of(node) for node in taken}
@@ -286,12 +307,13 @@ def choose(
 
 
 def shard_goal(view: View, shard: ShardState, held: Mapping[NodeId, int], move: Move | None = None) -> Goal:
-    """Where one shard's replicas belong. `held` are the bytes on each node, once all that is under way has ended.
+    """Compute one shard's goal. `held` has the bytes on each node after all changes in progress have finished.
 
-    A move counts as long as the shard has all its voters without it. A voter that is down keeps its vote unless another
-    takes its place, because fewer voters would bear fewer losses, but only as long as those that are not down
-    outnumber it. Even one that is to leave keeps it, if commits would need fewer disks without it.
-    A shard whose voters are all down has no goal: only they have its data.
+    `move` is honored only while the shard has all its voters without it. A voter that is down keeps its vote until it
+    can be replaced, because fewer voters would tolerate fewer failures, but only while the voters that are up outnumber
+    those that are down. Even a leaving voter keeps its vote if commits would need fewer disks without it.
+
+    A shard whose voters are all down gets an empty goal, because only they have its data.
     """
     members, factor, homes = shard.members, view.copies_wanted(shard), view.homes(shard)
     voters, holders = voters_of(members), nodes_of(members)
@@ -316,7 +338,7 @@ def shard_goal(view: View, shard: ShardState, held: Mapping[NodeId, int], move: 
 
 
 def _stay(view: View, shard: ShardState, factor: int, held: Mapping[NodeId, int]) -> list[NodeId]:
-    """The voters that may stay: the new half of a joint configuration first, the leader among the first."""
+    """The voters that can stay, preferring the incoming half of a joint configuration, and the leader within it."""
     members, leader = shard.members, shard.leader
 
     def preference(node: NodeId) -> tuple[bool, bool, NodeId]:

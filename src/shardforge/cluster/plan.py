@@ -1,10 +1,13 @@
-"""Plans one round for all shards: which replicas move now, and which leaders hand over.
+"""Plans one controller round for all shards: which replicas move, and which leaderships are transferred.
 
-Repairs come before moves, and of the repairs those of shards that have the fewest voters left. At most `moves_max`
-shards get a new copy at a time, whatever for; copies under way go on, the others wait. Changes that copy nothing
-(votes, removals) wait for nobody. What is forgotten when the controller goes is no loss: a copy that was begun is
+Repairs take priority over balancing moves, starting with the shards that have the fewest voters left. At most
+`moves_max` shards copy a replica at a time, for any reason. Copies in progress continue, and the others wait. Changes
+that copy no data (promotions, removals) never wait.
+
+The planner's state is lost when the controller changes, which is harmless: a replica that was partly copied is either
 removed, or is the first choice where one is missing.
-PURE: the caller tells the time.
+
+PURE: the caller passes in the time.
 """
 
 from __future__ import annotations
@@ -20,25 +23,26 @@ from shardforge.cluster.work import clearing_moves, lone_shard, placed_by_work, 
 from shardforge.ids import NodeId, ShardId
 
 REST_SECONDS = 60.0
-"""A shard is left alone for this long after it was moved, split or merged.
+"""The cooldown ("rest") during which a shard is left alone after a move, split or merge.
 
-Work has to be spread sooner, and in several steps. So a step that spreads work is only not undone for this long.
+Load has to be balanced sooner and in several steps, so after a load-balancing step the cooldown only prevents undoing
+that step.
 """
 WEIGHT_RESTS = 30
-"""A shard that was moved for its work keeps the weight that it had then, for this many times of rest.
+"""The number of cooldown periods for which a shard that was moved for load keeps the weight that it had then.
 
-Its requests fall when a replica comes to its readers' node, but they would be back if that replica went again.
+Its request rate falls when a replica arrives on its readers' node, but would rise again if that replica left.
 """
 TRANSFER_SECONDS = 2.0
-"""A transfer that the reports do not show after so long has failed."""
+"""A transfer has failed if the reports do not show it within this timeout."""
 QUICK_SECONDS = 5.0
 """A small shard moves within this time."""
 MOVE_SECONDS = 900.0
-"""A move is given up when its copy has not got further for so long."""
+"""A move is abandoned when its copy has made no progress for this long."""
 
 
 class _Progress(NamedTuple):
-    """When a move began, the most bytes that its copy has had, since when, and under which leader."""
+    """A move's start time and the high-water mark of its copy: the bytes, when they were reached, and the leader."""
 
     began_at: float
     copied_bytes: int
@@ -46,18 +50,24 @@ class _Progress(NamedTuple):
     leader: NodeId | None = None
 
     def after(self, shard: ShardState, now: float) -> _Progress:
-        """A copy that fails again and again makes no progress. One from another leader has to begin again."""
+        """Update the high-water mark.
+
+        A copy that keeps restarting makes no progress, but a new leader resets the mark.
+        """
         is_further = shard.copied_bytes > (self.copied_bytes if shard.leader in (self.leader, None) else 0)
         return _Progress(self.began_at, shard.copied_bytes, now, shard.leader) if is_further else self
 
 
 class History:
-    """Moves under way, and which shards changed lately; all times in seconds of one monotonic clock."""
+    """Tracks moves in progress and recently changed shards. All times are in seconds of one monotonic clock."""
 
     def __init__(self, rest_seconds: float = REST_SECONDS) -> None:
         self.under_way: dict[ShardId, Move] = {}
         self.asked: list[Move] = []
-        """Moves that people asked for: each begins when there is room, and its shard has made those before it."""
+        """Moves that operators requested.
+
+        Each starts when a slot is free and its shard's earlier moves have finished.
+        """
         self._rest_seconds = rest_seconds
         self._progress: dict[ShardId, _Progress] = {}
         self._touched_at: dict[ShardId, float] = {}
@@ -70,32 +80,32 @@ class History:
         """The load for which each shard was moved, and when."""
 
     def begin(self, moves: Iterable[Move], now: float) -> None:
-        """Moves begin."""
+        """Record that these moves have started."""
         for move in moves:
             self.under_way[move.shard] = move
             self._progress[move.shard] = _Progress(now, 0, now)
 
     def spread(self, moves: Iterable[Move], shards: Iterable[ShardState], now: float) -> None:
-        """These moves spread the work of some of the shards: only their new replicas rest."""
+        """Mark these moves as load balancing, so that the cooldown applies only to their new replicas."""
         loads = {shard.id: shard.load for shard in shards}
         for move in moves:
             self._arrived[move] = now
             self._moved_loads[move.shard] = loads.get(move.shard, 0.0), now
 
     def weighed(self, shards: Sequence[ShardState]) -> list[ShardState]:
-        """The shards, each with at least the load for which it was lately moved."""
+        """Return the shards, each with its load raised to at least the load for which it was recently moved."""
         loads = {shard: load for shard, (load, _) in self._moved_loads.items()}
         return [one._replace(load=loads[one.id]) if loads.get(one.id, 0.0) > one.load else one for one in shards]
 
     def release(self, shard: ShardId) -> None:
-        """A shard was split for its load, so it may go anywhere at once."""
+        """Clear the cooldown of a shard that was split for load, so that it can move anywhere immediately."""
         self._touched_at.pop(shard, None)
         self._moved_loads.pop(shard, None)
         self._arrived = {move: at for move, at in self._arrived.items() if move.shard != shard}
         self._given = {transfer: at for transfer, at in self._given.items() if transfer.shard != shard}
 
     def begin_asked(self, moves_max: int, now: float) -> list[Move]:
-        """Begin moves that people asked for, while fewer than `moves_max` are under way."""
+        """Start operator-requested moves while fewer than `moves_max` moves are in progress."""
         begun: list[Move] = []
         for move in list(self.asked):
             if len(self.under_way) < moves_max and move.shard not in self.under_way:
@@ -105,17 +115,17 @@ class History:
         return begun
 
     def touch(self, shard: ShardId, now: float) -> None:
-        """A shard was moved, split or merged, or came out of a split."""
+        """Start the cooldown of a shard that was moved, split or merged, or was created by a split."""
         self._touched_at[shard] = now
 
     def hand_over(self, shard: ShardId, now: float) -> None:
-        """A shard is given a leader that the plan did not choose."""
+        """Start the leader cooldown of a shard whose new leader was not chosen by the planner."""
         self._led_at[shard] = now
 
     def settle(self, view: View, shards: Mapping[ShardId, ShardState], now: float) -> None:
-        """Note which moves have ended or are given up, and forget what was long ago.
+        """Retire finished and abandoned moves and transfers, and expire old cooldowns.
 
-        Of a shard that is on its way to another leader nothing may be known for a moment: its move goes on.
+        A shard that is changing its leader may be briefly missing from `shards`. Its move continues.
         """
         for move in list(self.under_way.values()):
             shard = shards.get(move.shard)
@@ -142,7 +152,7 @@ class History:
         self._moved_loads = {shard: moved for shard, moved in self._moved_loads.items() if moved[1] > since}
 
     def recall(self, shards: dict[ShardId, ShardState]) -> None:
-        """Note in the shards' states which steps are not to be undone."""
+        """Mark the recent moves and transfers in the shards' states, so that they are not undone."""
         for number, _, target in self._arrived:
             if shard := shards.get(number):
                 shards[number] = shard._replace(arrived=shard.arrived | {target})
@@ -151,59 +161,59 @@ class History:
                 shards[number] = shard._replace(shunned=shard.shunned | {source})
 
     def keep(self, there: Collection[ShardId]) -> None:
-        """Forget the moves of shards that are not there any more."""
+        """Forget the moves of shards that no longer exist."""
         for shard in self.under_way.keys() - set(there):
             del self.under_way[shard], self._progress[shard]
         self.asked = [move for move in self.asked if move.shard in there]
 
     def moving(self) -> set[ShardId]:
-        """Shards that move, or are to."""
+        """The shards with a move in progress or requested."""
         return {*self.under_way, *(move.shard for move in self.asked)}
 
     def resting(self) -> set[ShardId]:
-        """Shards whose replicas are left alone."""
+        """The shards whose replicas must not be rebalanced now."""
         return {*self._touched_at, *self.moving()}
 
     def calm(self, now: float) -> bool:
-        """Whether leaders can be spread: no transfer is under way, and no quick move that will change the choices."""
+        """Whether leaders can be balanced: no transfer is pending, and no short move is about to change the options."""
         spreading = (move.shard for move in self.under_way.values() if move in self._arrived)
-        awaited = any(one.shard not in self.under_way for one in self.transfers)  # a move may wait for a long load
+        awaited = any(one.shard not in self.under_way for one in self.transfers)  # a move may wait for a long bulk load
         return not awaited and all(now - self._progress[shard].began_at > QUICK_SECONDS for shard in spreading)
 
     def resting_leaders(self) -> set[ShardId]:
-        """Shards whose leader is left alone."""
+        """The shards whose leaders are in their cooldown."""
         return set(self._led_at)
 
 
 def _over(view: View, shard: ShardState, move: Move) -> bool:
-    """Whether a move has ended, or has lost its sense because of what happened meanwhile."""
+    """Whether a move has finished or has become pointless."""
     voters = shard.members.voters
-    halfway = {*voters} == {move.source, move.target}  # of a shard with one voter, which is to hand over first
+    halfway = {*voters} == {move.source, move.target}  # a single-voter shard must first transfer its leadership
     changed = (move.target in voters or move.source not in voters) and not halfway
     refused = move.target in view.roomless and move.target not in nodes_of(shard.members)
     return move.target not in view.up or refused or (changed and not shard.members.voters_outgoing)
 
 
 class Settings(NamedTuple):
-    """The bounds of a plan."""
+    """The limits and thresholds of the planner."""
 
     balance: Balance
     moves_max: int = 4
-    """Shards that get a new copy at a time."""
+    """The maximum number of shards that copy a replica concurrently."""
     transfers_max: int = 8
-    """Leaderships handed over in one round for the sake of balance. With 0, no replica moves for work either."""
+    """The maximum number of balancing transfers per round. 0 also disables replica moves for load."""
     rest_seconds: float = REST_SECONDS
     balancing: bool = True
-    """Whether anything moves for the sake of balance."""
+    """Whether automatic balancing is enabled."""
 
 
 class Plan(NamedTuple):
-    """The plan of one round. A shard with neither is where it belongs, or waits for a later round."""
+    """The plan of one round. A shard that does not appear is correctly placed, or waits for a later round."""
 
     goals: dict[ShardId, Goal]
-    """The goals of shards that are not where they belong, and may take their next step now."""
+    """The goals of the misplaced shards that can take their next step now."""
     moves: list[Move]
-    """The moves that begin now; they are in `goals` and in the history."""
+    """The moves that start now. They are also in `goals` and in the history."""
     transfers: list[Transfer]
     """The leader transfers that come before a shard's next step."""
 
@@ -217,9 +227,9 @@ def plan_of(
     *,
     balancing: bool = True,
 ) -> Plan:
-    """The plan of one round; moves that begin are noted in the history. Without `balancing` only repairs are planned.
+    """Plan one round, and record the moves that start in the history. Without `balancing`, plan only repairs.
 
-    Balancing needs all shards of the cluster.
+    Balancing requires `shards` to contain all shards of the cluster.
     """
     balancing &= settings.balancing
     by_id = {shard.id: shard for shard in shards}
@@ -258,7 +268,7 @@ def _goals(
     under_way: Mapping[ShardId, Move],
     held: dict[NodeId, int],
 ) -> dict[ShardId, Goal]:
-    """Where shards belong that are not there; what is decided counts at once for what is decided next."""
+    """Compute the goals of the misplaced shards. Each goal updates `held`, and so influences the next."""
     goals = {}
     for shard in shards:
         move = under_way.get(shard.id)
@@ -280,14 +290,14 @@ def _goals(
 
 
 def _copies(view: View, shard: ShardState, goal: Goal) -> bool:
-    """Whether the way to the goal begins with a copy, on a node that answers and has room."""
+    """Whether reaching the goal requires copying data to a node that responds and has room."""
     missing = goal.nodes - nodes_of(shard.members)
     learning = goal.voters - voters_of(shard.members)
     return not view.willing(nodes_of(shard.members)).isdisjoint(missing | learning)
 
 
 def _urgency(view: View, shard: ShardState, goal: Goal) -> tuple[bool, int, int, ShardId]:
-    """Copies under way come first, and then shards by how many voters they have left, the smallest first."""
+    """The sort key for copies: those in progress first, then by fewest live voters, then by smallest size."""
     begun = not goal.voters.isdisjoint(shard.members.learners)
     living = sum(node in view.ready for node in shard.members.voters)
     return not begun, living, shard.size_bytes, shard.id
@@ -303,7 +313,7 @@ def _moves(
     room: int,
     now: float,
 ) -> list[Move]:
-    """Moves that begin now, all for one reason: crowded replicas, a reserved process, work, or else bytes."""
+    """Choose the moves to start, all for the first reason that applies: crowding, a reserved process, load, or size."""
     free = movable(view, shards, history.resting())
     if moves := spread_moves(view, free, held, room):
         return moves

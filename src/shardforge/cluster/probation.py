@@ -1,4 +1,4 @@
-"""The time for which a link or a node has to work before it is trusted again. PURE: it counts rounds of probes."""
+"""Tracks how long a failed link or node must work before it is trusted again. PURE: it counts probe rounds."""
 
 from __future__ import annotations
 
@@ -6,37 +6,37 @@ from dataclasses import dataclass
 from typing import Final
 
 PROBATION_ROUNDS: Final = 16
-"""The first probation. Each relapse doubles it."""
+"""The length of the first probation. Each repeated failure doubles it."""
 PROBATION_ROUNDS_MAX: Final = 128
 FORGIVEN_ROUNDS: Final = 256
-"""After this many good rounds, the next failure counts as the first."""
+"""After this many good rounds, the probation length resets."""
 
 
 @dataclass(slots=True)
 class Probation:
-    """The record of one link or node."""
+    """The probation state of one link or node."""
 
     worked: int = 0
-    """The good rounds since the last failure."""
+    """The number of good rounds since the last failure."""
     rounds: int = 0
-    """How many it needs; 0 if it had no failure lately."""
+    """The number of good rounds required, or 0 if there was no recent failure."""
 
     @property
     def lasts(self) -> bool:
-        """Whether it is not trusted yet."""
+        """Whether the probation is still in effect."""
         return self.worked < self.rounds
 
     def begin(self) -> None:
-        """It has failed anew."""
+        """Start a probation after a new failure."""
         self.rounds = min(2 * self.rounds, PROBATION_ROUNDS_MAX) or PROBATION_ROUNDS
         self.worked = 0
 
     def note_bad_round(self) -> None:
-        """It still fails, so its time begins again."""
+        """Restart the probation, because the failure persists."""
         self.worked = 0
 
     def note_good_round(self) -> None:
-        """It has worked for another round."""
+        """Record a round without a failure."""
         self.worked += 1
         if self.worked >= FORGIVEN_ROUNDS:
             self.rounds = 0

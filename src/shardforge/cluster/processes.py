@@ -1,7 +1,9 @@
-"""How the processes of one machine share what it has, and how long one that has ended is left alone.
+"""Divides a machine's resources and ports among its processes, and computes their restart backoff.
 
-The first process is the node that the machine would be with only one. Each further one is a node too, with a share
-of the machine's replicas in a folder inside the first one's (`storage/process_folders.py`).
+The first process is the node that the machine would be if it ran only one. Each additional ("further") process is also
+a node, and stores its share of the machine's replicas in a subdirectory of the first one's
+(`storage/process_folders.py`).
+
 PURE.
 """
 
@@ -14,25 +16,26 @@ from shardforge.config.memory import apportioned
 from shardforge.config.values import is_wildcard
 
 RESERVING_PROCESSES = 6
-"""A machine with this many processes reserves its first one for the controller's work.
+"""A machine with at least this many processes reserves its first one for the controller's work.
 
-All processes wait for the timestamps that it gives or fetches. A smaller machine cannot spare a core for that.
+All processes wait for the timestamps that it allocates or fetches. A smaller machine cannot spare a core for that.
 """
 PAUSE_SECONDS_MIN = 0.1
 PAUSE_SECONDS_MAX = 30.0
 WELL_SECONDS = 60.0
-"""A process that ran for so long did not end because of how it started."""
+"""A process that ran for this long did not fail at startup, so its backoff is reset."""
 
 
 def divided(config: Config, count: int) -> Config:
-    """The settings of each of `count` processes: the memory that they name is the machine's.
+    """Return the settings for each of `count` processes. The memory sizes in `config` are for the whole machine.
 
-    The columnar copy keeps all of its memory, because only the first process has one.
+    The columnar copy's memory is not divided, because only the first process has one.
     """
     config = apportioned(config)
     columns = config.columns.memory
     memory = max((config.cluster.memory - columns) // count, MIB) + columns
-    cluster = replace(config.cluster, memory=memory, processes=count)  # "auto" would be fewer by the divided memory
+    # "auto" would resolve to fewer with the divided memory.
+    cluster = replace(config.cluster, memory=memory, processes=count)
     storage = replace(
         config.storage,
         block_cache_size=max(config.storage.block_cache_size // count, MIB),
@@ -44,19 +47,19 @@ def divided(config: Config, count: int) -> Config:
 
 
 def addresses_of_first(config: Config, port: int) -> list[str]:
-    """Where a further process reaches the machine's first one, which listens at `port`."""
+    """The addresses at which a further process reaches the machine's first one, which listens on `port`."""
     host, _ = split_address(config.cluster.bind_address)
-    if is_wildcard(host):  # no certificate names that
+    if is_wildcard(host):  # no certificate is issued for a wildcard address
         host = "::1" if ":" in host else "127.0.0.1"
     local = join_address(host, port)
     return list(dict.fromkeys((config.cluster.advertise_address or local, local)))
 
 
 def settings_of(config: Config, number: int, port: int, first_port: int) -> Config:
-    """The settings of a further process that listens at `port`, from those of the first one."""
+    """Derive the settings of a further process that listens on `port` from those of the first process."""
     cluster = config.cluster
     advertise = ""
-    if cluster.advertise_address:  # ports may have other numbers where the others are
+    if cluster.advertise_address:  # the advertised port may differ from the listening port
         host, public = split_address(cluster.advertise_address)
         advertise = join_address(host, public + port - first_port)
     host, _ = split_address(cluster.bind_address)
@@ -69,7 +72,7 @@ def settings_of(config: Config, number: int, port: int, first_port: int) -> Conf
         data_directory=f"{cluster.data_directory}/process_{number}",
     )
     monitoring = config.monitoring
-    if number > cluster.processes_used:  # it only gives its replicas away, and the port may be another's by now
+    if number > cluster.processes_used:  # it is only draining, and its port may be in use by now
         monitoring = replace(monitoring, metrics_port=0)
     elif monitoring.metrics_port > 0:
         monitoring = replace(monitoring, metrics_port=monitoring.metrics_port + number - 1)
@@ -77,7 +80,7 @@ def settings_of(config: Config, number: int, port: int, first_port: int) -> Conf
 
 
 class Restarts:
-    """How long a process that has ended is left alone: each time longer, until one runs well."""
+    """Exponential backoff for restarting a process. It resets after a sufficiently long run."""
 
     def __init__(self) -> None:
         self._pause = 0.0

@@ -1,15 +1,19 @@
-"""Chooses replicas to move, so that no node is much fuller than its share and none is crowded without need.
+"""Chooses replica moves that spread shards over failure domains and balance the bytes on the nodes.
 
-What is compared is where everything ends once what is under way has ended, so a move that was decided is never decided
-again. A shard whose replicas share places that they need not share moves first. Then bytes. A node's due is the mean,
-or more where its zone has few nodes, because each zone has its share of every shard; off by `threshold` of the mean is
-still within the band. A move makes the shard no more crowded, puts neither node out of the band, and must bring the two
-nearer to each other by more than the shard's own size: so the way back is not worth it, nor is it after some growth.
-A few large shards cannot even out many processes. They still even out the machines, whose disks they fill. No move for
-a process puts machines further out of their band, so neither kind of move undoes the other.
-Moves only begin where all voters answer.
-The meta shard does not move for bytes: its leader is the controller.
-PURE. Source: CockroachDB's and TiKV's schedulers, for comparing what will be.
+Nodes are compared as they will be after all changes in progress, so the same move is never chosen twice. Shards whose
+replicas share a failure domain unnecessarily (crowding, see `placement.py`) move first. Bytes are balanced after that.
+
+A node's fair share (its "due") is the mean, or more if its zone has few nodes, because each zone holds its share of
+every shard. The tolerance band around the fair share is `threshold` times the mean. A move must not increase crowding
+or push either node out of the band. It must also narrow the gap between the two nodes by more than the shard's size, so
+that the reverse move is not worthwhile even after some growth.
+
+A few large shards cannot balance many processes, but they are still balanced across the machines whose disks they fill.
+A move for a process never pushes machines further out of their band, so the two kinds of move cannot undo each other.
+
+A move starts only if all voters respond. The meta shard never moves for its size, because its leader is the controller.
+
+PURE. Source: the schedulers of CockroachDB and TiKV, for comparing projected states.
 """
 
 from __future__ import annotations
@@ -23,27 +27,27 @@ from shardforge.ids import META_SHARD, NodeId, ShardId
 from shardforge.raft.messages import ConfState
 
 TARGETS_EACH = 4
-"""This many of the emptiest nodes of each widest place are looked at."""
+"""The number of emptiest nodes that are considered as targets in each top-level failure domain."""
 BISECTIONS = 40
 MIB = 1024 * 1024
 SMALL_BYTES = 8 * MIB
 
 
 class Balance(NamedTuple):
-    """When bytes are worth moving."""
+    """The thresholds for balancing by size."""
 
     threshold: float
-    """How far from its due a node may be, as a share of the mean."""
+    """How far a node may deviate from its fair share, as a fraction of the mean."""
     slack_bytes: int = MIB
-    """How far it may be in any case."""
+    """The deviation that is always tolerated."""
     small_bytes: int = SMALL_BYTES
-    """A smaller shard is placed by its work (`work.py`)."""
+    """A smaller shard is placed by its load (`work.py`)."""
 
 
 def will_hold(
     shards: Iterable[ShardState], goals: Mapping[ShardId, Goal], nodes: Iterable[NodeId]
 ) -> dict[NodeId, int]:
-    """The bytes on each node once every shard is where it belongs; without a goal, it is there already."""
+    """The bytes on each node once every shard has reached its goal. A shard without a goal stays where it is."""
     held = dict.fromkeys(nodes, 0)
     for shard in shards:
         goal = goals.get(shard.id)
@@ -54,12 +58,12 @@ def will_hold(
 
 
 def worthwhile(gap: float, size: float) -> bool:
-    """Whether two nodes with this gap get nearer to each other by more than what is moved between them."""
+    """Whether moving `size` between two nodes narrows their gap by more than `size`."""
     return gap - abs(gap - 2 * size) > size
 
 
 def spread_moves(view: View, shards: Iterable[ShardState], held: Mapping[NodeId, int], room: int) -> list[Move]:
-    """Moves that make shards less crowded, at most `room` of them; one a shard."""
+    """Choose at most `room` moves that reduce crowding, at most one per shard."""
     moves: list[Move] = []
     full = dict(held)
     for shard in shards:
@@ -99,7 +103,7 @@ def byte_moves(
     balance: Balance,
     room: int,
 ) -> list[Move]:
-    """Moves that bring the bytes of nodes nearer to the mean, at most `room` of them; one a shard."""
+    """Choose at most `room` moves that balance the bytes on the nodes, at most one per shard."""
     if len(view.carriers) <= view.factor or room <= 0:
         return []
     scales = _Scales(view, shards, held, balance)
@@ -113,9 +117,9 @@ def byte_moves(
 
 
 def due_shares(view: View) -> dict[NodeId, float]:
-    """The share of all bytes that is due to each node: the same for all, as far as replicas can be kept apart then.
+    """Each node's fair fraction of all bytes: equal for all, as far as spreading replicas over zones allows.
 
-    Of every shard a widest place has `level` replicas or one more, or as many as it has nodes.
+    Each top-level failure domain holds `level` or `level + 1` replicas of every shard, but no more than it has nodes.
     """
     zones: dict[str, list[NodeId]] = {}
     for node in sorted(view.carriers):
@@ -136,7 +140,7 @@ def due_shares(view: View) -> dict[NodeId, float]:
 
 
 class _Scales:
-    """Bytes on nodes, while moves are chosen."""
+    """Tracks the bytes on each node while moves are being chosen."""
 
     def __init__(
         self,
@@ -162,7 +166,7 @@ class _Scales:
         self._given = [shard for shard in shards if shard.id != META_SHARD and shard.size_bytes]
 
     def next_move(self) -> Move | None:
-        """The next move, which counts as made from then on."""
+        """Choose the next move, and update the totals as if it had finished."""
         band = self._band
         nodes = sorted(self._held, key=lambda node: (self._surplus(node), node))
         if self._surplus(nodes[0]) >= -band and self._surplus(nodes[-1]) <= band:
@@ -180,7 +184,7 @@ class _Scales:
         return None
 
     def next_move_for_machines(self) -> Move | None:
-        """The next move that brings machines into their band, which counts as made from then on."""
+        """Choose the next move that brings machines into their band, and update the totals as if it had finished."""
         if not self._has_siblings or self._view.up - self._view.ready:  # a silent process's bytes are not counted
             return None
         band, surplus = self._machine_band, self._machine_surplus
@@ -196,7 +200,7 @@ class _Scales:
         return None
 
     def _fitting_machines(self, source: NodeId, target: NodeId, gap: float) -> tuple[ShardState, NodeId, NodeId] | None:
-        """The shard whose move helps two machines most, its process, and the emptiest process that may take it."""
+        """Find the shard whose move best balances two machines, its process, and the emptiest eligible target."""
         held = [(shard, node) for node in self._machines[source] for shard in self._shards_on(node)]
         reliefs = [(self._relief(source, target, shard.size_bytes), shard, node) for shard, node in held]
         takers = sorted(self._machines[target], key=lambda node: (self._surplus(node), node))
@@ -208,7 +212,7 @@ class _Scales:
         return None
 
     def _relief(self, source: NodeId, target: NodeId, size: int) -> int:
-        """By how many bytes a move brings the machines of two nodes nearer to their band."""
+        """The bytes by which a move brings the machines of two nodes closer to their band."""
         giver, taker = self._view.machine_of(source), self._view.machine_of(target)
         if not self._has_siblings or giver == taker:
             return 0
@@ -233,16 +237,17 @@ class _Scales:
         return chosen
 
     def _fitting(self, source: NodeId, target: NodeId) -> ShardState | None:
-        """The shard whose move helps most: the largest one that leaves no hole, or else the smallest of all."""
+        """Find the best shard to move: the largest one that does not overshoot, or else the smallest."""
         surplus = self._surplus(source)
         gap = surplus - self._surplus(target)
         limit = surplus if 0 < surplus < gap else gap / 2
 
         def preference(shard: ShardState) -> tuple[bool, int, float, int, ShardId]:
             size = shard.size_bytes
-            # Each gets a first voter on a node with room, before one gets a second: so that leaders find room too.
+            # Give every shard one voter on an underfull node before any gets a second, so that leaders can move there
+            # too.
             roomy = len(self._roomy.intersection(shard.members.voters))
-            # Where the source leads, as little load as possible changes its leader.
+            # If the source is the leader, prefer the shard that makes the least load change leaders.
             load = shard.load / size if shard.leader == source else 0.0
             return size > limit, roomy, load, size if size > limit else -size, shard.id
 
@@ -254,7 +259,7 @@ class _Scales:
         return None
 
     def _in_band(self, source: NodeId, target: NodeId, size: int) -> bool:
-        """Whether neither node is put out of the band by what it gives or gets."""
+        """Whether moving `size` bytes pushes neither node out of the band."""
         gives, gets = self._surplus(source), self._surplus(target)
         empties = gives - size < -self._band <= gives
         overfills = gets + size > self._band >= gets
@@ -286,7 +291,7 @@ class _Scales:
 
 
 def movable(view: View, shards: Iterable[ShardState], busy: Collection[ShardId]) -> list[ShardState]:
-    """Shards that may begin a move: all their voters answer, nothing else is to be done, and nothing was lately."""
+    """The shards that can start a move: all voters respond, no repair is needed, and the shard is not `busy`."""
     return [
         shard
         for shard in shards

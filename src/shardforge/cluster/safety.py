@@ -1,8 +1,9 @@
-"""Whether the cluster can count on a machine, and whether it can spare one, by two status documents.
+"""Decides from two status documents whether a machine has caught up, and whether it is safe to stop.
 
-Under load a follower always lacks some entries. So a replica has caught up when its log has what the leader had applied
-in the earlier document. Both answers are a reason in words, and "" if nothing stands in the way.
-docs/internals/restarts.md has the reasons.
+Under load a follower always lacks some entries, so a replica counts as caught up when its log contains what the leader
+had applied in the earlier document. Both checks return a human-readable reason, or "" if they pass.
+docs/internals/restarts.md explains the rules.
+
 PURE.
 """
 
@@ -16,7 +17,7 @@ from shardforge.ids import NodeId
 
 
 class Outlook:
-    """The cluster as it is `now`, and as it was a moment `before`. A machine is named by its first process."""
+    """Two status documents, `before` and `now`, taken shortly apart. A machine is identified by its first process."""
 
     def __init__(self, before: Mapping[str, Any], now: Mapping[str, Any]) -> None:
         self._is_known = not (before["read_only"] or now["read_only"])
@@ -27,22 +28,22 @@ class Outlook:
         self._staying = {n for n, node in self._nodes.items() if node["state"] == ACTIVE and not node["observer"]}
         self._machines = {self._nodes[node]["machine"] for node in self._staying}
         self._wanted = odd(min(now["replication_factor"], len(self._machines)))
-        """The voters that a shard can get on today's machines."""
+        """The number of voters that a shard can have on the current machines."""
 
     def why_not_caught_up(self, machine: NodeId) -> str:
-        """What the machine lacks before another one may be lost. Machines that are down do not count against it."""
+        """Why the cluster cannot rely on the machine yet if another one fails. Machines that are down are ignored."""
         if doubt := self._doubt(machine):
             return doubt
         if machine not in self._nodes:
-            return f"node {machine} is no member of the cluster"
+            return f"node {machine} is not a member of the cluster"
         for number, node in self._nodes.items():
             if node["address"] == self._nodes[machine]["address"] and node["machine"] != machine:
-                return f"node {number}, whose place this node takes, has not left the shards yet"
+                return f"node {number}, which this node replaces, has not left the shards yet"
         own = self._processes(machine)
         for shard in self._shards:
             voters = _voters(shard)
             if shard["leader"] is None and 2 * sum(map(self._answers, voters)) <= len(voters):
-                continue  # it waits for other machines, and this one must go on serving the other shards
+                continue  # the shard waits for other machines, and this one must keep serving the rest
             for voter in sorted(own & voters):
                 if fault := self._fault(shard, voter):
                     return fault
@@ -52,13 +53,13 @@ class Outlook:
         return ""
 
     def why_needed(self, machine: NodeId, stopping: Collection[NodeId]) -> str:
-        """Why the machine should not stop now. The machines in `stopping` may go at any moment."""
+        """Why the machine should not stop now. The machines in `stopping` may stop at any time."""
         if (doubt := self._doubt(machine)) and not self._is_done_without(machine):
             return doubt
         own = self._processes(machine)
         if all(own.isdisjoint(_voters(shard)) for shard in self._shards):
             return ""
-        # Trouble that this machine has too is no reason to keep it. If all disks are full, one has to go first.
+        # Ignore problems that this machine has too. If all disks are full, one machine has to stop first.
         shared = {trouble for node in own for trouble in self._troubles(node)}
         for shard in self._shards:
             others = _voters(shard) - own
@@ -73,20 +74,20 @@ class Outlook:
                 if self._nodes[voter]["machine"] in stopping:
                     return f"node {voter} is about to stop"
             if self._lacks_voters(shard):
-                return f"shard {shard['id']} has fewer than {self._wanted} voters yet"
+                return f"shard {shard['id']} still has fewer than {self._wanted} voters"
             if _loses_majority(shard, own):
                 return f"shard {shard['id']} has no majority without this node"
         return ""
 
     def _doubt(self, machine: NodeId) -> str:
-        """Why the documents may lack some of the machine's shards."""
+        """Why the documents may be missing some of the machine's shards."""
         if not self._is_known:
             return "no node leads the cluster at present"
         unheard = machine in self._nodes and not self._answers(machine)
         return f"the controller has not heard from node {machine} yet" if unheard else ""
 
     def _is_done_without(self, machine: NodeId) -> bool:
-        """Whether the machine is excluded, and leaders that the controller hears tell the voters of all shards."""
+        """Whether the machine is excluded, but every shard has a reachable leader that reports its voters."""
         excluded = self._is_known and machine in self._nodes and bool(self._nodes[machine]["excluded"])
         return excluded and all(shard["leader"] and self._answers(shard["leader"]) for shard in self._shards)
 
@@ -97,7 +98,7 @@ class Outlook:
         return node in self._nodes and bool(self._nodes[node]["alive"])
 
     def _troubles(self, node: int) -> set[str]:
-        """What ails a node although it answers and its replicas keep up."""
+        """The problems that a node can have even though it responds and its replicas keep up."""
         found = self._nodes[node]
         signs = {
             "is excluded because of a cut link": found["excluded"],
@@ -110,7 +111,7 @@ class Outlook:
         return len(self._staying.intersection(shard["voters"])) < self._wanted
 
     def _fault(self, shard: Mapping[str, Any], voter: int) -> str:
-        """Why the shard cannot count on one of its voters."""
+        """Why the shard cannot rely on one of its voters."""
         if not self._answers(voter):
             return f"node {voter} does not answer"
         if problem := shard["problems"].get(str(voter)):
@@ -124,7 +125,7 @@ class Outlook:
 
 
 def _loses_majority(shard: Mapping[str, Any], own: set[int]) -> bool:
-    """Whether the other voters are too few. A shard with a single voter has never outlasted that one's restart."""
+    """Whether the other voters are not a majority. A single-voter shard is exempt, as it never survives a restart."""
     halves = [set(half) for half in (shard["voters"], shard["voters_outgoing"]) if half]
     return len(_voters(shard)) > 1 and any(2 * len(half - own) <= len(half) for half in halves)
 

@@ -1,8 +1,10 @@
-"""Finds the sick nodes: they run and answer, but are much slower than the majority (docs/internals/sickness.md).
+"""Detects sick nodes, which run and respond but are much slower than the majority (gray failures).
 
-Each node compares its own vitals with the majority's, and tells the others of its symptom. From all symptoms, every
-node then works out the same few nodes that are sick. So no controller is needed, which may be the sick one.
-PURE: rounds are counted, and no clock is read.
+Each node compares its own measurements (`vitals.py`) with those of the majority, and reports its symptom to the others.
+From all symptoms, every node then computes the same small set of sick nodes. This needs no controller, which matters
+because the controller may be the sick node. See docs/internals/sickness.md.
+
+PURE: time is measured in rounds, and no clock is read.
 """
 
 from __future__ import annotations
@@ -18,21 +20,21 @@ from shardforge.cluster.vitals import Vitals, Weights, of_majority
 from shardforge.ids import NodeId
 
 WORSE: Final = 4
-"""A vital is much worse than the majority's if it is more than this many times as high."""
+"""A measurement is an outlier if it exceeds the majority's by more than this factor."""
 CONFIRMING_ROUNDS: Final = 3
-"""When all nodes slow down at once, the vitals of the others arrive within this many rounds."""
+"""The rounds for which a symptom must persist. If all nodes slow down at once, their vitals arrive within this time."""
 LAGS: Final = 5
-"""A sync or a probe waits for event loops about this many times."""
+"""The approximate number of times that a sync or a probe waits for an event loop."""
 SYNC_MS: Final = 100
 PAUSE_MS: Final = 8
 CORE_WAIT_MS: Final = 400
 ROUND_TRIP_MS: Final = 40
-"""Below these four limits a vital is harmless, however much better the others are."""
+"""Below these four limits a measurement is harmless, however much better the other nodes are."""
 SUSPECT_TRIP_MS: Final = ROUND_TRIP_MS // 4
 
 
 class Cause(enum.StrEnum):
-    """Why a node is sick, the gravest first. The values are those of the status and of the metric."""
+    """Why a node is sick, most severe first. The values appear in the status and in the metric."""
 
     DISK = "disk"
     PAUSES = "pauses"
@@ -43,7 +45,7 @@ class Cause(enum.StrEnum):
 
 _WORDS: Final = {
     Cause.DISK: "its disk takes {} ms for a sync",
-    Cause.PAUSES: "its process stands still so often that messages wait for {} ms",
+    Cause.PAUSES: "its process stalls so often that messages wait for {} ms",
     Cause.PROCESSOR: "it waits for a core for {} ms of each second",
     Cause.LOSS: "its links lose packets or stall, so a round trip takes {} ms",
     Cause.DELAY: "it is far from the others, and a round trip takes {} ms",
@@ -51,35 +53,35 @@ _WORDS: Final = {
 
 
 class Symptom(msgspec.Struct, frozen=True, array_like=True):
-    """What a node has found wrong with itself."""
+    """A problem that a node has detected in itself."""
 
     cause: Cause
     milliseconds: int
     is_over: bool = False
-    """Whether it has gone, and the node is on probation."""
+    """Whether the problem has cleared and the node is on probation."""
 
     @property
     def verdict(self) -> str:
-        """What is said of a node that is sick by it."""
+        """The description of a node that is sick with this symptom."""
         return f"is sick ({self.cause}): {self.words}"
 
     @property
     def words(self) -> str:
         """The cause as a clause."""
         if self.is_over:
-            return "it has recovered, and has to stay well for a while"
+            return "it has recovered, and has to stay healthy for a while"
         return _WORDS[self.cause].format(self.milliseconds)
 
 
 class Condition(NamedTuple):
-    """One node that runs, as it has last reported."""
+    """The latest report of a running node."""
 
     vitals: Vitals
     symptom: Symptom | None = None
 
 
 def usual_vitals(conditions: Mapping[NodeId, Condition], weights: Weights) -> Vitals | None:
-    """For each vital, the level that a majority does not exceed. None unless a majority runs."""
+    """For each measurement, the level that a majority does not exceed. None unless a majority is running."""
     rows = {node: msgspec.structs.astuple(one.vitals) for node, one in conditions.items()}
     levels = []
     for place in range(len(Vitals.__struct_fields__)):
@@ -91,12 +93,12 @@ def usual_vitals(conditions: Mapping[NodeId, Condition], weights: Weights) -> Vi
 
 
 def symptom_of(own: Vitals, usual: Vitals) -> Symptom | None:
-    """The gravest way in which a node is much worse than the majority. Its own work is never one."""
+    """The most severe respect in which a node is much worse than the majority. Its own workload never counts."""
     if _stands_out(own.sync, usual.sync, SYNC_MS + LAGS * own.lag):
         return Symptom(Cause.DISK, own.sync)
     if _stands_out(own.pause, usual.pause, PAUSE_MS):
         return Symptom(Cause.PAUSES, own.pause)
-    # The busiest node of an overloaded cluster waits for its core too. But it gets more of it than the others.
+    # The busiest node of an overloaded cluster also waits for its core, but it gets more CPU time than the others.
     if _stands_out(own.core_wait, usual.core_wait, CORE_WAIT_MS) and own.work <= usual.work:
         return Symptom(Cause.PROCESSOR, own.core_wait)
     if _has_slow_links(own, usual, ROUND_TRIP_MS):
@@ -113,7 +115,7 @@ def _has_slow_links(own: Vitals, usual: Vitals, harmless: int) -> bool:
 
 
 class Diagnosis:
-    """One node's own symptom, from round to round."""
+    """Tracks a node's own symptom across rounds."""
 
     def __init__(self) -> None:
         self.symptom: Symptom | None = None
@@ -121,7 +123,7 @@ class Diagnosis:
         self._probation = Probation()
 
     def end_round(self, found: Symptom | None) -> None:
-        """Take what `symptom_of` has found in this round."""
+        """Record the result of `symptom_of` for this round."""
         probation = self._probation
         self._bad_rounds = 0 if found is None else self._bad_rounds + 1
         if self._bad_rounds < CONFIRMING_ROUNDS:
@@ -138,7 +140,7 @@ class Diagnosis:
 def sick_nodes(
     conditions: Mapping[NodeId, Condition], weights: Weights, excluded: Collection[NodeId]
 ) -> dict[NodeId, Symptom]:
-    """The nodes that must lead nothing. A majority runs without them, so not every symptom may count."""
+    """The nodes that must not lead any shard. Symptoms count only while a majority remains without those nodes."""
     able = (conditions.keys() & weights.keys()).difference(excluded)
     spare = sum(weights[node] for node in able) - sum(weights.values()) // 2
     symptoms = {node: symptom for node in able if (symptom := conditions[node].symptom) is not None}
@@ -151,7 +153,7 @@ def sick_nodes(
 
 
 def badly_linked(conditions: Mapping[NodeId, Condition], weights: Weights) -> frozenset[NodeId]:
-    """The nodes that are the likely cause when one of their links is cut, because their other links are bad too."""
+    """The nodes that are the likely cause when one of their links is cut, because their other links are also poor."""
     usual = usual_vitals(conditions, weights)
     return frozenset(
         node

@@ -1,8 +1,9 @@
-"""Where a shard is cut: at a key that leaves about as many bytes on either side. `forecast` weighs its work.
+"""Chooses a split key that divides a shard's bytes about evenly. `forecast` accounts for its load.
 
-A boundary is the shortest prefix of the first key above it that no key below it has, so it is no row's own key. Rows
-with one shard key stay together where that is possible: `g/` keys are cut between two hashes of shard keys, unless
-there is none near enough to the middle, because one value has outgrown the shard.
+A boundary is the shortest prefix of the first key above it that no key below it shares, so it is never a row's own key.
+Rows with the same shard key stay together if possible: `g/` keys are split between two shard key hashes, unless one
+shard key has grown so large that no such boundary is near the middle.
+
 PURE. Source: the suffix truncation of B-trees (Bayer and Unterauer, Prefix B-trees, 1977), for the boundaries.
 """
 
@@ -13,14 +14,14 @@ from itertools import pairwise
 from typing import NamedTuple
 
 _HASHED = 3
-"""Bytes of a `g/` key up to the end of the hash (see `keys`)."""
+"""The length of a `g/` key up to the end of the hash (see `keys`)."""
 _TABLE = 5
-"""Bytes of an `r/` key up to the end of the table's number."""
+"""The length of an `r/` key up to the end of the table number."""
 NEAR = 0.25
-"""How far from the middle, as a share of all bytes, a boundary may be that is better in another way."""
+"""How far an otherwise preferable boundary may be from the middle, as a fraction of all bytes."""
 CANDIDATES = 512
 AHEAD_SHARE = 0.6
-"""A shard that is cut before its rows come is to be this full with them. Their size is only an estimate."""
+"""The target fill of a shard that is split before its rows arrive. Their size is only an estimate."""
 FULL_SHARE = 0.9
 
 
@@ -32,17 +33,17 @@ class Candidate(NamedTuple):
 
     @property
     def keeps_together(self) -> bool:
-        """Whether no shard key's rows are on both sides."""
+        """Whether the boundary keeps the rows of every shard key on one side."""
         return not self.at.startswith(b"g") or len(self.at) <= _HASHED
 
     @property
     def is_between_tables(self) -> bool:
-        """Whether it is where a range-sharded table begins."""
+        """Whether the boundary is at the start of a range-sharded table."""
         return self.at.startswith(b"r") and len(self.at) <= _TABLE
 
 
 def boundary(below: bytes, above: bytes) -> bytes:
-    """The shortest key that is above `below` and not above `above`, which is the greater one and no longer version."""
+    """The shortest key k with below < k <= above. `above` must be greater than `below`, and not an extension of it."""
     assert below < above, "keys in order"
     shared = next(
         (place for place, (a, b) in enumerate(zip(below, above, strict=False)) if a != b),
@@ -52,10 +53,10 @@ def boundary(below: bytes, above: bytes) -> bytes:
 
 
 class Survey:
-    """The keys of a shard, seen in order, with the bytes that each takes."""
+    """Collects candidate boundaries from a shard's keys and their sizes, which are added in key order."""
 
     def __init__(self, expected: int) -> None:
-        """`expected`: about how many bytes there are."""
+        """`expected` is the estimated total size in bytes."""
         self.total = 0
         self.candidates: list[Candidate] = []
         self._step = max(1, expected // CANDIDATES)
@@ -64,7 +65,7 @@ class Survey:
         self._last = b""
 
     def add(self, key: bytes, size: int) -> None:
-        """A key, or another version of the last one."""
+        """Add a key, or another version of the previous key."""
         last = self._last
         if key != last:
             if last:
@@ -83,7 +84,7 @@ class Survey:
 
 
 def near_middle(candidates: Sequence[Candidate], total: int, start: bytes, end: bytes) -> list[Candidate]:
-    """The boundaries inside (start, end) that balance well enough, and part no shard key's rows."""
+    """The boundaries inside (start, end) that are near the middle and keep each shard key's rows together."""
     return [
         candidate
         for candidate in candidates
@@ -92,22 +93,22 @@ def near_middle(candidates: Sequence[Candidate], total: int, start: bytes, end: 
 
 
 def choose(candidates: Sequence[Candidate], total: int, start: bytes, end: bytes) -> bytes | None:
-    """The boundary inside (start, end) that balances best; None: there is none, as of a single key."""
+    """The most balanced boundary inside (start, end). None if there is none, as in a shard with a single key."""
     among = near_middle(candidates, total, start, end) or [one for one in candidates if start < one.at < end]
     best = min(among, key=lambda candidate: (abs(candidate.below - total / 2), candidate.at), default=None)
     return None if best is None else best.at
 
 
 def before_filling(marks: Sequence[tuple[bytes, int]], start: bytes, end: bytes, limit: int) -> bytes | None:
-    """The boundary for a shard that is about to get more than `limit` bytes; None: they fit.
+    """Choose a boundary for a shard that is about to receive more than `limit` bytes. None if the data fits.
 
-    `marks` are keys in the order in which they will come, each with the bytes from the first one up to it.
+    `marks` are keys in the order in which they will arrive, each with the cumulative bytes from the first one.
     """
     inside = []
     for (below, _), (above, size) in pairwise(marks):
         if not below < above < end:
             break
-        if not above.startswith(below):  # the marks come from a client, and no boundary may continue a key
+        if not above.startswith(below):  # the marks come from a client, and a boundary must not extend a key
             inside.append(Candidate(boundary(below, above), size))
     if not inside or inside[-1].below <= FULL_SHARE * limit:
         return None

@@ -1,6 +1,8 @@
-"""The cluster as `shardforge cluster status --json` prints it: a stable document for scripts, made of plain values.
+"""Builds the status document that `shardforge cluster status --json` prints.
 
-Names only get added, never changed or removed; docs/reference/metrics.md lists them.
+It consists of plain values and is a stable interface for scripts: keys may be added, but are never changed or removed.
+docs/reference/metrics.md lists them.
+
 PURE.
 """
 
@@ -31,12 +33,12 @@ HEALTHY = "healthy"
 DEGRADED = "degraded"
 UNAVAILABLE = "unavailable"
 CUTS_NAMED = 6
-"""The summary names this many links at most. Between two machines of many processes there are hundreds."""
+"""The maximum number of links that the summary names. Two machines with many processes have hundreds between them."""
 _STANDBY_HIDDEN = {"place": None, "error": None}
 
 
 class ShardStatus(NamedTuple):
-    """One shard, as its leader knows it, or as one replica does where nobody leads."""
+    """One shard, as reported by its leader, or by any replica if it has no leader."""
 
     id: ShardId
     span: Span
@@ -48,13 +50,13 @@ class ShardStatus(NamedTuple):
     match: Mapping[NodeId, int]
     size_bytes: int
     load: float = 0.0
-    """Requests a second at its leader."""
+    """Requests per second at its leader."""
     problems: Mapping[NodeId, str] = {}
-    """The replicas that do not do what they are there for, and why."""
+    """A description of the problem of each unhealthy replica."""
 
 
 class NodeStatus(NamedTuple):
-    """One node, as it said of itself, or as its record says."""
+    """One node, from its own report or from its membership row."""
 
     member: Member
     alive: bool
@@ -65,27 +67,27 @@ class NodeStatus(NamedTuple):
     lag_ms: float
     space: Space | None = None
     repaired: Sequence[str] = ()
-    """Damage on its disk that cost nothing."""
+    """Corruption on its disk that was repaired without any loss."""
     holds_version: bool = False
     excluded: bool = False
     """Whether it must not serve, because of a cut link."""
     clock_offset_us: int = 0
-    """By how much its clock is ahead of the cluster's time."""
+    """How far its clock is ahead of the cluster's time."""
     sickness: Symptom | None = None
     jobs: Sequence[JobStatus] | None = None
 
 
 class Known(NamedTuple):
-    """How many shards are not as they should be."""
+    """The numbers of unhealthy shards and nodes."""
 
     under_replicated: int
     unavailable: int
     silent: int = 0
-    """The nodes that do not answer, which only the controller knows."""
+    """The number of unresponsive nodes, which only the controller knows."""
 
 
 def counts(document: Mapping[str, Any]) -> Known:
-    """The counts of what is wrong, in a status document."""
+    """Extract the problem counts from a status document."""
     silent = 0 if document["read_only"] else sum(not node["alive"] for node in document["nodes"])
     return Known(document["under_replicated_shards"], document["unavailable_shards"], silent)
 
@@ -103,7 +105,7 @@ def document(
     links: Mapping[Link, bool] | None = None,
     backups: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
-    """The whole document. `links`: see `Connectivity.faults`."""
+    """Build the status document. For `links`, see `Connectivity.faults`."""
     links = links or {}
     alive = {node.member.id for node in nodes if node.alive}
     staying = machine_count(node.member for node in nodes if node.member.state == ACTIVE)
@@ -135,7 +137,7 @@ def copies_wanted(factor: int, machines: int, machines_ever: int) -> int:
 
 
 def _verdict(found: Mapping[str, Any], machines: int, cuts: Sequence[str]) -> tuple[str, str]:
-    """The cluster's health in one word, and in one sentence."""
+    """Return the cluster's health as one word and as one sentence."""
     nodes, shards, wanted = found["nodes"], len(found["shards"]), found["copies_wanted"]
     faults = [*cuts[:CUTS_NAMED], *([f"so are {len(cuts) - CUTS_NAMED} more"] if cuts[CUTS_NAMED:] else [])]
     if excluded := [node["id"] for node in nodes if node["excluded"]]:
@@ -173,7 +175,7 @@ def _verdict(found: Mapping[str, Any], machines: int, cuts: Sequence[str]) -> tu
 
 
 def _blocked_drains(nodes: Sequence[Mapping[str, Any]], shards: Sequence[Mapping[str, Any]]) -> list[str]:
-    """A leader with damaged files gives up no replica, because that may be the last intact one."""
+    """Describe drains that are blocked because a corrupt leader will not remove what may be the last intact replica."""
     draining = {node["id"] for node in nodes if node["state"] == DRAINING}
     return [
         f"{_named(waiting)} cannot leave while the leader of shard {shard['id']} is {state}"
@@ -249,7 +251,7 @@ def _shard(shard: ShardStatus, alive: Collection[NodeId], wanted: int) -> dict[s
 
 
 def for_anybody(status: dict[str, Any]) -> dict[str, Any]:
-    """The document without values of rows, the errors of jobs, and what tells where the backups are."""
+    """Redact the document for unauthenticated callers: no row values, job errors or backup locations."""
     backups = status.get("backups")
     if backups is not None:
         error = backups["last_error"]
@@ -267,7 +269,7 @@ def for_anybody(status: dict[str, Any]) -> dict[str, Any]:
 
 
 def without_row_keys(status: dict[str, Any]) -> dict[str, Any]:
-    """The document in which the bounds of shards name tables and indexes, and no values of rows."""
+    """Redact the shard bounds so that they identify tables and indexes but contain no row values."""
     shards = [
         shard | {edge: without_values(bytes.fromhex(shard[edge])).hex() for edge in ("start", "end")}
         for shard in status["shards"]

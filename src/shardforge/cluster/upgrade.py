@@ -1,8 +1,8 @@
-"""When the cluster's version is raised. PURE.
+"""Decides when the cluster version is raised. PURE.
 
-The controller proposes a version when all members run a release that knows it. Each member then pins its data
-directory, so that older releases refuse it. The version is raised when all have done so. If a member has gone back
-before its pin, the proposal is withdrawn, and the others may go back again too.
+The controller proposes a version once all members run a release that supports it. Each member then pins its data
+directory, so that older releases refuse to open it. The version is raised when all have done so. If a member is
+downgraded before it has pinned, the proposal is withdrawn, and the others can be downgraded again too.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from shardforge.versions import OLDEST, Age, ClusterVersion, newest_known_to
 
 
 class Stance(NamedTuple):
-    """What a member says of itself."""
+    """A member's report of its upgrade state."""
 
     release: str
     holds: bool = False
-    """Whether `cluster.hold_version` is set there."""
+    """Whether the member has `cluster.hold_version` set."""
     pinned_at: Age = (0, 0)
 
 
 def agreed(members: Iterable[Member], stances: Mapping[NodeId, Stance], alive: Collection[NodeId]) -> ClusterVersion:
-    """The newest version that all members accept. A silent one accepts none, as it may be going back."""
+    """The newest version that all members accept. A silent member blocks any raise, since it may be downgrading."""
     versions = []
     for member in present(members):
         stance = stances.get(member.id)
@@ -36,5 +36,5 @@ def agreed(members: Iterable[Member], stances: Mapping[NodeId, Stance], alive: C
 
 
 def all_pinned(members: Iterable[Member], stances: Mapping[NodeId, Stance], proposed_at: Age) -> bool:
-    """Whether every member has pinned its directory for this proposal. An earlier pin may have been taken back."""
+    """Whether every member has pinned its directory for this proposal. An earlier pin may have been withdrawn."""
     return all(member.id in stances and stances[member.id].pinned_at >= proposed_at for member in present(members))

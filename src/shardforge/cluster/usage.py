@@ -1,7 +1,8 @@
-"""How much shards and processes are used: the nodes' measurements, and the controller's smoothed memory of them.
+"""Holds the load measurements of shards and processes, and the controller's moving averages of them.
 
-A shard's metrics outlive a change of its leader, which has measured nothing at first.
-PURE: the caller tells the time.
+A shard's averages survive a leader change, because the new leader has no measurements at first.
+
+PURE: the caller passes in the time.
 """
 
 from __future__ import annotations
@@ -13,36 +14,36 @@ from typing import NamedTuple
 from shardforge.ids import NodeId, ShardId
 
 BUSY = 0.7
-"""A process is busy if it is idle for less than the rest of its time."""
+"""A process counts as busy from this utilization upward."""
 LOAD_MIN = 50.0
-"""Fewer requests a second are too few to compare shards by, and make nobody a shard's user."""
+"""Below this many requests per second, shards are not compared by load and no node becomes a shard's user."""
 SMOOTHING_SECONDS = 3.0
 STEADY_SHARE = 0.25
-"""The load is steady while its measurements are within this share of its smoothed metrics."""
+"""The load is steady while the measurements are within this fraction of the moving averages."""
 USER_SECONDS = 30.0
-"""A node becomes a shard's user by sending most of its requests for so long."""
+"""A node becomes a shard's "user" by sending most of its requests for this long."""
 
 
 class ProcessUse(NamedTuple):
-    """Shares of the time of a process's event loop."""
+    """The utilization of a process's event loop, as fractions of elapsed time."""
 
     running: float = 0.0
     busy: float = 0.0
-    """Running or waiting for a core: a process that shares its core is as full as one that has its own."""
+    """Running or waiting for a core, so that a process that shares its core can also count as saturated."""
 
 
 class ShardUse(NamedTuple):
-    """The requests of a shard."""
+    """The request rate of a shard, and where the requests come from."""
 
     rate: float = 0.0
     own_share: float = 0.0
-    """The share that the leader's own clients sent."""
+    """The fraction that the leader's own clients sent."""
     sender: NodeId | None = None
     """The node that sent more than half."""
 
 
 class Usage:
-    """The controller's metrics."""
+    """The controller's moving averages of process and shard load."""
 
     def __init__(self, now: float) -> None:
         self.processes: dict[NodeId, ProcessUse] = {}
@@ -50,12 +51,12 @@ class Usage:
         self._sender_since: dict[ShardId, float] = {}
         self._now = now
         self.steady = True
-        """Whether shards can be compared. While the load rises or falls, they differ by when they were measured."""
+        """Whether shards can be compared. While the load is changing, they differ only by when they were measured."""
 
     def note(
         self, processes: Mapping[NodeId, ProcessUse], shards: Mapping[ShardId, ShardUse | None], now: float
     ) -> None:
-        """Take in the latest measurements. A shard that has none keeps its metrics."""
+        """Add the latest measurements. A shard without one keeps its averages."""
         pull, self._now = 1 - math.exp((self._now - now) / SMOOTHING_SECONDS), now
 
         def smooth(old: float, new: float) -> float:
@@ -76,15 +77,15 @@ class Usage:
         self.steady = abs(sum(measured.values()) - smoothed) <= STEADY_SHARE * smoothed + LOAD_MIN
 
     def user(self, shard: ShardId) -> NodeId | None:
-        """The node that has sent most of a shard's requests for a while."""
+        """The node that has sent most of a shard's requests for at least `USER_SECONDS`."""
         steady = self._now - self._sender_since.get(shard, self._now) >= USER_SECONDS
         return self.shards[shard].sender if steady else None
 
     def divide(self, parent: ShardId, child: ShardId) -> None:
-        """A shard was split. Each part counts for half until it is measured."""
+        """Record a split. Each part is assumed to have half the load until it is measured."""
         self.shards[parent] = self.shards[child] = ShardUse(self.shards.get(parent, ShardUse()).rate / 2)
 
     def forget(self, shard: ShardId) -> None:
-        """A shard has ended."""
+        """Forget a shard that no longer exists."""
         self.shards.pop(shard, None)
         self._sender_since.pop(shard, None)

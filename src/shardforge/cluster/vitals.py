@@ -1,7 +1,8 @@
-"""A node's vitals: how slow its disk, its event loop and its links have been of late.
+"""Computes a node's vitals: recent latency measurements of its disk, its event loop and its links.
 
-Each round of probes gives one figure of each kind. A vital is the mean of the last figures without the worst one, so
-a single stall does not show in it, however long that was.
+Each probe round yields one sample of each kind. A vital is the mean of the recent samples excluding the worst one, so a
+single stall does not affect it, however long the stall was.
+
 PURE: the caller measures the times, which are in milliseconds.
 """
 
@@ -17,79 +18,79 @@ from shardforge.ids import NodeId
 
 ROUNDS: Final = 6
 PAUSE_ROUNDS: Final = 12
-"""A process that pauses again and again may run well for some rounds in between."""
+"""A longer window for pauses, because a process that pauses repeatedly may run normally for some rounds in between."""
 RECENT_ROUNDS: Final = 4
 QUICKEST_ROUNDS: Final = 3
-"""So few that they all lie after a change, when that is found."""
+"""A window so short that all its samples are from after a change by the time the change is detected."""
 MS_A_READ_BYTE: Final = 10 / 4096
-"""A sound disk may have to seek for each page."""
+"""The time allowed per byte read. Even a healthy disk may have to seek for each page."""
 SILENT_ROUNDS: Final = 3
-"""After this many rounds without an answer, the round trips of a link tell nothing any more."""
+"""After this many rounds without a response, a link's round-trip times are stale."""
 
 type Weights = Mapping[NodeId, int]
-"""How much each node counts towards a majority. All machines weigh the same, and observers are missing."""
+"""Each node's weight toward a majority. All machines have equal weight, and observers are omitted."""
 
 
 class Vitals(msgspec.Struct, frozen=True, array_like=True):
     """One node's vitals, in milliseconds."""
 
     sync: int = 0
-    """The longest sync of a log, finished or not."""
+    """The duration of the longest log sync, including one that is still in progress."""
     lag: int = 0
-    """How long a message waits for the event loop, for whatever reason. It explains other vitals, so a stall counts."""
+    """How long a message waits for the event loop, for any reason. It explains other vitals, so single stalls count."""
     pause: int = 0
-    """The part of the lag in which the process has neither worked, read a disk nor waited for a core."""
+    """The part of the lag in which the process was not running, reading a disk or waiting for a core."""
     work: int = 0
-    """The processor time of each second."""
+    """The CPU time per second."""
     core_wait: int = 0
-    """The wait for a core in each second."""
+    """The time spent waiting for a core, per second."""
     round_trip: int = 0
-    """A probe and its answer, on the slowest link that the node needs for a majority."""
+    """The probe round-trip time on the slowest link that the node needs to reach a majority."""
     quickest_trip: int = 0
-    """The same of the quickest probes. It stays low where packets are lost."""
+    """Like `round_trip`, but for the fastest probes. It stays low under packet loss."""
 
 
 class Nap(NamedTuple):
-    """One sleep of the event loop's thread, which should have ended after `asked`."""
+    """Measurements of one timer sleep on the event loop, which should have ended after `asked`."""
 
     asked: float
     late: float
     ran: float
-    """The thread's processor time meanwhile."""
+    """The CPU time of the event loop's thread during the sleep."""
     waited: float
-    """Its wait for a core."""
+    """The time that the thread waited for a core."""
     work: float
-    """The processor time of all threads."""
+    """The CPU time of all threads."""
     read: int = 0
-    """The bytes that the thread has read from disks."""
+    """The bytes that the thread read from disk."""
 
     @property
     def paused(self) -> float:
-        """The lateness that no work explains."""
-        # Another thread may hold the interpreter, and waits for a core as much as this one does.
+        """The part of the delay that no work explains."""
+        # Another thread may hold the GIL, and is assumed to wait for a core as much as this one does.
         others = max(0.0, self.work - self.ran) * (1 + self.waited / max(self.ran, 1.0))
         return max(0.0, self.late - self.ran - self.waited - others - self.read * MS_A_READ_BYTE)
 
 
 class Series:
-    """The figures of the last rounds."""
+    """A sliding window with one sample per round."""
 
     def __init__(self, rounds: int = ROUNDS) -> None:
         self.figures = deque([0.0] * rounds, maxlen=rounds)
 
     @property
     def level(self) -> int:
-        """Their mean, without the worst one."""
+        """The mean of the samples, excluding the worst one."""
         return round((sum(self.figures) - max(self.figures)) / (len(self.figures) - 1))
 
     @property
     def recent(self) -> float:
-        """The second worst of the newest figures. It follows a change sooner than the level."""
+        """The second worst of the newest samples. It reacts to a change sooner than `level`."""
         return sorted(list(self.figures)[-RECENT_ROUNDS:])[-2]
 
 
 class _Link:
-    """The round trips to one node. A round without an answer has no figure."""
+    """The round-trip times to one node. A round without a response adds no sample."""
 
     def __init__(self) -> None:
         self.trips: list[float] = []
@@ -105,7 +106,7 @@ class _Link:
 
 
 class Chart:
-    """The measurements of one node, from which its vitals are made."""
+    """Collects one node's measurements and computes its vitals."""
 
     def __init__(self, node: NodeId) -> None:
         self._node = node
@@ -115,17 +116,17 @@ class Chart:
         self._pause = Series(PAUSE_ROUNDS)
 
     def note_nap(self, nap: Nap) -> None:
-        """The event loop has woken."""
+        """Record a sleep of the event loop."""
         self._naps.append(nap)
 
     def note_trip(self, node: NodeId, taken: float) -> None:
-        """A probe was answered."""
+        """Record the round-trip time of a probe."""
         if node not in self._links:
             self._links[node] = _Link()
         self._links[node].trips.append(taken)
 
     def end_round(self, longest_sync: float, others: Collection[NodeId]) -> None:
-        """Make the figures of a round."""
+        """Turn this round's measurements into samples."""
         naps, self._naps = self._naps, []
         whole = max(1.0, sum(nap.asked + nap.late for nap in naps))
         self._sync.figures.append(longest_sync)
@@ -151,15 +152,15 @@ class Chart:
         )
 
     def round_trips(self) -> dict[NodeId, float]:
-        """The recent round trip to each node that answers."""
+        """The recent round-trip time to each responsive node."""
         return {node: link.means.recent for node, link in self._answering().items()}
 
     def slowest_trip(self) -> float:
-        """The worst figure of any link that answers."""
+        """The worst sample of any responsive link."""
         return max((max(link.means.figures) for link in self._answering().values()), default=0.0)
 
     def to_majority(self, trips: Mapping[NodeId, float], weights: Weights) -> int:
-        """The round trip within which this node reaches a majority, or else all that answer."""
+        """The round-trip time within which this node reaches a majority, or else all responsive nodes."""
         found = of_majority({**trips, self._node: 0.0}, weights)
         return round(max(trips.values(), default=0.0) if found is None else found)
 
@@ -168,12 +169,12 @@ class Chart:
 
 
 def _waiting(asked: float, late: float) -> float:
-    """The sum of the waits of messages that come once a millisecond: those of the sleep, and those of the lateness."""
+    """The total wait of messages that arrive once per millisecond, during the sleep and during the delay after it."""
     return asked * late + late * late / 2
 
 
 def of_majority(values: Mapping[NodeId, float], weights: Weights) -> float | None:
-    """The least value that a majority does not exceed; None if no majority has a value."""
+    """The smallest value that a majority does not exceed, or None if no majority has a value."""
     missing = sum(weights.values()) // 2
     for node in sorted(values.keys() & weights.keys(), key=values.__getitem__):
         missing -= weights[node]

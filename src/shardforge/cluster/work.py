@@ -1,10 +1,12 @@
-"""The work that shards give to processes: its weight, the moves that even it out, and the shards that are too much.
+"""Balances load: computes shard weights, chooses moves that even out the load, and finds overloaded shards.
 
-A shard weighs its requests a second, and a little more, so that idle shards are spread by their number. The meta shard
-also weighs a share of all the others, because its leader gives their timestamps.
-Small shards are placed by work alone, and so are the loaded ones while some process is busy. The rest is placed by
-bytes (`rebalance.py`). No shard is placed by both, so neither undoes the other's moves.
-Neither gives a shard to a reserved process (`View.reserved`). These keep only a cluster's lone data shard.
+A shard's weight is its requests per second plus a small constant, so that idle shards are balanced by count. The meta
+shard's weight also includes a fraction of all the others, because its leader allocates their timestamps.
+
+Small shards are placed by load alone, and so are heavily loaded shards while any process is busy. The rest are placed
+by size (`rebalance.py`). No shard is placed by both, so neither undoes the other's moves. Neither moves a shard to a
+reserved process (`View.reserved`), which holds data only if the cluster has a single data shard.
+
 PURE.
 """
 
@@ -19,26 +21,27 @@ from shardforge.cluster.usage import BUSY, LOAD_MIN
 from shardforge.ids import META_SHARD, NodeId, ShardId
 
 IDLE_LOAD = 20.0
-"""The weight of an idle shard, in requests a second. Background work stays below it, and moves nothing."""
+"""The weight of an idle shard, in requests per second. Background work stays below it, and so causes no moves."""
 CONTROLLER_SHARE = 0.02
-"""The controller's own work, as a share of the work of all leaders."""
+"""The controller's own load, as a fraction of the load of all leaders."""
 DUES_MAX = 4 / 3
-"""Only a shard with more than this many times a process's due of all requests is split for its load.
+"""A shard is split for load only if it has more than this multiple of one process's fair share of all requests.
 
-Its halves lie around one due, so each process gets about one busy shard. More would only cost log entries.
+Each half then has roughly one fair share, so each process gets about one busy shard. More shards would only cost more
+log entries.
 """
 PRESSED = 0.5
-"""While a process is busy for this share of its time, the loaded shards are placed by their work."""
+"""While any process is at least this busy, heavily loaded shards are placed by load."""
 FULL = 0.85
 IDLE_CORES_MIN = 2.0
-"""A split needs this much idle time of the other processes: for a second leader, and for the clients that it serves."""
+"""The total idle time, in cores, that the other processes need for a split: for a second leader and its clients."""
 BUSY_LOAD_MIN = 250.0
-"""Fewer requests a second take about a tenth of a leader's time at most, so a split would not relieve it.
+"""A lower request rate uses at most about a tenth of a leader's time, so a split would not relieve it.
 
-Such a process is busy with its own clients, or waits for a core of an overloaded machine.
+If such a process is busy, it is serving its own clients or waiting for a core on an overloaded machine.
 """
 OWN_SHARE = 0.75
-"""A leader whose own clients send more of a shard's requests would only pay for messages if another led a part."""
+"""If more of a shard's requests come from the leader's own clients, moving a part away would only add messages."""
 
 
 def weights(shards: Sequence[ShardState]) -> dict[ShardId, float]:
@@ -49,7 +52,7 @@ def weights(shards: Sequence[ShardState]) -> dict[ShardId, float]:
 
 
 def lone_shard(shards: Sequence[ShardState]) -> tuple[ShardState, NodeId] | None:
-    """The only data shard of a cluster, with the controller. Led there, it gets its timestamps without a message."""
+    """Return the cluster's only data shard and the controller, where its leader gets timestamps without a message."""
     if len(shards) != 2:
         return None
     meta, data = sorted(shards, key=lambda shard: shard.id)
@@ -57,7 +60,7 @@ def lone_shard(shards: Sequence[ShardState]) -> tuple[ShardState, NodeId] | None
 
 
 def placed_by_work(view: View, shards: Sequence[ShardState], small_bytes: int) -> list[ShardState]:
-    """The meta shard, which only counts, and the shards that move for their work."""
+    """The shards that are placed by load, plus the meta shard, which adds weight but does not move."""
     pressed = any(use.busy >= PRESSED for use in view.use.values())
     loaded = max(IDLE_LOAD, sum(shard.load for shard in shards) / max(1, 2 * len(shards)))
     return [s for s in shards if s.id == META_SHARD or s.size_bytes < small_bytes or (pressed and s.load > loaded)]
@@ -68,14 +71,14 @@ def _final_voters(shard: ShardState, goals: Mapping[ShardId, Goal]) -> frozenset
 
 
 def _voted_for(view: View, shards: Sequence[ShardState], goals: Mapping[ShardId, Goal]) -> dict[NodeId, float]:
-    """The weight that each carrier votes for, once what is under way has ended."""
+    """The total weight of each carrier's voting replicas, after all changes in progress have finished."""
     weight, work = weights(shards), dict.fromkeys(sorted(view.carriers), 0.0)
     for shard in shards:
         if shard.id != META_SHARD:
             for node in view.carriers & _final_voters(shard, goals):
                 work[node] += weight[shard.id]
         elif shard.leader in work:
-            work[shard.leader] += weight[shard.id] * view.factor  # as every other shard counts once for each voter
+            work[shard.leader] += weight[shard.id] * view.factor  # because every other shard counts once per voter
     return work
 
 
@@ -87,10 +90,10 @@ def clearing_moves(
     held: Mapping[NodeId, int],
     room: int,
 ) -> list[Move]:
-    """At most `room` moves of `free` shards from reserved processes to others of their machines, the heaviest first.
+    """Choose at most `room` moves of `free` shards off reserved processes, within each machine, heaviest first.
 
-    One of the `working` shards goes where there is least work, and another where there are fewest bytes. A leader's
-    replica goes last, so that its shard is handed over only once.
+    A shard in `working` goes to the process with the least load, and any other to the one with the fewest bytes. The
+    leader's replica moves last, so that the leadership is transferred only once.
     """
     if not view.reserved:
         return []
@@ -123,7 +126,7 @@ def work_moves(
     balance: Balance,
     room: int,
 ) -> list[Move]:
-    """At most `room` moves of `free` shards, which even out the weight that nodes vote for, and so can lead."""
+    """Choose at most `room` moves of `free` shards that balance the weight that each node votes for and so can lead."""
     weight = weights(shards)
     work = _voted_for(view, shards, goals)
     offers: dict[NodeId, list[ShardState]] = {node: [] for node in work}
@@ -137,7 +140,8 @@ def work_moves(
     moves: dict[ShardId, Move] = {}
 
     def is_useful(shard: ShardState, source: NodeId, gap: float) -> bool:
-        # The controller is relieved of a large shard by another leader. If its replicas left, bytes would refill it.
+        # Relieve the controller of a large shard by a leader transfer instead. Size balancing would undo a replica
+        # move.
         if shard.size_bytes >= balance.small_bytes and len(shard.members.voters) > 1:
             gap -= own.get(source, 0.0)
         return shard.id not in moves and gap > band and worthwhile(gap, weight[shard.id])
@@ -163,18 +167,18 @@ def work_moves(
 
 
 def stays_with_user(view: View, shard: ShardState, node: NodeId) -> bool:
-    """Whether a node leads a shard that it uses most, and has the time for it."""
+    """Whether the node leads the shard, sends most of its requests, and is not busy."""
     return shard.user == shard.leader == node and view.use_of(node).busy < BUSY
 
 
 def fair_load(view: View, shards: Sequence[ShardState], load_max: float) -> float:
-    """The requests a second above which a shard is too large a piece of the cluster's work."""
+    """The request rate above which a shard carries too large a share of the cluster's load."""
     total = sum(shard.load for shard in shards if shard.id != META_SHARD)
     return max(min(LOAD_MIN, load_max), DUES_MAX * total / max(1, len(view.carriers)))
 
 
 def overloaded(view: View, shards: Sequence[ShardState], load_max: float) -> list[ShardState]:
-    """The shards whose leaders are full while others could help, the heaviest first.
+    """The shards whose leaders are saturated while other nodes have spare capacity, heaviest first.
 
     Their `Forecast` decides whether they are split. `load_max` is `sharding.max_shard_load`.
     """
@@ -198,5 +202,5 @@ def overloaded(view: View, shards: Sequence[ShardState], load_max: float) -> lis
 
 
 def is_beyond(shard: ShardState, shards: Sequence[ShardState], load_max: float) -> bool:
-    """Whether a shard counts as full by `sharding.max_shard_load`. The controller's only one never does."""
+    """Whether a shard exceeds `sharding.max_shard_load`. A sole data shard that the controller leads is exempt."""
     return shard.load > load_max and lone_shard(shards) != (shard, shard.leader)

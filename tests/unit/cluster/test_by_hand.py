@@ -36,15 +36,15 @@ def test_a_move_that_nothing_speaks_against_is_let_pass() -> None:
         (shard(1, 2, 3), moved(1, 2), "42710", "node 2 has a replica of shard 1 already"),
         (shard(1, 2, 3), moved(2, 2), "42710", "node 2 has a replica of shard 1 already"),
         (shard(1, 2, 3, learners=(4,)), moved(1, 4), "42710", "node 4 has a replica of shard 1 already"),
-        (shard(1, 2, 3, outgoing=(1, 2)), moved(1, 4), "55006", "the members of shard 1 are changing, or too few"),
-        (shard(1, 2), moved(1, 4), "55006", "the members of shard 1 are changing, or too few"),
+        (shard(1, 2, 3, outgoing=(1, 2)), moved(1, 4), "55006", "shard 1 is changing its members, or has too few"),
+        (shard(1, 2), moved(1, 4), "55006", "shard 1 is changing its members, or has too few"),
         (
             shard(1, 2, 3, 4, 5, number=META_SHARD),
             moved(1, 6, META_SHARD),
             "55000",
-            "node 1 serves, so the meta shard stays on it",
+            "node 1 is the controller, so the meta shard stays on it",
         ),
-        (shard(1, 2, 3), moved(1, 5), "55000", "shard 1 would have more voters in one place than it has now"),
+        (shard(1, 2, 3), moved(1, 5), "55000", "shard 1 would have more voters in one failure domain than it has now"),
     ],
 )
 def test_what_is_refused(of: ShardState, move: Move, sqlstate: str, message: str) -> None:
@@ -53,7 +53,7 @@ def test_what_is_refused(of: ShardState, move: Move, sqlstate: str, message: str
 
 def test_nodes_that_are_not_to_vote_or_do_not_answer_are_refused() -> None:
     of = shard(1, 2, 3)
-    no_voters = ("55000", "node 4 is not to hold replicas that vote")
+    no_voters = ("55000", "node 4 is not eligible to hold voting replicas")
     assert refused(view(1, 2, 3, 4, draining=(4,)), of, moved(1, 4)) == no_voters
     assert refused(view(1, 2, 3, 4, observers=(4,)), shard(1, 2, 3, learners=()), moved(1, 4))[0] == "55006"
     assert refused(view(1, 2, 3, 4, silent=(4,)), of, moved(1, 4)) == (

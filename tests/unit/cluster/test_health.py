@@ -32,7 +32,7 @@ def test_a_replica_that_stands_still_is_behind_after_a_while_and_well_again_when
         "shard 1, node 3: behind for 11 s, by 93 entries"
     ]
     assert health.tick(group(100, well, well, still), ALL, BEHIND_SECONDS + 2) == [], "how far is no news"
-    assert health.tick(group(100, well, well, well), ALL, BEHIND_SECONDS + 3) == ["shard 1, node 3: well again"]
+    assert health.tick(group(100, well, well, well), ALL, BEHIND_SECONDS + 3) == ["shard 1, node 3: healthy again"]
     assert not health.problems
 
 
@@ -43,7 +43,7 @@ def test_stopped_damaged_and_silent_replicas_are_told_with_their_reasons() -> No
     assert health.problems == {
         SHARD: {
             ONE: "stopped: a sync failed",
-            TWO: "damaged, to be made anew: 000009.sst",
+            TWO: "damaged, to be rebuilt: 000009.sst",
             THREE: "the node does not answer",
         }
     }
@@ -63,7 +63,7 @@ def test_a_lone_leader_that_applies_nothing_of_its_log_is_named() -> None:
 
     assert tick(7, 7, 0) == tick(7, 7, 100) == tick(7, 9, 200) == tick(8, 12, 209) == tick(8, 12, 218) == []
     assert tick(8, 12, 220) == ["shard 1, node 1: has applied nothing for 11 s; 4 entries wait"]
-    assert tick(9, 12, 221) == ["shard 1, node 1: well again"]
+    assert tick(9, 12, 221) == ["shard 1, node 1: healthy again"]
 
 
 def test_a_node_that_is_lost_and_comes_back_makes_two_events_however_many_shards_it_has() -> None:

@@ -37,7 +37,7 @@ def test_a_machine_that_is_down_holds_back_a_stop_and_makes_no_other_unready():
 def test_an_empty_disk_is_waited_for_until_the_id_that_it_replaces_is_gone():
     members = [*machines(1, 2, 4), Member(3, "host4:5432", DRAINING)]
     copying = steady(members, learners=(4,), down={3})
-    assert "node 3, whose place" in copying.why_not_caught_up(4)
+    assert "node 3, which this node replaces" in copying.why_not_caught_up(4)
     assert (copying.why_not_caught_up(2), copying.why_needed(4, ())) == ("", "")
     assert copying.why_needed(2, ())
     assert steady(members, (1, 2, 3, 4), down={3}).why_not_caught_up(4)
