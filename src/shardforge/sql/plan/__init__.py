@@ -1,10 +1,11 @@
 """The planner turns a bound statement into the plan that the executor runs.
 
-`plan(bound, catalog)` is the entry point. It first rewrites the tree by the `rules`, in their order. `build` then
-chooses access paths (`paths`), the order and methods of `joins`, `sorts` and `groups`, by the rows of `estimate` and
-the prices of `costs`. `nodes` defines the result, and `explain` prints it. docs/internals/planner.md has the reasons.
+`plan(bound, catalog)` is the entry point. It first rewrites the tree with the `rules`, in a fixed order. `build` then
+chooses the access paths (`paths`), the join order and methods (`joins`), and how to sort and group (`sorts`, `groups`),
+using the row estimates from `estimate` and the cost model in `costs`. `nodes` defines the resulting plan, and `explain`
+prints it. See docs/internals/planner.md for the design.
 
-Invariants: no rule and no path changes a statement's answer. Planning works only on its statement and on a snapshot of
+Invariants: no rule or path changes a statement's result. Planning depends only on the statement and on a snapshot of
 the catalog.
 
 PURE, and so is every module of the package.
@@ -12,6 +13,6 @@ PURE, and so is every module of the package.
 
 from shardforge.sql.plan.planner import SWITCHES, Plan, plan
 
-INTERRUPTIBLE = True  # the alarm may stop it: it works on its statement and on a snapshot of the catalog
+INTERRUPTIBLE = True  # the alarm may interrupt planning, which uses only the statement and a catalog snapshot
 
 __all__ = ["SWITCHES", "Plan", "plan"]

@@ -1,4 +1,4 @@
-"""An access: the part of an index that a scan reads."""
+"""Defines `Access`, which describes the index that a scan uses and the parts of it that the scan reads."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from shardforge.sql.catalog.regions.stretches import Relation
 
 
 class Match(NamedTuple):
-    """A key column equals a value, or (`many`) one of the elements of an array."""
+    """A condition that a key column equals a value or, if `many`, any element of an array."""
 
     expression: Expression
     many: bool = False
     null: bool = False
-    """Whether it is NULL instead. A value that turns out to be NULL finds nothing."""
+    """Whether the condition is IS NULL instead. An equality whose value turns out to be NULL matches nothing."""
 
 
 class Bound(NamedTuple):
@@ -25,13 +25,13 @@ class Bound(NamedTuple):
     expression: Expression
     inclusive: bool
     of_right: bool = False
-    """See `Limit`."""
+    """Whether it bounds the right edge of a shape instead of the left. See `catalog.keyspace.Limit`."""
     more: tuple[Expression, ...] = ()
     """The values of the following columns, for a row comparison."""
 
 
 class Region(NamedTuple):
-    """A key column stands in a relation to a value, or (`many`) to one of the elements of an array."""
+    """A condition such as `&&` between a key column and a value or, if `many`, any element of an array."""
 
     relation: Relation
     value: Expression
@@ -40,7 +40,7 @@ class Region(NamedTuple):
 
 
 class Search(NamedTuple):
-    """A question to a column of an inverted index: `function` of an operator, whose other operand is `value`."""
+    """A condition on a column of an inverted index: the operator's `function`, and its other operand `value`."""
 
     column: int
     term_class: str
@@ -50,15 +50,17 @@ class Search(NamedTuple):
     value: Expression
     condition: Expression
     many: bool = False
-    """Whether `value` is an array, of which any element may be that operand."""
+    """Whether `value` is an array of operands, any of which may match."""
 
 
 @tree_node
 class Access:
-    """Which part of which index is read: its first columns equal `equal`, the next one lies between the bounds.
+    """The part of an index that a scan reads: the leading columns match `equal`, and the next one is within the bounds.
 
-    `point`: each combination of values is one key. `shard`: the shard key's values, where known. `merged`: the spans of
-    a hash index are merged, so that rows come in index order. `conditions` are what the access takes care of.
+    - `point`: each combination of values identifies one key.
+    - `shard`: the values of the shard key, if they are known.
+    - `merged`: the spans of a hash-sharded index are merged, so that rows are returned in index order.
+    - `conditions`: the predicates that the access enforces by itself.
     """
 
     index: Index
@@ -66,32 +68,34 @@ class Access:
     low: Bound | None = None
     high: Bound | None = None
     not_null: bool = False
-    """Instead of bounds: the next column has a value."""
+    """An alternative to bounds: the next column IS NOT NULL."""
     shard: tuple[Expression, ...] | None = None
     point: bool = False
     merged: bool = False
     reverse: bool = False
     conditions: tuple[Expression, ...] = ()
     asked: tuple[Expression, ...] = ()
-    """The conditions that narrow it, also those that are checked again."""
+    """All conditions that narrow the access, including those that are rechecked."""
     spans: int = 1
-    """Seeks that it takes."""
+    """The number of seeks."""
     region: Region | None = None
-    """Instead of bounds: where the next column is, or the ctids of the rows."""
+    """An alternative to bounds: a region that restricts the next column, or the ctids of the rows."""
     searches: tuple[Search, ...] = ()
-    """The questions to an inverted index, instead of values and bounds."""
+    """The conditions on an inverted index, which replace `equal` and the bounds."""
     arms: tuple[Access, ...] = ()
-    """A union: the rows that any of these finds, each once. `index` is then the primary one."""
+    """For an index union: the accesses whose rows are combined without duplicates. `index` is the primary index."""
     only_if: Expression | None = None
-    """Of an arm: it finds nothing unless this is true. Its values are then not computed, so they cannot fail."""
+    """For a union arm: unless this is true, the arm finds nothing and its values, which might fail, are not
+    computed.
+    """
     within: Access | None = None
-    """Of a union or a search: spans of the primary index, outside of which no row has to be fetched."""
+    """For a union or a search: spans of the primary index. Rows outside them need not be fetched."""
     once: bool = False
-    """Whether its `conditions` must not be tested row by row, because that would reveal hidden rows."""
+    """Whether `conditions` must not be evaluated per row, because that would reveal rows hidden by a barrier."""
 
     @property
     def whole(self) -> bool:
-        """Whether everything is read."""
+        """Whether the entire index is read."""
         return not (self.equal or self.low or self.high or self.not_null or self.gathers) and self.region is None
 
     @property
@@ -101,12 +105,12 @@ class Access:
 
     @property
     def single(self) -> bool:
-        """Whether one key is read."""
+        """Whether exactly one key is read."""
         return self.point and not any(match.many for match in self.equal)
 
 
 class Count(NamedTuple):
-    """With `most` entries in these accesses, the plan with this number in a `Lead` costs half its estimate."""
+    """A probe for a `Lead`: its plan number `plan` costs half the join's estimate if `accesses` have `most` entries."""
 
     accesses: tuple[tuple[Table, Access], ...]
     most: int

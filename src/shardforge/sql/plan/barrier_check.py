@@ -1,12 +1,13 @@
-"""Verifies on a finished plan that no expression from above a security barrier sees a row that the barrier hides.
+"""Verifies that a finished plan evaluates no expression from above a security barrier on rows the barrier hides.
 
-A row is *pending* for a barrier from the scan that reads it to the node that is marked as having cleared that barrier.
-An operation on pending rows must be leakproof, or be one that the bound statement has below that barrier. That holds
-for calls without columns and for subqueries too, except as the key or guard with which a scan starts. The check takes
-its facts from the statement as it was before the rules, and has its own list of leakproof operations.
+A row is *pending* for a barrier from the scan that reads it up to the node that is marked as having cleared that
+barrier. An operation on pending rows must be leakproof, or must occur below that barrier in the bound statement. This
+also applies to subqueries and to calls without column arguments, except in the key or guard that a scan evaluates when
+it starts. The check is independent of the planner: it uses the statement as it was before the rewrite rules, and has
+its own list of leakproof operations.
 
-It fails closed. An unknown kind of plan node is refused, and so is a plan that has lost a barrier. An unknown kind of
-expression is not leakproof, and a new field of a node is checked like any other.
+The check fails closed. It rejects a plan that has an unknown kind of node or has lost a barrier. An unknown kind of
+expression counts as not leakproof, and a new field of a node is checked like any other.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from shardforge.sql.plan.paths.prefixes import PrefixBound
 from shardforge.sql.plan.paths.shapes import Edge
 
 type _Pending = frozenset[int]
-"""The numbers of the barriers that some rows have yet to pass."""
+"""The numbers of the barriers that a set of rows has not passed yet."""
 _NONE: Final[_Pending] = frozenset()
 
 _LEAKPROOF: Final = frozenset(
@@ -42,7 +43,7 @@ _LEAKPROOF: Final = frozenset(
         *(tree.SortKey, tree.Frame, Access, Counterpart, Edge, MayHold, PrefixBound),
     )
 )
-"""The parts of expressions that neither fail nor have an effect, whatever their arguments are."""
+"""The expression nodes that cannot fail or have side effects, whatever their arguments."""
 _COMPARING: Final = (tree.Call, tree.ScalarArrayOp, tree.DistinctTest, tree.NullIf)
 
 _SOURCES: Final = (nodes.TableScan, nodes.VirtualTableScan, nodes.ValuesScan, nodes.FunctionScan)
@@ -63,15 +64,15 @@ _INPUTS: Final[dict[type, tuple[str, ...]]] = {
     nodes.Append: ("inputs",),
     nodes.With: ("ctes", "body"),
 }
-"""The known kinds of nodes that give rows, with the fields that hold their inputs."""
+"""The known kinds of row-producing nodes, with the fields that hold their inputs."""
 _UNCHECKED: Final = frozenset(("top", "limit", "offset", "asked", "indexed", "counts", "within"))
-"""The fields that are not evaluated for a row, or that repeat a part of another node."""
+"""The fields that are not evaluated per row, or that duplicate part of another node."""
 _AT_START: Final = ("access", "guard")
 """The fields that are evaluated once, before a node reads its first row."""
 
 
 def check_barriers(statement: tree.BoundStatement, root: Node) -> None:
-    """Raises: XX000 if the plan could show a hidden row to an expression. The statement's barriers are numbered."""
+    """Raise XX000 if the plan could expose a hidden row to an expression. The barriers must already be numbered."""
     _Check(statement).whole(root)
 
 
@@ -85,7 +86,7 @@ def _refuse(reason: str) -> NoReturn:
 
 
 def _is_leakproof(part: Any) -> bool:
-    """Whether one operation reveals nothing of its arguments but by its result."""
+    """Whether a single operation reveals nothing about its arguments except through its result."""
     if isinstance(part, _COMPARING):
         return compares(part.proc) or (isinstance(part, tree.Call) and is_leakproof_distance(part))
     if isinstance(part, tree.RowCompare):
@@ -94,7 +95,7 @@ def _is_leakproof(part: Any) -> bool:
 
 
 def _is_harmless(part: Any) -> bool:
-    """Whether an operation can neither fail nor have an effect."""
+    """Whether an operation cannot fail or have side effects."""
     return _is_leakproof(part) or is_silent_value(part)
 
 
@@ -103,7 +104,7 @@ def _needs_row(part: Any) -> bool:
 
 
 def _operation(part: Any) -> tuple[object, ...]:
-    """What identifies an operation after the rules have rewritten its arguments."""
+    """Return a key that still identifies an operation after the rules have rewritten its arguments."""
     return type(part), getattr(part, "proc", 0), getattr(part, "type", 0)
 
 
@@ -113,7 +114,7 @@ def _fields(node: Any, without: Iterable[str] = ()) -> tuple[Any, ...]:
 
 
 def _definitions(node: Any) -> Iterator[tuple[ColumnId, set[ColumnId]]]:
-    """The columns that a node of the bound tree computes, each with those that a rule may put in its place."""
+    """Yield each column that a bound node computes, with the columns that a rule may substitute for it."""
     match node:
         case tree.Project(outputs=outputs) | tree.ProjectSet(outputs=outputs) | tree.Aggregate(keys=outputs):
             yield from ((column, walk.references(value)) for column, value in outputs)
@@ -125,7 +126,7 @@ def _definitions(node: Any) -> Iterator[tuple[ColumnId, set[ColumnId]]]:
 
 
 class _Barrier:
-    """The operations that a statement has below one barrier, each with the columns that it may be applied to."""
+    """The operations that occur below one barrier in the statement, each with the columns that it may be applied to."""
 
     def __init__(self, relation: tree.Relation) -> None:
         parts = list(walk.nodes(relation))
@@ -142,7 +143,10 @@ class _Barrier:
         deciding = self._closure(walk.references(others))
         self._anywhere = self._operations((others, [value for column, value in outputs if column in deciding]))
         self._as_output = self._operations(outputs)
-        """An output that only the query above uses belongs in a select list. As a sort key, it came from above."""
+        """An output that only the outer query uses is allowed only in a select list.
+
+        As a sort key it came from above.
+        """
         self.has_exists = any(isinstance(part, tree.Subquery) and part.kind == "exists" for part in parts)
 
     def _closure(self, columns: set[ColumnId]) -> set[ColumnId]:
@@ -161,19 +165,19 @@ class _Barrier:
         return found
 
     def has(self, part: Any, columns: set[ColumnId], *, is_output: bool) -> bool:
-        """Whether an operation of the plan on these columns is the barrier's own."""
+        """Whether the statement itself has this operation on these columns below the barrier."""
         tables = (self._anywhere, self._as_output) if is_output else (self._anywhere,)
         return any(columns <= own for table in tables for own in table.get(_operation(part), ()))
 
 
 class _Check:
-    """The check of one plan."""
+    """Checks one plan."""
 
     def __init__(self, statement: tree.BoundStatement) -> None:
         self._bound_columns = defined(statement)
         self._barriers: dict[int, _Barrier] = {}
         self._below: dict[ColumnId, set[int]] = defaultdict(set)
-        """The barriers below which each column is made."""
+        """For each column, the barriers below which it is produced."""
         for part in walk.nodes(statement):
             if isinstance(part, tree.AllowedRows) and part.number not in self._barriers:
                 self._barriers[part.number] = _Barrier(part.input)
@@ -181,17 +185,17 @@ class _Check:
                     self._below[column].add(part.number)
         self._ctes: dict[int, _Pending] = {}
         self._subqueries: dict[ColumnId, set[int]] = {}
-        """The barriers below which the statement has the subquery of each `Parameter`."""
+        """For each `Parameter`, the barriers below which its subquery occurs in the statement."""
         self._seen: dict[tuple[int, _Pending], _Pending] = {}
-        """The results by the identity of a node: alternative plans share their parts."""
+        """Results cached by node identity, because alternative plans share subtrees."""
 
     def whole(self, node: Node) -> None:
-        """Check a plan whose rows go to the client or to a change."""
+        """Check a plan whose rows go to the client or to a data-modifying node."""
         if self._rows(node, _NONE):
             _refuse(f"The rows of {type(node).__name__} have not passed their barrier.")
 
     def _rows(self, node: Node, outer: _Pending) -> _Pending:
-        """Check a node, and return what is pending for its rows. It may run for `outer` rows that are pending too."""
+        """Check a node and return the barriers pending for its rows. `outer` are those pending for its outer rows."""
         key = id(node), outer
         if key not in self._seen:
             yield_point()
@@ -212,7 +216,7 @@ class _Check:
         return pending
 
     def _inputs(self, node: Node, names: tuple[str, ...], outer: _Pending) -> _Pending:
-        """What is pending for the rows that a node's own expressions see."""
+        """Check a node's inputs and return the barriers pending for the rows that its own expressions see."""
         match node:
             case _ if isinstance(node, _SOURCES):
                 return frozenset(number for column in node.columns for number in self._below.get(column, ()))
@@ -223,7 +227,7 @@ class _Check:
                     self._cte(cte, outer)
                 return self._rows(body, outer)
             case nodes.Parameter(input=inner, value=value):
-                self._rows(value, outer)  # the subquery of a policy is moved above its barrier, and gives no rows
+                self._rows(value, outer)  # a policy's subquery is hoisted above its barrier, and contributes no rows
                 self._subqueries[value.columns[-1]] = self._barriers_above(value)
                 return self._rows(inner, outer)
             case nodes.Apply(input=first, plan=second) | nodes.NestedLoop(left=first, right=second):
@@ -239,13 +243,16 @@ class _Check:
             case nodes.VectorScan(scan=scan, race=race, condition=condition):
                 self._expressions(node, condition, self._inputs(scan, (), outer) | outer)
                 return self._rows(race or scan, outer)
-            case nodes.Race(scan=scan, rivals=rivals):  # the rows that the scan has read decide when a rival starts
+            case nodes.Race(scan=scan, rivals=rivals):  # a rival's start depends on the scan's row count
                 self._expressions(node, [rival.access for rival in rivals], self._inputs(scan, (), outer))
         plans = [one for name in names for one in _plans_in(getattr(node, name))]
         return _NONE.union(*(self._rows(plan, outer) for plan in plans))
 
     def _barriers_above(self, subquery: Node) -> set[int]:
-        """The barriers that a subquery belongs to, by the columns that it makes. Only EXISTS may make none."""
+        """Find the barriers that a subquery belongs to from the columns that it produces.
+
+        Only EXISTS can produce none.
+        """
         made = {column for node in nodes.all_below(subquery) for column in node.columns} & self._bound_columns
         if not made:
             return {number for number, barrier in self._barriers.items() if barrier.has_exists}
@@ -257,7 +264,7 @@ class _Check:
             self._ctes[cte.name] |= self._rows(cte.step, outer)
 
     def _change(self, node: Node) -> None:
-        """SET, RETURNING and the tests of new rows see only the rows of the source."""
+        """Check a data-modifying node. SET, RETURNING and the checks on new rows see only the source's rows."""
         if isinstance(node, nodes.Merge):
             self.whole(node.merged.plan)
             self._cte(node.merged, _NONE)
@@ -287,7 +294,7 @@ class _Check:
 
 
 def _plans_in(value: Any) -> Iterator[Node]:
-    """The plans in a field of a node."""
+    """Yield the plans that a field of a node contains."""
     if isinstance(value, Node):
         yield value
     elif isinstance(value, nodes.RowTests | nodes.RowValues):

@@ -1,6 +1,7 @@
-"""Planning under security barriers: which orders may go below one, and which nodes have passed it.
+"""Planning under security barriers: decides which sort orders may be pushed below one, and marks nodes that clear it.
 
-Conditions are held back by `rules.pushdown` and `paths.barrier_keys`. `barrier_check` verifies the finished plan.
+`rules.pushdown` and `paths.barrier_keys` keep unsafe conditions above the barrier. `barrier_check` verifies the
+finished plan.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.nearest_vectors import is_leakproof_distance
 
 GUARDING_RULES: Final = frozenset(("inline_with", "push_conditions", "lift_projections", "limit_before_subqueries"))
-"""These keep a view's own outputs from being computed for rows that it drops, so its reader cannot switch them off."""
+"""Rules that keep a view's outputs from being computed for rows that it filters out. Its reader cannot disable them."""
 
 
 _SAME_ROWS: Final[dict[type, tuple[str, ...]]] = {
@@ -38,7 +39,7 @@ _SAME_ROWS: Final[dict[type, tuple[str, ...]]] = {
 
 
 def hides_rows(statement: tree.BoundStatement) -> bool:
-    """Whether a policy or a barrier view applies to rows that the statement reads, or meets in ON CONFLICT."""
+    """Whether a policy or a barrier view applies to rows that the statement reads, or conflicts with in ON CONFLICT."""
     return any(
         type(node) is tree.AllowedRows or (type(node) is tree.ConflictClause and node.visible)
         for node in walk.nodes(statement)
@@ -46,9 +47,9 @@ def hides_rows(statement: tree.BoundStatement) -> bool:
 
 
 def cleared[Plan: Node](plan: Plan, barrier: int) -> Plan:
-    """The plan of a barrier's input, marked as having passed it.
+    """Return the plan of a barrier's input, marked as having passed the barrier.
 
-    The mark extends down to the last node that drops rows, because later steps replace the nodes above that one.
+    The mark extends down to the topmost node that drops rows, because later planning steps replace the nodes above it.
     """
     inputs = {name: _cleared_field(getattr(plan, name), barrier) for name in _SAME_ROWS.get(type(plan), ())}
     return replace(plan, cleared=(*plan.cleared, barrier), **inputs)
@@ -61,7 +62,7 @@ def _cleared_field(value: Any, barrier: int) -> Any:
 
 
 def leakproof_part(want: Want) -> Want:
-    """The request without its first key that could reveal a row, and without the keys after that one."""
+    """Truncate the requested order before its first key that is not leakproof."""
     keys = tuple(takewhile(lambda key: _is_leakproof_key(key.expression), want.order))
     if len(keys) == len(want.order):
         return want
@@ -69,7 +70,7 @@ def leakproof_part(want: Want) -> Want:
 
 
 def sorts_too_early(plan: Node, *, is_filtered: bool = False) -> bool:
-    """Whether a plan computes a sort key that is not leakproof for rows that it may drop afterwards."""
+    """Whether a plan computes a non-leakproof sort key for rows that it may filter out afterwards."""
     if is_filtered and not all(map(_is_leakproof_key, _order_keys(plan))):
         return True
     is_filtered = is_filtered or type(plan) not in _SAME_ROWS
@@ -90,7 +91,7 @@ def _is_leakproof_key(key: tree.Expression) -> bool:
 
 
 def with_numbered_barriers(value: Any, numbers: dict[object, int]) -> Any:
-    """A part of a statement with a number in each barrier. Copies of one subquery get the same numbers."""
+    """Number the barriers in a part of a statement. Copies of the same subquery get the same numbers."""
 
     def change(node: Any) -> Any:
         if not isinstance(node, tree.AllowedRows):

@@ -1,4 +1,7 @@
-"""From the rewritten tree to a plan. Each relation is planned for what the node above wants of it (`costs.Want`)."""
+"""Builds the physical plan from the rewritten tree.
+
+Each relation is planned for the sort order and the number of rows that its parent needs (`costs.Want`).
+"""
 
 from __future__ import annotations
 
@@ -45,11 +48,13 @@ from shardforge.sql.plan.unions import merged_parts
 from shardforge.sql.plan.windows import plan_window
 
 _RECURSIONS: Final = 10.0
-"""The rows of a recursive query, or of a function in a select list, for each row that it begins with."""
+"""The assumed output rows per input row of a recursive query, or of a set-returning function in a select list."""
 _EFFORT_MIN: Final = 300
 _EFFORT_OF_SCAN: Final = 30
-"""The parts that are planned for a statement, and for each of its scans. Every level of subqueries asks the one below
-for several plans, so without a limit the time would grow exponentially."""
+"""The planning budget, in subplans: a base amount per statement, and an amount per scan.
+
+Each level of subqueries requests several plans from the level below, so planning time would otherwise be exponential.
+"""
 _WRITE: Final = 30.0
 """The cost of changing a row."""
 
@@ -67,28 +72,30 @@ class Builder:
         self._paths = KnownPaths()
         self._scope = Scope(statement, self.ids, catalog, off)
         self._ctes: dict[int, tuple[str, tuple[ColumnId, ...], float]] = {}
-        """The label, the columns and the rows of each WITH query."""
+        """The label, columns and estimated row count of each WITH query."""
         self._acting: dict[int, list[Any]] = {}
         self._sought: dict[tuple[int, ...], tuple[object, Relation]] = {}
         self._built: dict[tuple[int, float], tuple[Relation, Node]] = {}
-        """Plans without an order, by their relation's identity: sorts and joins ask for the same part again."""
+        """Unordered plans, cached by the identity of their relation, because sorts and joins request them
+        repeatedly.
+        """
         self.relations: list[Relation] = []
-        """All parts of the statement as the rules have left them."""
+        """All parts of the statement, after the rewrite rules."""
         self._effort = _EFFORT_MIN
-        """So many more parts may be planned before only the plain plan of each is made."""
+        """The remaining planning budget. Once it is used up, each relation gets only its simplest plan."""
         self._barriers = 0
         """The number of security barriers above the part that is being planned."""
 
     # ---- dispatch --------------------------------------------------------------------------------
 
     def build(self, relation: Relation, want: Want = ALL) -> Node:
-        """The plan of a relation to which the rules have been applied."""
+        """Plan a relation that the rules have already rewritten."""
         yield_point()
         if self._effort <= 0:
             want = ALL
         if want.order:
             plan = self._build(relation, want)
-            # Below a barrier, an index may give any order, but a sort must not compute its keys for hidden rows.
+            # Below a barrier, an index may provide any order, but a sort must not compute its keys for hidden rows.
             if self._barriers and (safe := leakproof_part(want)) is not want and sorts_too_early(plan):
                 return self.build(relation, safe)
             return plan
@@ -98,7 +105,7 @@ class Builder:
         return known[1]
 
     def _context(self) -> PlanContext:
-        """It is made anew each time, because as an attribute it would make a cycle that keeps the whole tree."""
+        """Create a context. Storing it as an attribute would form a reference cycle that keeps the whole tree alive."""
         return PlanContext(
             self.catalog,
             self.ids,
@@ -123,7 +130,7 @@ class Builder:
                 conditions = walk.conjuncts(condition)
                 more = Want(want.order, want.rows / max(self.estimates.share(conditions), 1e-9))
                 if isinstance(inner, tree.Aggregate) and not want.order:
-                    more = ALL  # a search for duplicates mostly finds none, and hashing reads all groups faster
+                    more = ALL  # a search for duplicates usually finds none, and hashing reads all groups faster
                 if isinstance(inner, tree.Window):
                     return steps.filtered(self.estimates, plan_window(context, inner, more, conditions), conditions)
                 if isinstance(inner, tree.AllowedRows) and (sought := self._by_keys(inner, conditions, want)):
@@ -168,12 +175,12 @@ class Builder:
         return cleared(plan, barrier.number)
 
     def _by_keys(self, barrier: tree.AllowedRows, conditions: list[tree.Expression], want: Want) -> Node | None:
-        """A plan in which calls and subqueries from above a barrier narrow a scan below it, if that is safe."""
+        """Plan a barrier so that calls and subqueries from above it narrow a scan below it. Returns None if unsafe."""
         down = comparisons_for(barrier, conditions)
         while down := (keys := BarrierKeys(down, barrier)).comparisons:
             share = self.estimates.share([part for part in conditions if part not in down])
             narrowed, off = push_below(barrier, down), self._off
-            self._off = off | {"rival_indexes", "rival_joins"}  # the number of hidden rows decides when a rival starts
+            self._off = off | {"rival_indexes", "rival_joins"}  # a rival's start would depend on hidden rows
             plan, self._off = self.build(narrowed, Want(want.order, want.rows / max(share, 1e-9))), off
             plan = keys.without_filters(plan)
             if late := keys.run_by_rows(narrowed, plan):
@@ -186,7 +193,7 @@ class Builder:
         return None
 
     def _asked(self, relation: Relation, want: Want, keys: tuple[tree.SortKey, ...]) -> Node:
-        """The plan of an input that can give only these first keys of the wanted order."""
+        """Plan an input that can provide only `keys`, a prefix of the requested order."""
         is_of_use = len(keys) == len(want.order) or (bool(keys) and want.few)
         return self.build(relation, Want(keys, want.rows) if is_of_use else ALL)
 
@@ -249,7 +256,7 @@ class Builder:
         root, exists = subquery.query.root, subquery.kind == "exists"
         outputs = () if exists else tuple(output.column for output in subquery.query.outputs)
         if exists and isinstance(root, tree.Project):
-            root = replace(root, outputs=())  # nobody asks for the values
+            root = replace(root, outputs=())  # EXISTS does not need the values
         inner = with_columns(self.build(root, Want(rows=1.0) if exists else ALL), outputs)
         outer = free_columns(root)
         repeats = exists and bool(outer) and not steps.is_single(below)
@@ -299,7 +306,7 @@ class Builder:
     # ---- sets and WITH ---------------------------------------------------------------------------
 
     def _set_operation(self, relation: tree.SetOperation, want: Want) -> Node:
-        # A chain of thousands is as deep as it is long, so a loop goes down its left side.
+        # A chain of thousands of set operations is a deep tree, so iterate down its left side instead of recursing.
         chain = [(relation, want if _appends(relation) else ALL)]
         while isinstance(inner := chain[-1][0].left, tree.SetOperation):
             chain.append((inner, chain[-1][1] if _appends(inner) else ALL))
@@ -314,7 +321,7 @@ class Builder:
         if _appends(relation):
             parts: list[Node] = []
             for part in (left, right):
-                if isinstance(part, nodes.Append) and not part.keys:  # whose inputs have been looked at
+                if isinstance(part, nodes.Append) and not part.keys:  # its empty inputs are already removed
                     parts.extend(part.inputs)
                 elif not is_empty(part):
                     parts.append(part)
@@ -361,7 +368,7 @@ class Builder:
         return nodes.With(columns=body.columns, ctes=plans, body=body, **figures)
 
     def cte(self, cte: tree.Cte) -> nodes.CtePlan:
-        """The plan of a WITH query, which later parts may read."""
+        """Plan a WITH query, and register it for the scans that read it."""
         if cte.recursive is not None:
             base, step, union_all = cte.recursive
             first = with_columns(self.build(base), cte.columns)
@@ -382,14 +389,14 @@ class Builder:
     # ---- statements ------------------------------------------------------------------------------
 
     def query(self, query: tree.Query) -> Node:
-        """The plan of a SELECT, yielding its output columns."""
+        """Plan a SELECT so that it yields its output columns."""
         root, columns = self.rewritten(query.root), tuple(output.column for output in query.outputs)
         plan = self.build(root)
         variants = [] if "optional_joins" in self._off else variants_of(root)
         return steps.branched([(guard, self.build(variant)) for guard, variant in variants], plan, columns)
 
     def rewritten(self, relation: Relation) -> Relation:
-        """A relation as the binder made it, after the rules."""
+        """Apply the rewrite rules to a relation from the binder."""
         relation = apply_rules(relation, self._scope)
         self.estimates.note(relation)
         self.relations.append(relation)
@@ -397,13 +404,13 @@ class Builder:
         return relation
 
     def root(self, relation: Relation) -> Node:
-        """The plan of a relation as the binder made it."""
+        """Rewrite and plan a relation from the binder."""
         return self.build(self.rewritten(relation))
 
     def _prepared(
         self, bound: tree.Insert | tree.Update | tree.Delete, *, of_merge: bool
     ) -> tree.Insert | tree.Update | tree.Delete:
-        """A change after the rules that reach from its source into its other parts."""
+        """Apply the rules that involve both the source of a data-modifying statement and its other clauses."""
         if isinstance(bound, tree.Insert):
             return in_order_of_columns(bound, self.ids, of_merge=of_merge)
         if "inline_with" not in self._off:
@@ -416,7 +423,7 @@ class Builder:
         return extract_from_assignments(replace(bound, source=source, assignments=assignments), self.ids)
 
     def change(self, bound: tree.Change) -> Node:
-        """The plan of a statement that changes rows."""
+        """Plan a data-modifying statement."""
         if not isinstance(bound, tree.Merge):
             return self._modification(bound, of_merge=False)
         if "inline_with" not in self._off:
@@ -440,7 +447,7 @@ class Builder:
         columns = tuple(output.column for output in bound.returning or ())
         bound = self._prepared(bound, of_merge=of_merge)
         source = self.root(bound.source)
-        # What follows the source may read the WITH queries above it.
+        # Plan these after the source, because they may read the WITH queries at its top.
         returning, given = returning_plan(self, bound)
         change = self.changes.of_statement(bound)
         if isinstance(bound, tree.Insert):

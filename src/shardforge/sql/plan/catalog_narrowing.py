@@ -1,8 +1,8 @@
 """Narrows the scan of a catalog table to the relations that its conditions can match.
 
-`WHERE attrelid = 16400` needs one table's columns, and `WHERE table_schema = 'a'` those of one schema.
-Rows about anything but relations, such as PostgreSQL's own, are searched anyway. The conditions are checked afterwards,
-so more may be found than needed.
+`WHERE attrelid = 16400` needs the columns of only one table, and `WHERE table_schema = 'a'` those of one schema. Rows
+that do not describe such relations, for example those of PostgreSQL's built-in objects, are always scanned. The
+conditions are rechecked afterwards, so the narrowing may return more relations than necessary.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation
 
 type Finder = Callable[[CatalogSnapshot, Any], Iterable[int] | None]
-"""The oids of relations by a value; None: it may be any."""
+"""Maps a column value to the oids of the relations that can match it. Returns None if any relation can."""
 
 
 def _own(snapshot: CatalogSnapshot, oid: int) -> Iterable[int]:
@@ -25,13 +25,13 @@ def _own(snapshot: CatalogSnapshot, oid: int) -> Iterable[int]:
 
 
 def _commented(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
-    """A comment may be one of a constraint, too."""
+    """Like `_own`, but the oid may also belong to another commented object, such as a constraint."""
     return _own(snapshot, oid) or None
 
 
 def _referring(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
-    """Tables with foreign keys to one, or to one of its indexes, and itself."""
-    if not oid:  # the constraints that refer to nothing
+    """Find the table that has this oid or index, and the tables whose foreign keys reference it."""
+    if not oid:  # matches all constraints that reference nothing
         return None
     own = tuple(_own(snapshot, oid))
     table = snapshot.table_by_id(own[0]) if own else None
@@ -39,13 +39,13 @@ def _referring(snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
 
 
 def _of_type(snapshot: CatalogSnapshot, oid: int) -> Iterable[int]:
-    """The relation with this row type, or with this array over it."""
+    """Find the relation whose row type, or array of that row type, has this oid."""
     found = snapshot.parts.row_types.get(oid) if oid >= FIRST_USER_OID else None
     return () if found is None else (found.id,)
 
 
 def _of_domain(_snapshot: CatalogSnapshot, oid: int) -> Iterable[int] | None:
-    """The constraints of relations have 0 for their domain."""
+    """A constraint of a relation has the domain oid 0, so any other oid excludes all relations."""
     return () if oid else None
 
 
@@ -63,7 +63,7 @@ def _named(snapshot: CatalogSnapshot, name: str, schemas: Iterable[int] | None =
 
 
 def _of_schemas(_snapshot: CatalogSnapshot, _value: object) -> Iterable[int]:
-    """The rows are about schemas, or about their types or routines. Their maker reads `VirtualContext.wanted`."""
+    """Match no relation. The rows describe schemas or their types or routines, narrowed by `VirtualContext.wanted`."""
     return ()
 
 
@@ -75,7 +75,7 @@ _BY_PREFIX: Final = {
     "udt": "role_udt_grants udt_privileges",
     "view": "view_column_usage view_table_usage",
 }
-"""The views of information_schema, by the prefix of the columns with the name and schema of a row's own relation."""
+"""The views of information_schema, grouped by the prefix of the columns that name a row's relation and its schema."""
 _OF_ROUTINES: Final = """
     role_routine_grants routine_column_usage routine_privileges routine_sequence_usage routine_table_usage routines
 """
@@ -159,10 +159,10 @@ SCHEMA_COLUMNS: Final[dict[str, tuple[str, ...]]] = {
     "information_schema.triggered_update_columns": ("trigger_schema", "event_object_schema"),
     "information_schema.triggers": ("trigger_schema", "event_object_schema"),
 }
-"""The columns with the name or the oid of the schema of a row's own relation."""
+"""The columns that hold the schema name or schema oid of the relation that a row describes."""
 
 VISIBLE: Final[dict[str, Finder]] = {"pg_table_is_visible": _own, "pg_type_is_visible": _of_type}
-"""Of a column with its finder, such a function is true only for relations of the schemas in the search path."""
+"""Functions that are true only for relations in the search path, when applied to a column that has this finder."""
 
 KEYS: Final = frozenset(
     {
@@ -178,11 +178,11 @@ KEYS: Final = frozenset(
         "typrelid",
     }
 )
-"""Further columns of kept rows in which few rows share a value. A join passes its values on to these too."""
+"""Other selective columns of cached catalog rows. A join also passes its key values down to these columns."""
 
 
 def lists_schemas(finder: Finder | None) -> bool:
-    """Whether a finder's column names the schema that a row is about."""
+    """Whether a finder's column names the schema that a row describes."""
     return finder is _of_schemas
 
 
@@ -200,7 +200,10 @@ def searched_schemas(snapshot: CatalogSnapshot, search_path: Sequence[str]) -> s
 def relations_with(
     snapshot: CatalogSnapshot, finder: Finder, values: Iterable[Any], schemas: Collection[int] | None
 ) -> set[int] | None:
-    """The relations for any of the values; None: it may be any. Those outside of `schemas` may be left out."""
+    """Find the relations that can match any of the values, or None if any can.
+
+    Those outside `schemas` may be omitted.
+    """
     found: set[int] = set()
     for value in values:
         if value is None:

@@ -1,4 +1,4 @@
-"""What changing a table takes: its constraints, the keys it has and the keys to it, with everything bound."""
+"""Binds what a write to a table has to enforce: its constraints, and the foreign keys from and to it."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from shardforge.sql.types.hashes import PARTITION_SEED
 
 
 def _passing_nulls(change: TableChange, bound: tree.Insert | tree.Update) -> TableChange:
-    """The change whose domains let the statement's NULLs pass. So do the columns that an update leaves alone."""
+    """Make the domain checks accept the statement's NULLs, and NULLs in the columns that an update does not assign."""
 
     def by_name(clause: tree.Insert | tree.Update | tree.ConflictClause | None) -> dict[str, NullPaths]:
         paths = {} if clause is None else dict(clause.null_paths)
@@ -66,22 +66,22 @@ def _given(bound: tree.Insert | tree.Update | tree.Delete) -> frozenset[int]:
 
 
 class ChangePlanner:
-    """Makes `TableChange`s for one statement; each table that a foreign key's actions may reach is bound once."""
+    """Builds the `TableChange`s of one statement. Each table that foreign key actions can reach is bound only once."""
 
     def __init__(
         self, catalog: CatalogSnapshot, *, replica: bool = False, changed: Mapping[int, Kept] | None = None
     ) -> None:
-        """`changed` has the partitions that the statement needs of its tables. A foreign key's action gets them all."""
+        """`changed` lists the partitions that the statement needs, by table. Foreign key actions get all partitions."""
         self._changed = changed or {}
         self._catalog = catalog
         self._replica = replica
         self._tables: dict[int, TableChange] = {}
         self._linked: dict[int, TableChange] = {}
-        """The changes that have got the keys to their tables, by their id()."""
+        """The changes whose incoming foreign keys have been filled in, by id()."""
         self._targets: dict[tuple[ForeignKey, int], Referenced] = {}
 
     def of_statement(self, bound: tree.Insert | tree.Update | tree.Delete) -> TableChange:
-        """The change that a statement makes; its expressions are already bound."""
+        """Build the change for a statement's target table. The statement's expressions are already bound."""
         table, kept = self._acting(bound.table), self._changed.get(bound.table.id)
         generated: tuple[tuple[int, Expression], ...] = ()
         checks: tuple[tuple[str, Expression], ...] = ()
@@ -115,7 +115,7 @@ class ChangePlanner:
         return change
 
     def _check_identity(self, table: Table, kept: Kept | None, action: str) -> None:
-        """Raises: 55000 or 42P10 unless subscribers can follow an action on a table and on its partitions."""
+        """Raise 55000 or 42P10 unless subscribers can replicate an action on a table and on its partitions."""
         if refusal := refusals(self._catalog, table).get(action):
             raise refusal.error()
         for partition in partitions_in_order(self._catalog, table, kept) if table.partitioning else ():
@@ -137,20 +137,20 @@ class ChangePlanner:
         return found
 
     def of_table(self, table: Table) -> TableChange:
-        """The change that a foreign key's action makes; expressions are bound over attnums."""
+        """Build the change for a foreign key action. Its expressions are bound with attnums as column ids."""
         change = self._of_table(table)
         self._link(change)
         return change
 
     def of_partition(self, partition: Table, *, updates: bool) -> TableChange:
-        """The change that an INSERT makes in one partition, without the partitions below that."""
+        """Build the change that an INSERT makes in one partition, without its subpartitions."""
         change = self._of_table(partition, {})
         if updates:
             self._link(change)
         return change
 
     def _link(self, first: TableChange) -> None:
-        """Give a change, and all that it leads to, the keys to their tables. Tables may refer to each other."""
+        """Fill in the incoming foreign keys of a change and of all changes reachable from it. There may be cycles."""
         waiting = [first]
         while waiting:
             change = waiting.pop()
@@ -206,7 +206,7 @@ class ChangePlanner:
         return change
 
     def _acting(self, table: Table) -> Table:
-        """The table with the triggers and foreign keys that do something in this session."""
+        """Return the table with only those triggers and foreign keys enabled that fire in this session."""
         table = with_stale_constraints(self._catalog, table)
         if not self._replica or not (table.triggers or table.foreign_keys or table.referenced_by or table.bound):
             return table
@@ -214,7 +214,7 @@ class ChangePlanner:
         return replace_struct(table, triggers=tuple(triggers), foreign_keys_off=True)
 
     def within(self, table: Table) -> tuple[Membership, ...]:
-        """What a partition holds, at each level."""
+        """Return a partition's constraints, one for each level of partitioning above it."""
         found: list[Membership] = []
         below, names = table, {column.id: column.id for column in table.columns}
         while below.bound is not None:
@@ -228,7 +228,7 @@ class ChangePlanner:
         return tuple(found)
 
     def _referenced(self, key: ForeignKey, target: Table) -> Referenced:
-        """Made once, as each of a table's partitions needs it."""
+        """Resolve the target of a foreign key. The result is cached, because every partition of a table needs it."""
         if (key, target.id) not in self._targets:
             self._targets[key, target.id] = referenced(self._catalog, key, target)
         return self._targets[key, target.id]
@@ -241,7 +241,7 @@ class ChangePlanner:
         return made
 
     def _key(self, table: Table) -> tuple[Expression, ...]:
-        """What `PartitionMap.find` takes, over attnums."""
+        """Bind the arguments of `PartitionMap.find`, with attnums as column ids."""
         assert table.partitioning is not None, "asked of partitioned tables"
         environment = BindEnvironment(catalog=self._catalog, search_path=("public",))
         values = tuple(
@@ -264,7 +264,7 @@ class ChangePlanner:
         return Partitions(partition_map(self._catalog, table), self._key(table), changes, attnums)
 
     def _family(self, table: Table) -> Partitions:
-        """A table and its descendants, each with its own rows."""
+        """Build the changes for a table and its inheritance children, each of which stores its own rows."""
         changes: dict[int, TableChange] = {}
         attnums: dict[int, dict[int, int]] = {}
         for member, columns in members(self._catalog, table):
@@ -273,7 +273,7 @@ class ChangePlanner:
         return Partitions(InheritanceMap(table.id), (owner,), changes, attnums)
 
     def domains(self, table: Table, row: Mapping[int, ColumnId]) -> tuple[tuple[int, Expression], ...]:
-        """The values of the columns that have domains or composite types, under the rules of those."""
+        """Bind the columns of domain or composite types, each wrapped in the checks of its type."""
         checked = [c for c in table.columns if (c.domain or c.type_oid in RECORD_OIDS) and not c.dropped]
         if not checked:
             return ()
@@ -297,7 +297,7 @@ class ChangePlanner:
         return tuple(found)
 
     def _referencing(self, table: Table) -> list[Referencing]:
-        """The keys to a table, and to those that it is a partition of, in the order in which they were made."""
+        """Return the foreign keys that reference a table or its partition ancestors, in creation order."""
         found = []
         whole, names = table, {column.id: column.id for column in table.columns}
         while True:
@@ -312,7 +312,7 @@ class ChangePlanner:
             whole = above
 
     def _keys_to(self, table: Table) -> Iterator[tuple[Table, ForeignKey]]:
-        """(table, its key): a key of a partitioned table stands for those that its partitions have from it."""
+        """Yield (referencing table, foreign key). A partitioned table's key represents those its partitions inherit."""
         for oid in table.referenced_by:
             source = self._catalog.table_by_id(oid)
             if source is not None:
@@ -323,13 +323,13 @@ class ChangePlanner:
 
 
 def _hash_of(table: Table, part: PartitionColumn, value: Expression) -> Expression:
-    """The call of an operator class's function. NULL is never hashed, whether the function is strict or not."""
+    """Build the call of an operator class's hash function. NULL is never hashed, even if the function is not strict."""
     args = value, tree.Const(PARTITION_SEED, oids.INT8)
     return tree.Call(part.hash_function, args, oids.INT8, strict=True, collation=hash_collation(table, part))
 
 
 def referenced(catalog: CatalogSnapshot, key: ForeignKey, target: Table) -> Referenced:
-    """What a foreign key refers to."""
+    """Resolve the target of a foreign key."""
     index = _unique_index(target, key)
     if target.partitioning is None:
         return Referenced(key, target, index)
@@ -340,14 +340,17 @@ def referenced(catalog: CatalogSnapshot, key: ForeignKey, target: Table) -> Refe
 
 
 def referenced_partition(catalog: CatalogSnapshot, whole: Referenced, partition: Table) -> Referenced:
-    """What a foreign key refers to in one partition of its target."""
+    """Resolve the target of a foreign key within one partition of the referenced table."""
     names = attnums_in(whole.target, partition)
     columns = tuple(names[attnum] for attnum in whole.key.target_columns)
     return referenced(catalog, replace_struct(whole.key, target=partition.id, target_columns=columns), partition)
 
 
 def _unique_index(target: Table, key: ForeignKey) -> Index:
-    """That of the referenced columns with all rows, complete, and equal where the columns are."""
+    """Choose a non-partial unique index on the referenced columns.
+
+    Prefer the columns' collations, then a built index.
+    """
     wanted = set(key.target_columns)
     found = [
         index

@@ -1,8 +1,9 @@
-"""One row of VALUES and the defaults beside it are computed in the order of the table's columns, as in PostgreSQL.
+"""Makes a single-row INSERT evaluate its values and defaults in table column order, as PostgreSQL does.
 
     INSERT INTO node (root) VALUES (currval('node_id_seq'))   ->   ... (id, root) VALUES (nextval(...), currval(...))
 
-Other rows get their defaults after the source has given them. So does this one, unless the order may show.
+Otherwise, defaults are computed after the source has produced a row. The rewrite applies only if the order is
+observable.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from shardforge.sql.plan.logical import ColumnIds
 
 
 def in_order_of_columns(insert: tree.Insert, ids: ColumnIds, *, of_merge: bool) -> tree.Insert:
-    """The INSERT with its defaults among its values, if a value leaves a trace or can see that of a default."""
+    """Merge the defaults into the values, if a value has a side effect or can observe that of a default."""
     source = insert.source
     if isinstance(source, tree.Values) and len(source.rows) == 1:
         outputs = dict(zip(source.columns, source.rows[0], strict=True))

@@ -1,4 +1,4 @@
-"""Which functions are comparisons of a btree or hash family, and what they compare."""
+"""Recognizes the comparison functions of btree and hash operator families, and analyzes conditions that use them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _FLIPPED = {
     GREATER: LESS,
 }
 _IN_BYTE_ORDER = {"~<~": LESS, "~<=~": LESS_EQUAL, "~>=~": GREATER_EQUAL, "~>~": GREATER}
-"""The operators of the pattern classes. They get no sort keys, so they are what `<` and the like are under "C"."""
+"""The operators of the pattern operator classes. They use no collation keys, so they equal `<` and so on under "C"."""
 _INFALLIBLE = (tree.Param, tree.Const, tree.BoolOp, tree.NullTest, tree.BooleanTest, tree.Relabel)
 _UNOBSERVABLE = (*_INFALLIBLE, tree.ColumnRef, tree.CollationKey, tree.Coalesce)
 _SILENT = frozenset(
@@ -45,13 +45,13 @@ _SILENT = frozenset(
         ),
     )
 )
-"""Facts of the session, and the implicit casts that cannot fail."""
+"""Functions that return session state, and the implicit casts that cannot fail."""
 _INTEGERS = frozenset(("int2", "int4", "int8"))
 _FLOATS = frozenset(("float4", "float8"))
 _ALIKE = _INTEGERS | {"bool", "bytea", "date", "enum", "oid", "text", "time", "timestamp", "timetz", "uuid", "xid8"}
-"""The kinds of values that are the same when they are equal. 1.0 and 1.00 are not, nor are 0 and -0."""
+"""The kinds of types whose equal values are identical. Counterexamples are 1.0 and 1.00, or 0 and -0."""
 _PADDED = frozenset(("bpchar", "numeric"))
-"""The kinds of which that holds once a length or scale is declared."""
+"""The kinds of types whose equal values are identical only if a length or scale is declared."""
 
 
 class Comparison(NamedTuple):
@@ -62,7 +62,7 @@ class Comparison(NamedTuple):
     right: Expression
 
     def flipped(self) -> Comparison:
-        """The same, sides exchanged."""
+        """Return the equivalent comparison with its operands swapped."""
         return Comparison(_FLIPPED[self.strategy], self.right, self.left)
 
 
@@ -93,7 +93,7 @@ def _inequalities() -> frozenset[int]:
 
 
 def is_inequality(proc: int) -> bool:
-    """Whether a function is that of one of PostgreSQL's own `<>` operators."""
+    """Whether a function implements one of PostgreSQL's built-in `<>` operators."""
     return proc in _inequalities()
 
 
@@ -116,12 +116,12 @@ def is_discreet(condition: Any) -> bool:
 
 
 def is_leakproof(condition: Any) -> bool:
-    """Whether evaluating a condition for a row reveals nothing but its result, not even how far the evaluation got."""
+    """Whether evaluating a condition on a row reveals only its result, and not even how far the evaluation got."""
     return is_discreet(condition) and not any(observable_parts(condition))
 
 
 def observable_parts(condition: Any) -> Iterator[Any]:
-    """The operations of a discreet condition that may fail or have an effect."""
+    """Yield the operations that may fail or have a side effect, in a condition that satisfies `is_discreet`."""
     for part in walk.nodes(condition):
         is_comparison = isinstance(part, tree.Call | tree.ScalarArrayOp) and compares(part.proc)
         if isinstance(part, tree.RowCompare):
@@ -132,7 +132,7 @@ def observable_parts(condition: Any) -> Iterator[Any]:
 
 
 def is_silent_value(part: Any) -> bool:
-    """Whether an operation without columns is known to succeed, and to have no effect."""
+    """Whether an operation references no columns, and is known to succeed without side effects."""
     if not isinstance(part, tree.Call | tree.LengthCoercion) or walk.references(part):
         return False
     row = pgdata.proc_by_oid(part.proc) if isinstance(part, tree.Call) else None
@@ -140,7 +140,7 @@ def is_silent_value(part: Any) -> bool:
 
 
 def tells_equals_apart(condition: Expression, columns: Collection[ColumnId]) -> bool:
-    """Whether a condition may hold for a value of one of `columns` and not for an equal one, as `n::text = '1.0'`."""
+    """Whether a condition can distinguish equal values of one of `columns`, as `n::text = '1.0'` does."""
     parts: Sequence[Expression]
     match condition:
         case tree.Call(proc=proc, args=args) if compares(proc):
@@ -165,12 +165,12 @@ def _equals_are_alike(column: tree.ColumnRef) -> bool:
 
 
 def compares(proc: int) -> bool:
-    """Whether a function is one of PostgreSQL's own comparisons."""
+    """Whether a function is one of PostgreSQL's built-in comparisons."""
     return strategy_of(proc) is not None or is_inequality(proc)
 
 
 def arms_of(condition: Expression) -> list[Expression]:
-    """The parts of an OR; any other condition is its one arm."""
+    """Return the arms of an OR. Any other condition is returned as a single arm."""
     if isinstance(condition, tree.BoolOp) and condition.op == "or":
         return [arm for arg in condition.args for arm in arms_of(arg)]
     return [condition]
@@ -185,29 +185,29 @@ def as_comparison(condition: Any) -> Comparison | None:
 
 
 def is_infallible(node: Any) -> bool:
-    """Whether a node raises no error for any values of its arguments."""
+    """Whether a node cannot raise an error, whatever the values of its arguments."""
     return isinstance(node, _INFALLIBLE) or (isinstance(node, tree.Call) and compares(node.proc))
 
 
 def without_relabel(expression: Expression) -> Expression:
-    """The expression under binary-coercible casts."""
+    """Strip binary-coercible casts from an expression."""
     while isinstance(expression, tree.Relabel):
         expression = expression.arg
     return expression
 
 
 def without_key(expression: Expression) -> tuple[Expression, str]:
-    """The value under a sort key that tells it, and the key's order; else the expression and byte order."""
+    """Unwrap a deterministic collation key into (value, collation). Any other expression gets "", for byte order."""
     if type(expression) is tree.CollationKey and is_deterministic(expression.order) and not expression.fields:
         return expression.arg, expression.order
     return expression, ""
 
 
 def same_key(left: int, right: int) -> bool:
-    """Whether equal values of both types have equal keys and hashes, in the same order."""
+    """Whether equal values of the two types have equal keys and hashes, and the keys sort in the same order."""
     if left == right:
         return True
-    if are_mixed(left, right):  # which moment a local time is depends on the session's zone
+    if are_mixed(left, right):  # the instant that a local time denotes depends on the session's time zone
         return False
     one, other = kind_of(left), kind_of(right)
     if not one or not other:
@@ -217,7 +217,10 @@ def same_key(left: int, right: int) -> bool:
 
 
 def with_same_hash(comparison: Comparison) -> Comparison | None:
-    """The comparison with sides that are equal in SQL when their sort keys are equal in Python; None: there is none."""
+    """Rewrite a comparison so that SQL equality matches Python equality of the sort keys.
+
+    Returns None if impossible.
+    """
     strategy, left, right = comparison
     if are_mixed(left.type, right.type):
         if is_later(left.type, right.type):
@@ -229,7 +232,7 @@ def with_same_hash(comparison: Comparison) -> Comparison | None:
 def equal_pairs(
     conditions: Sequence[Expression], left: set[ColumnId], right: set[ColumnId]
 ) -> tuple[list[tuple[Expression, Expression]], list[Expression]]:
-    """(pairs of expressions that must be equal, the other conditions)."""
+    """Split conditions into equijoin pairs of (left, right) expressions, and the remaining conditions."""
     pairs: list[tuple[Expression, Expression]] = []
     rest: list[Expression] = []
     for condition in conditions:

@@ -1,13 +1,13 @@
-"""Errors of constant expressions, which PostgreSQL finds when it plans: `WHERE 1/0 = 1` fails on an empty table too.
+"""Reproduces the errors that PostgreSQL raises during constant folding: `WHERE 1/0 = 1` fails even on an empty table.
 
-PostgreSQL computes what is constant before a statement runs. CASE, COALESCE, AND and OR are cut short there as soon as
-a constant decides them, so that an error behind it does not count; an error behind a condition over columns does.
+PostgreSQL evaluates constant expressions before a statement runs. It short-circuits CASE, COALESCE, AND and OR as soon
+as a constant decides them, so an error in a later argument is not raised. An error that follows a condition on columns
+is raised. This module reports only errors that PostgreSQL certainly raises. If it is unknown whether PostgreSQL folds
+an expression (a long text, for example), the arguments after it are not examined.
 
-Only an error that PostgreSQL surely has is told. Where it is not known whether something is constant there (a
-long text), nothing behind it is looked at.
+PostgreSQL also treats a parameter as a constant, because it replans for each value. Here the plan is reused, so
+`GivenConstants` evaluates the expressions that depend only on parameters before each execution.
 
-A parameter is a constant for PostgreSQL too, which plans anew for its value. Here the plan stays: `GivenConstants`
-computes what parameters alone decide before each run.
 Source: PostgreSQL 15, eval_const_expressions_mutator in src/backend/optimizer/util/clauses.c.
 """
 
@@ -29,9 +29,9 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.registry import coercion
 
 _VARIES: Final = object()
-"""No constant: it is a column's, or has to be asked for when the statement runs."""
+"""Marks a value that is not constant: it depends on a column, or must be computed during execution."""
 _UNSURE: Final = object()
-"""Perhaps a constant for PostgreSQL."""
+"""Marks a value that PostgreSQL may or may not fold to a constant."""
 
 _SMALL: Final = frozenset(
     (
@@ -49,13 +49,13 @@ _SMALL: Final = frozenset(
         oids.INTERVAL,
     )
 )
-"""Types whose functions take next to no time, but for those of `_SLOW`: they are called again when the plan runs."""
+"""Types whose functions, except `_SLOW`, are cheap. That matters because they are called again during execution."""
 _SLOW: Final = frozenset(("numeric_fac", "numeric_power"))
 _COMPARISONS: Final = frozenset(("texteq", "textne", "text_lt", "text_le", "text_gt", "text_ge"))
 
 
 def _function(call: tree.Call) -> Callable[..., Any] | None:
-    """What computes the call from its arguments alone, and in no time; None where that is not so."""
+    """Return the implementation of a call if it is cheap and depends only on its arguments, otherwise None."""
     if call.volatile != "i" or call.retset or call.spread or call.proc >= FIRST_USER_OID or call.type not in _SMALL:
         return None
     return _quick_function(call.variant or call.proc, tuple(arg.type for arg in call.args), call.type)
@@ -72,7 +72,7 @@ def _quick_function(proc: int, types: tuple[int, ...], result: int) -> Callable[
 
 
 def constant_calls(bound: tree.BoundStatement) -> list[tree.Call]:
-    """Calls over nothing but parameters and constants, the outermost ones: known before the statement runs."""
+    """Find the outermost calls on only parameters and constants. Their values are known before execution."""
     found: list[tree.Call] = []
     if any(_is_over_param(node) for node in walk.nodes(bound) if type(node) is tree.Call):
         _is_constant(bound, found)
@@ -80,13 +80,13 @@ def constant_calls(bound: tree.BoundStatement) -> list[tree.Call]:
 
 
 def _is_over_param(call: tree.Call) -> bool:
-    """Whether it may be a constant call with a parameter as an argument. Each of `constant_calls` has one in it."""
+    """Whether a call may be constant and has a parameter argument. Each result of `constant_calls` contains one."""
     kinds = set(map(type, call.args))
     return tree.Param in kinds and kinds <= {tree.Param, tree.Const, tree.Call} and _function(call) is not None
 
 
 def _is_constant(part: Any, found: list[tree.Call]) -> bool:
-    """Whether it is constant as a whole; else constant calls in it are `found`."""
+    """Return whether all of `part` is constant. If it is not, append the constant calls inside it to `found`."""
     if isinstance(part, (tree.Const, tree.Param)):
         return True
     kind: Any = type(part)
@@ -108,7 +108,7 @@ def _is_constant(part: Any, found: list[tree.Call]) -> bool:
         and part.strict
         and any(type(a) is tree.Const and a.value is None for a in part.args)
     ):
-        return False  # it is NULL, as `with_constants` finds out
+        return False  # `with_constants` folds it to NULL
     if isinstance(part, tree.Call) and len(constant) == len(part.args) and _function(part) is not None:
         return True
     found += [call for some in parts(constant) for call in some if type(call) is tree.Call and _has_param(call)]
@@ -121,23 +121,24 @@ def _has_param(part: Any) -> bool:
 
 
 def with_constants[B: tree.BoundStatement](bound: B) -> tuple[B, DatabaseError | None, GivenConstants | None]:
-    """The statement as PostgreSQL runs it, what it fails with before, if it does, and what it may fail with once it has
-    its parameters.
+    """Fold a statement's constants as PostgreSQL does.
 
-    A strict function of a constant NULL is NULL there: its other arguments, which may fail, are not computed.
+    Returns the folded statement, the error that it raises before execution (if any), and the check to run once its
+    parameters are known (if any). A strict function with a constant NULL argument is folded to NULL, so its other
+    arguments, which might fail, are not evaluated.
     """
     planning = _Planning(bound)
     try:
         planning.look()
     except DatabaseError as error:
-        return bound, copy(error), None  # a copy has no traceback, whose frames would keep the session and its catalog
+        return bound, copy(error), None  # the copy has no traceback, which would keep the session and catalog alive
     if planning.nulls:
         bound = walk.replaced(bound, planning.nulls)
     return bound, None, (GivenConstants(bound) or None) if planning.computes_params or planning.nulls else None
 
 
 def constant_of(expression: Expression) -> tree.Const | None:
-    """The constant that an expression surely is, for any parameters. None if it is none, or fails."""
+    """Fold an expression to a constant that holds for all parameters. Returns None if it is not constant, or fails."""
     try:
         value = _Planning(expression).value(expression)
     except DatabaseError:
@@ -146,7 +147,9 @@ def constant_of(expression: Expression) -> tree.Const | None:
 
 
 def fails_when_planned(expressions: tuple[Expression, ...]) -> bool:
-    """Whether a constant part of the expressions fails, so that a statement with them may fail before it runs."""
+    """Whether a constant subexpression raises an error, so that a statement that contains it may fail before
+    it runs.
+    """
     try:
         _Planning(expressions).look()
     except DatabaseError:
@@ -155,7 +158,7 @@ def fails_when_planned(expressions: tuple[Expression, ...]) -> bool:
 
 
 class GivenConstants:
-    """What is constant in a statement once its parameters are given."""
+    """The expressions of a statement that become constant once its parameters are known."""
 
     def __init__(self, bound: tree.BoundStatement) -> None:
         self._bound = bound
@@ -165,17 +168,17 @@ class GivenConstants:
         return bool(self._calls)
 
     def check(self, params: Sequence[Any]) -> None:
-        """Raise what PostgreSQL raises for these parameters before it reads anything."""
+        """Raise the error, if any, that PostgreSQL raises for these parameters before it reads any rows."""
         try:
             for some in parts(self._calls):
                 for compute in some:
                     compute(params)
         except DatabaseError:
-            _Planning(self._bound, params).look()  # a CASE or an AND may spare it
+            _Planning(self._bound, params).look()  # a CASE or an AND may short-circuit the failing call
 
 
 def _computed(part: Any) -> Callable[[Sequence[Any]], Any]:
-    """A constant call, or an argument of one, as a function of the parameters."""
+    """Compile a constant call, or an argument of one, into a function of the parameters."""
     if isinstance(part, tree.Const):
         value = part.value
         return lambda params: value
@@ -183,7 +186,7 @@ def _computed(part: Any) -> Callable[[Sequence[Any]], Any]:
         index = part.index
         return lambda params: params[index]
     function = _function(part)
-    assert function is not None, "`constant_calls` has looked"
+    assert function is not None, "`constant_calls` returns only calls that can be folded"
     args, strict = [_computed(arg) for arg in part.args], part.strict
 
     def compute(params: Sequence[Any]) -> Any:
@@ -194,20 +197,20 @@ def _computed(part: Any) -> Callable[[Sequence[Any]], Any]:
 
 
 class _Planning:
-    """The constants of one statement, or of some expressions."""
+    """Simulates PostgreSQL's constant folding for one statement, or for some expressions."""
 
     def __init__(self, bound: object, params: Sequence[Any] | None = None) -> None:
         self._bound = bound
         self._params = params
         self.computes_params = False
-        """Whether it may have `constant_calls`."""
+        """Whether `constant_calls` may find anything in the statement."""
         self._needed: set[ColumnId] = set()
-        """Columns that are asked for: the others are not computed."""
+        """The columns that are used. The expressions of other columns are not evaluated."""
         self._sources: dict[ColumnId, Expression | None] = {}
-        """What a column is made of; None: it is a table's."""
+        """The expression that defines each column, or None for a table column."""
         self._ctes: set[int] = set()
         self.nulls: dict[int, Expression] = {}
-        """By the id() of calls whose arguments are not constant, but for a NULL."""
+        """NULL constants that replace strict calls with a NULL and some non-constant argument, by the call's id()."""
         for node in walk.nodes(bound):
             self._note(node)
 
@@ -222,7 +225,7 @@ class _Planning:
             case tree.Scan(columns=columns) | tree.VirtualScan(columns=columns):
                 self._sources.update((column, None) for column, _ in columns)
             case tree.Project(outputs=outputs) | tree.ProjectSet(outputs=outputs):
-                # A column that is only passed on keeps its id, and is made further down.
+                # A pass-through column keeps its id, and is defined further down.
                 self._sources.update(pair for pair in outputs if getattr(pair[1], "column", None) != pair[0])
             case tree.SetOperation(left_columns=left, right_columns=right):
                 self._needed.update(left, right)
@@ -237,14 +240,14 @@ class _Planning:
                 self._needed.update(columns)
 
     def look(self) -> None:
-        """Compute the constants. Raises what that raises."""
+        """Evaluate the constant expressions, and propagate any error."""
         bound = self._bound
         if isinstance(bound, tree.Query):
             self._needed.update(output.column for output in bound.outputs)
         self._part(bound)
 
     def _part(self, part: Any) -> None:
-        """Whatever is no expression itself."""
+        """Evaluate the constant expressions within any part of the statement."""
         yield_point()
         if isinstance(part, walk.EXPRESSIONS):
             self.value(part)
@@ -290,7 +293,7 @@ class _Planning:
     # ---- expressions -----------------------------------------------------------------------------
 
     def value(self, expression: Any) -> Any:
-        """The constant that an expression is, _VARIES or _UNSURE. Raises what computing it raises."""
+        """Return an expression's constant value, _VARIES or _UNSURE. Propagates any error from evaluating it."""
         yield_point()
         match expression:
             case tree.Const(value=value):
@@ -325,7 +328,10 @@ class _Planning:
         return self._other(expression)
 
     def _column(self, column: ColumnId) -> Any:
-        """A subquery may be merged into its user, and its constants are the user's then."""
+        """Classify a column.
+
+        PostgreSQL may pull a subquery up, which makes its constants visible to the outer query.
+        """
         while column in self._sources:
             source = self._sources[column]
             if source is None:
@@ -353,7 +359,7 @@ class _Planning:
         return value if apply is None else apply(value)
 
     def _decided(self, args: tuple[Expression, ...], *, decides: bool) -> Any:
-        """AND or OR, which one value decides whatever the others are."""
+        """Fold AND or OR. `decides` is the value that determines the result regardless of the other arguments."""
         found: Any = not decides
         for arg in args:
             value = self.value(arg)
@@ -391,7 +397,7 @@ class _Planning:
         return _VARIES if varies else None
 
     def _other(self, expression: Any) -> Any:
-        """An expression whose own value is not computed here."""
+        """Evaluate the subexpressions of an expression that is not itself folded here."""
         found = []
         for name in walk.field_names(type(expression)) or ():
             inner = getattr(expression, name)
@@ -406,5 +412,5 @@ class _Planning:
 
 
 def _state(value: Any) -> Any:
-    """_VARIES or _UNSURE; None for a constant."""
+    """Return _VARIES or _UNSURE unchanged, and None for a constant."""
     return value if value is _VARIES or value is _UNSURE else None

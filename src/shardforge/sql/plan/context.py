@@ -1,4 +1,4 @@
-"""What all parts of the planner share while they plan one statement."""
+"""Defines the state that all parts of the planner share while they plan one statement."""
 
 from __future__ import annotations
 
@@ -17,29 +17,29 @@ if TYPE_CHECKING:
 
 PATHS: Final = {
     "index_scans": "conditions become spans of indexes",
-    "index_unions": "the arms of an OR are read from an index each",
+    "index_unions": "each arm of an OR is read from its own index",
     "index_only_scans": "columns are read from an index's entries, without the rows",
-    "row_key_spans": "a search or a union fetches only the rows whose primary keys can pass",
-    "index_order": "an index gives the order, in place of a sort",
+    "row_key_spans": "a search or a union fetches only the rows whose primary keys can match",
+    "index_order": "an index provides the order instead of a sort",
     "single_rows": "a LIMIT is dropped where one key is read",
     "merge_append": "the parts of a UNION ALL, and partitions, are read in order and merged",
-    "rival_indexes": "a scan changes to another index that turns out to have few entries",
-    "rival_plans": "a join under LIMIT changes between reading in order and sorting",
+    "rival_indexes": "a scan switches to another index that turns out to have few entries",
+    "rival_plans": "a join under LIMIT switches between reading in order and sorting",
     "rival_joins": "a join begins with another table that turns out to have few rows",
     "join_order": "joins are ordered by their costs, and not as they are written",
-    "join_lookups": "a join looks its outer rows up",
-    "optional_joins": "an outer join is an inner one while an optional filter over it is on",
-    "nested_subqueries": "EXISTS and IN become joins though they have joins or subqueries over their correlation",
-    "hashed_exists": "an EXISTS that is no join, and has no index, keeps the keys that it has read",
-    "group_by_keys": "the columns of a table are not compared where its primary key is among those of GROUP BY",
+    "join_lookups": "a join does an index lookup for each outer row",
+    "optional_joins": "an outer join becomes an inner join when an optional filter above it is active",
+    "nested_subqueries": "EXISTS and IN become joins even if they are correlated below a join or subquery",
+    "hashed_exists": "an EXISTS that cannot become a join or use an index hashes the keys that it reads",
+    "group_by_keys": "a table's other columns are not compared if GROUP BY includes its primary key",
     "streamed_windows": "a window reads its rows in the order of an index, and only as far as they are needed",
 }
-"""The ways to run a statement that can be switched off, beside the rules."""
+"""The planning strategies that a session can disable, in addition to the rewrite rules."""
 
 
 @dataclass(frozen=True, slots=True)
 class PlanContext:
-    """The planning of one statement."""
+    """The shared state for planning one statement."""
 
     catalog: CatalogSnapshot
     ids: ColumnIds
@@ -50,8 +50,8 @@ class PlanContext:
     build: Callable[[Relation, Want], Node]
     """Plans a part of the statement."""
     hurried: bool
-    """Whether planning has taken so long that no part is planned a second time."""
+    """Whether the planning budget is used up, so that no part is planned a second time."""
     acting: Mapping[int, list[Any]]
-    """The side effects of the WITH queries that have some, by their names."""
+    """The side effects of each WITH query that has any, by name."""
     sought: dict[tuple[int, ...], tuple[object, Relation]]
-    """Inputs of joins with the joins' conditions inside, by the identities of both. These are kept beside them."""
+    """Join inputs with join conditions pushed in, cached by the identities of both. Each entry keeps them alive."""

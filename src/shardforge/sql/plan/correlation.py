@@ -1,10 +1,10 @@
-"""The conditions by which a subquery depends on the outer row are lifted out of it, so that it can be read once.
+"""Decorrelates a subquery by lifting out the conditions that reference the outer row, so that it can be read once.
 
     v WHERE v.p = p.id AND EXISTS (s WHERE s.v = v.id)                 ->   v SEMI JOIN s, by v.p = p.id
     v WHERE v.p = p.id AND EXISTS (s WHERE s.v = v.id AND s.x = p.x)   ->   v JOIN s, by v.p = p.id AND s.x = p.x
-    v WHERE v.p = p.id AND EXISTS (s WHERE s.x = p.x)                  ->   v, by v.p = p.id; and s beside it
+    v WHERE v.p = p.id AND EXISTS (s WHERE s.x = p.x)                  ->   v, by v.p = p.id; s is joined to p
 
-Invariant: the result serves EXISTS and IN only. Its rows may come more often than before, and in another order.
+Invariant: the result is valid only for EXISTS and IN, because its rows may be duplicated or reordered.
 """
 
 from __future__ import annotations
@@ -30,30 +30,31 @@ from shardforge.sql.plan.logical import (
 
 
 class Lifted(NamedTuple):
-    """A subquery that takes nothing from outside. Its rows count for an outer row if they pass the `conditions`."""
+    """An uncorrelated subquery. Its rows match an outer row if they satisfy `conditions`."""
 
     relation: Relation
     conditions: tuple[Expression, ...] = ()
     beside: tuple[tree.Join, ...] = ()
-    """Semi and anti joins that the outer row has to pass too, in the place of their left sides."""
+    """Semi and anti joins that the outer row must also satisfy. The outer row replaces their left inputs."""
 
 
 def lifted_from(root: Relation, *, has_values: bool, nested: bool) -> Lifted | None:
-    """The subquery without its correlation; None if that is more than conditions which can be lifted.
+    """Decorrelate a subquery. Returns None if it depends on the outer row other than through liftable conditions.
 
-    `has_values`: its outputs are needed. `nested`: conditions may come from under its joins and its own subqueries.
+    `has_values` means that its outputs are needed. `nested` allows lifting conditions from below its joins and its own
+    subqueries.
     """
     lifting = _Lifting(root, nested=nested)
     return lifting.of(root if has_values else _without_values(root))
 
 
 def _without_values(relation: Relation) -> Relation:
-    """A relation without the steps at its top that cannot change whether it has a row."""
+    """Strip the top operators that cannot affect whether a relation is empty."""
     while True:
         match relation:
             case tree.Project() | tree.Sort() | tree.Distinct(on=()):
                 pass
-            # Django writes EXISTS (... LIMIT 1). The plan cache makes a parameter only of a LIMIT of 2 or more.
+            # Django writes EXISTS (... LIMIT 1). The plan cache parameterizes only a LIMIT of 2 or more.
             case tree.Limit(limit=tree.Const(value=int() as count) | tree.Param(expected=count), offset=None) if (
                 count > 0
             ):
@@ -76,7 +77,7 @@ class _Lifting:
         return bool(self._outer) and not self._outer.isdisjoint(walk.references(value))
 
     def of(self, relation: Relation) -> Lifted | None:
-        """A part of the subquery. It keeps its columns, and gets those that the lifted conditions need."""
+        """Decorrelate a part of the subquery. It keeps its columns, and adds those that the lifted conditions need."""
         yield_point()
         match relation:
             case tree.Sort(input=inner):
@@ -109,7 +110,7 @@ class _Lifting:
         return below._replace(relation=tree.Project(below.relation, project.outputs + passing_on(sorted(wanted))))
 
     def _parted(self, condition: Expression | None) -> tuple[list[Expression], list[Expression]] | None:
-        """The parts of a condition that stay, and those that are lifted; None if one can do neither."""
+        """Split a condition into local and lifted conjuncts. Returns None if a correlated one cannot be lifted."""
         own: list[Expression] = []
         lifted: list[Expression] = []
         for part in walk.conjuncts(condition):
@@ -123,7 +124,7 @@ class _Lifting:
         return Lifted(with_conditions(below.relation, parted[0]), (*below.conditions, *parted[1]), below.beside)
 
     def _is_about_outer_row(self, join: tree.Join) -> bool:
-        """Whether a join needs no other column of the subquery: neither its left side's nor, under LATERAL, others."""
+        """Whether a join references no other column of the subquery, either of its left input or through LATERAL."""
         is_closed = not free_columns(join.right)
         return is_closed and free_columns((join.right, join.condition)) <= self._outer
 
@@ -137,7 +138,7 @@ class _Lifting:
             return left._replace(relation=replace(join, left=left.relation))
         if join.kind in ("semi", "anti") and self._is_about_outer_row(join):
             return left._replace(beside=(*left.beside, join))
-        if join.kind in ("left", "anti"):  # whether a row has a partner would depend on the outer row
+        if join.kind in ("left", "anti"):  # whether a row has a match would depend on the outer row
             return None
         right, parted = self.of(join.right), self._parted(join.condition)
         if right is None or parted is None:

@@ -1,4 +1,7 @@
-"""The cost of each kind of work, in about microseconds of the compiled build, and what a plan is asked for. PURE."""
+"""Defines the cost model and `Want`, a parent's requirements for a plan. PURE.
+
+The unit of cost is roughly one microsecond in the compiled build.
+"""
 
 from __future__ import annotations
 
@@ -14,34 +17,34 @@ from shardforge.sql.plan.nodes import Node
 from shardforge.sql.types import oids
 
 ROW: Final = 0.8
-"""A row of a table that is read in order."""
+"""Reading one table row sequentially."""
 ENTRY: Final = 0.7
-"""An entry of an index that is read in order."""
+"""Reading one index entry sequentially."""
 FETCH: Final = 4.0
-"""A row or an entry that is read by its key: 2 from the cache, 8 from RocksDB."""
+"""Fetching a row or an index entry by key: 2 from the cache, 8 from RocksDB."""
 SEEK: Final = 6.0
-"""The beginning of a span."""
+"""Seeking to the start of a span."""
 RERUN: Final = 15.0
-"""A plan that begins again for an outer row."""
+"""Restarting a subplan for an outer row."""
 KEEP: Final = 0.8
-"""A row that goes into a hash table."""
+"""Inserting a row into a hash table."""
 PASS: Final = 0.3
-"""A row that probes a hash table, or is computed from another."""
+"""Probing a hash table with a row, or computing one row from another."""
 
 _COMPARISON: Final = 0.15
 _CALL: Final = 1.0
 _ARRAY: Final = 6.0
-"""An array that is decoded and looked through."""
+"""Decoding and searching an array."""
 _ROUTINE: Final = 30.0
-"""A function of users, or the parser of text search."""
+"""Calling a user-defined function or the text search parser."""
 _CALLS: Final = (tree.Call, tree.ScalarArrayOp)
 
 
 class Want(NamedTuple):
-    """What the node above asks of a plan: an order, and how many rows it will probably take.
+    """A parent's requirements for a plan: a sort order, and the number of rows that it will probably read.
 
-    A plan says in `Node.order` how many of the first keys it gives. One that gives none is the best plan for all rows,
-    because a sort will read them all.
+    `Node.order` reports how many leading keys of the order the plan provides. A plan that provides none is optimized
+    for returning all rows, because a sort will read them all.
     """
 
     order: tuple[tree.SortKey, ...] = ()
@@ -57,12 +60,12 @@ ALL: Final = Want()
 
 
 def cost_of_first(node: Node, rows: float) -> float:
-    """The cost until a plan has given so many rows."""
+    """Return the cost of producing a plan's first `rows` rows."""
     return node.cost if rows >= node.rows else node.startup + (node.cost - node.startup) * rows / node.rows
 
 
 def evaluation(expressions: Iterable[tree.Expression]) -> float:
-    """The cost of some expressions for one row."""
+    """Return the cost of evaluating expressions for one row."""
     cost = 0.0
     for node in walk.nodes(tuple(expressions)):
         if isinstance(node, _CALLS):
@@ -74,5 +77,5 @@ def evaluation(expressions: Iterable[tree.Expression]) -> float:
 
 
 def sorting(rows: float, kept: float = math.inf) -> float:
-    """The cost of a sort that keeps only its first rows."""
+    """Return the cost of sorting `rows` rows and keeping only the first `kept`."""
     return rows * (0.5 + 0.1 * math.log2(max(min(rows, kept), 2.0)))

@@ -1,4 +1,4 @@
-"""A date or timestamp as what it corresponds to in another of the three types: see `datetime.counterparts`."""
+"""Converts between date, timestamp and timestamptz values for use as keys. See `datetime.counterparts`."""
 
 from __future__ import annotations
 
@@ -11,10 +11,13 @@ from shardforge.sql.types.registry import is_array, type_by_oid
 
 @dataclass(frozen=True, slots=True)
 class Counterpart:
-    """A value of type `source`, for keys of type `target`.
+    """An expression that converts a value of type `source` for comparison with keys of type `target`.
 
-    `want` is "same" for the one value of a later type (of an array: each element's), "any" for an array of the values
-    of an earlier type, "low" and "high" for the limits of a range of those.
+    The types are ordered date, timestamp, timestamptz. `want` selects the result:
+
+    - "same": the one corresponding value of a later type. An array is converted element by element.
+    - "any": an array of the corresponding values of an earlier type.
+    - "low", "high": the bounds of a range of such values.
     """
 
     arg: Expression
@@ -26,7 +29,7 @@ class Counterpart:
 
 
 def counterpart(arg: Expression, target: int, want: str) -> Expression:
-    """`arg`, a date or timestamp or an array of them, for keys of type `target`."""
+    """Convert `arg`, a date, a timestamp or an array of them, for comparison with keys of type `target`."""
     many = is_array(arg.type)
     source = type_by_oid(arg.type).element if many else arg.type
     made = type_by_oid(target).array if many or want == "any" else target

@@ -1,9 +1,10 @@
-"""The keys of a grouping that its other keys determine. They are taken from a group's first row, and not compared.
+"""Finds grouping keys that functionally depend on other keys. They are taken from a group's first row, not compared.
 
-    SELECT p.*, min(price) FROM product p JOIN variant ... GROUP BY p.id, p.name   ->   the groups go by p.id alone
-    SELECT DISTINCT p.* FROM product p JOIN variant ...                            ->   so does DISTINCT
+    SELECT p.*, min(price) FROM product p JOIN variant ... GROUP BY p.id, p.name   ->   group by p.id alone
+    SELECT DISTINCT p.* FROM product p JOIN variant ...                            ->   compare p.id alone
 
-That holds behind an outer join too: where it has put NULL in a primary key, it has done so in all columns of the table.
+This also holds above an outer join: if the join sets a table's primary key to NULL, it sets all of that table's columns
+to NULL.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _PASSING = (tree.Filter, tree.AllowedRows, tree.Sort, tree.Limit, tree.Distinct,
 
 
 def dependent_keys(aggregate: tree.Aggregate) -> set[ColumnId]:
-    """The columns of those keys that are computed from one table, whose primary key is among the other keys."""
+    """Return the grouping keys that are computed from a single table whose primary key is among the other keys."""
     found: set[ColumnId] = set()
     if len(aggregate.keys) < 2 or aggregate.sets is not None or aggregate.grouping:
         return found
@@ -38,7 +39,9 @@ def dependent_keys(aggregate: tree.Aggregate) -> set[ColumnId]:
 
 
 def dependent_columns(relation: Relation) -> set[ColumnId]:
-    """The columns that a relation gives unchanged from one table, beside all columns of that table's primary key."""
+    """Return the non-key columns that a relation passes through from a table whose whole primary key it also
+    outputs.
+    """
     found: set[ColumnId] = set()
     for table, attnums in _tables(relation):
         primary = _primary_key(table)
@@ -48,7 +51,7 @@ def dependent_columns(relation: Relation) -> set[ColumnId]:
 
 
 def has_distinct_rows(relation: Relation) -> bool:
-    """Whether a relation gives each row of its first table once at most, with that row's primary key."""
+    """Whether a relation outputs each row of its first table at most once, and includes that row's primary key."""
     return _is_keyed(relation, set(columns_of(relation)))
 
 
@@ -68,13 +71,13 @@ def _is_keyed(relation: Relation, given: set[ColumnId]) -> bool:
 
 
 def _primary_key(table: Table) -> set[int]:
-    """Its columns. A deferrable key does not count, and its index is not unique. Older keys may hide duplicates."""
+    """Return the primary key's columns, unless the key is deferrable or has older keys, which may hide duplicates."""
     keys = (index for index in table.indexes if index.is_primary_key and index.unique and index.state == "public")
     return {part.column_id for index in keys if not index.has_older_keys for part in index.columns}
 
 
 def _tables(relation: Relation) -> Iterator[tuple[Table, dict[ColumnId, int]]]:
-    """The tables whose values a relation gives unchanged, each with the number that these columns have in it."""
+    """Yield the tables whose columns a relation passes through unchanged, each with the attnums of those columns."""
     yield_point()
     match relation:
         case tree.Scan(table=table, columns=columns):

@@ -1,7 +1,8 @@
-"""Estimates of rows and of distinct values, from the tables' statistics and the shape of conditions.
+"""Estimates cardinalities and selectivities from table statistics and from the form of conditions.
 
-A plan is shared between the values of its literals, so most comparisons are with a value that is not known. The
-estimates are means over such values. Skew is met at run time (`docs/internals/planner.md`).
+Statements that differ only in their literals share a plan, so most comparisons are with an unknown value, and the
+estimates are averages over such values. Skew is handled at run time (`docs/internals/planner.md`). The code calls a
+selectivity a *share*.
 """
 
 from __future__ import annotations
@@ -42,19 +43,22 @@ from shardforge.sql.types.registry import type_by_oid
 from shardforge.sql.types.values import Array
 
 DEFAULT_ROWS: Final = 1000.0
-"""The rows of a table without statistics."""
+"""The assumed row count of a table without statistics."""
 UNKNOWN_ROWS: Final = 100.0
-"""The rows of a function or a catalog table, and those under a LIMIT that is a parameter."""
+"""The assumed row count of a function or a catalog table, and the assumed value of a parameterized LIMIT."""
 DEFAULT_DISTINCT: Final = 200.0
 BOUND_SHARE: Final = 0.1
-"""The share of rows behind one bound. It is low on purpose: an index that reads too much costs a small factor, and a
-table that is read for a few rows costs any."""
+"""The default selectivity of a single bound.
+
+It is deliberately low. Wrongly choosing an index costs a small factor, but wrongly choosing a full scan can cost any
+factor.
+"""
 RANGE_SHARE: Final = 0.01
 SEARCH_SHARE: Final = 0.01
-"""The share of rows that match a pattern, contain a value, or pass any other operator."""
+"""The default selectivity of a pattern match, a containment test or any other operator."""
 _LIST_SIZE: Final = 10.0
 _PRESENT_MIN: Final = 0.01
-"""The share of a join's keys that are not NULL, at least: a new column may have been filled since the sample."""
+"""The minimum fraction of join keys assumed to be non-NULL. A new column may have been filled since the last sample."""
 _NULL_SHARE: Final = 0.05
 _WIDTH: Final = 32
 
@@ -66,33 +70,33 @@ class _Source(NamedTuple):
 
 
 class Estimates:
-    """Estimates about the columns of one statement."""
+    """Estimates row counts and selectivities for one statement."""
 
     def __init__(self, catalog: CatalogSnapshot | None) -> None:
         self._catalog = catalog
         self._kept: dict[int, TableStatistics | None] = {}
-        """After `finish`: the statistics of the tables that the statement reads."""
+        """The statistics of the tables that the statement reads. Set by `finish`."""
         self._sources: dict[ColumnId, _Source] = {}
         self._copied: dict[ColumnId, ColumnId] = {}
-        """For a column that has the values of another, that other one. It may be in a subquery or in WITH."""
+        """Maps a column to the column whose values it copies, which may be in a subquery or a WITH query."""
 
     def finish(self) -> None:
-        """Planning is over. Keep the statistics that EXPLAIN needs, and let go of the catalog, which may be large."""
+        """End planning. Keep the statistics that EXPLAIN needs, and release the catalog, which may be large."""
         assert self._catalog is not None, "a plan is finished once"
-        known = self._catalog.statistics  # a read through the catalog would make the plan depend on them
+        known = self._catalog.statistics  # reading through the catalog would make the plan depend on them
         self._kept = {source.table.id: known.of(source.table) for source in each(self._sources.values())}
         self._catalog, self._copied = None, {}
 
     def for_tables(self, tables: Mapping[int, Table], statistics: DatabaseStatistics) -> Estimates:
-        """These finished estimates, with the statistics of other tables in the place of those with these oids."""
+        """Copy these finished estimates, replacing the statistics for each oid in `tables` with those of its table."""
         made = Estimates(None)
         made._sources = self._sources
         made._kept = self._kept | {oid: statistics.of(table) for oid, table in tables.items()}
         return made
 
     def note(self, relation: Relation) -> None:
-        """Learn which column of which table stands behind each column of a relation."""
-        for node in reversed(list(walk.nodes(relation))):  # a node's inputs come before it
+        """Record the table column from which each column of a relation originates."""
+        for node in reversed(list(walk.nodes(relation))):  # visit inputs before their parents
             if isinstance(node, tree.Scan):
                 self._sources.update(
                     (column, _Source(node.table, attnum, node.alias)) for column, attnum in node.columns
@@ -106,7 +110,7 @@ class Estimates:
                 self._copied[node.column] = node.subquery.query.outputs[0].column
 
     def alias(self, column: ColumnId, value: Expression) -> None:
-        """A column has the values of an expression."""
+        """Record that a column has the values of an expression."""
         source = self._source(value)
         if source is not None:
             self._sources[column] = source
@@ -114,7 +118,7 @@ class Estimates:
             self._copied[column] = value.column
 
     def names(self) -> dict[ColumnId, str]:
-        """The name, as table.column, of each column that has a table's values."""
+        """Return the name, as table.column, of each column that originates from a table."""
         found: dict[ColumnId, str] = {}
         for column, (table, attnum, alias) in each(self._sources.items()):
             name = next((one.name for one in table.columns if one.id == attnum), "ctid")
@@ -124,12 +128,12 @@ class Estimates:
     # ---- tables and columns ----------------------------------------------------------------------
 
     def table_rows(self, table: Table) -> float:
-        """The rows of a table."""
+        """Estimate a table's row count."""
         rows = self._counted_rows(table)
         return DEFAULT_ROWS if rows < 0 else max(rows, 1.0)
 
     def is_measured(self, table: Table) -> bool:
-        """Whether a sample has seen rows of the table. If not, a load may just have brought any number."""
+        """Whether a sample has found rows in the table. If not, a recent load may have added any number."""
         return self._counted_rows(table) > 0
 
     def _of_table(self, table: Table) -> TableStatistics | None:
@@ -140,7 +144,6 @@ class Estimates:
         return table.row_estimate if statistics is None else statistics.rows
 
     def of_index(self, table: Table, index: Index) -> IndexStatistics | None:
-        """The statistics of an index."""
         statistics = self._of_table(table)
         return None if statistics is None else statistics.indexes.get(index.id)
 
@@ -149,7 +152,7 @@ class Estimates:
         return self._sources.get(column.column) if isinstance(column, tree.ColumnRef) else None
 
     def is_ctid(self, expression: Expression | LazyColumn) -> bool:
-        """Whether an expression has the ctids that a scan has read."""
+        """Whether an expression's value is a ctid that a scan has read."""
         value = expression.ref if isinstance(expression, LazyColumn) else expression
         column = value.column if isinstance(value, tree.ColumnRef) else None
         seen: set[ColumnId] = set()  # a projection may keep the id of a column
@@ -164,7 +167,7 @@ class Estimates:
         return None if source is None or statistics is None else statistics.columns.get(source.attnum)
 
     def distinct(self, expression: Expression) -> float:
-        """The number of different values of an expression."""
+        """Estimate the number of distinct values of an expression."""
         source = self._source(expression)
         if source is None:
             return 2.0 if expression.type == oids.BOOL else DEFAULT_DISTINCT
@@ -177,25 +180,27 @@ class Estimates:
         return 2.0 if expression.type == oids.BOOL else max(rows / 10, DEFAULT_DISTINCT)
 
     def groups(self, keys: Iterable[Expression], rows: float) -> float:
-        """The number of different keys among so many rows."""
+        """Estimate the number of distinct key combinations among `rows` rows."""
         count = 1.0
         for key in keys:
             count = min(count * self.distinct(key), rows)
         return max(count, 1.0)
 
     def width(self, columns: Iterable[ColumnId]) -> int:
-        """The bytes of a row."""
+        """Estimate the width of a row in bytes."""
         found = (self._statistics(tree.ColumnRef(column, 0)) for column in columns)
         return sum(_WIDTH if statistics is None else statistics.width for statistics in found)
 
     # ---- conditions ------------------------------------------------------------------------------
 
     def share(self, conditions: Sequence[Expression]) -> float:
-        """The share of rows that pass all conditions."""
+        """Estimate the combined selectivity of the conditions."""
         shares: list[float] = []
         bounds: dict[ColumnId, dict[bool, float | None]] = {}
         equal: dict[ColumnId, float] = {}
-        """Of several equalities of one column, the second drops nothing that the first has left, or all."""
+        """Several equalities on one column count once, because the second drops either no further rows or all
+        of them.
+        """
         comparisons = [self._about_column(condition) for condition in conditions]
         fixed = {c for one in comparisons if one and not walk.references(one.right) for c in walk.references(one.left)}
         for condition, comparison in zip(conditions, comparisons, strict=True):
@@ -259,7 +264,7 @@ class Estimates:
         key = _key(statistics, value)
         if key is not None:
             return shares[statistics.common_keys.index(key)] if key in statistics.common_keys else rare
-        # Applications ask for common values more often than for rare ones, but not in proportion to their rows.
+        # Applications query common values more often than rare ones, but not in proportion to their frequency.
         by_rows = sum(share * share for share in shares) + rest * rare
         return math.sqrt(by_rows * (1.0 - statistics.null_share) / distinct)
 
@@ -273,7 +278,7 @@ class Estimates:
         return min(sum(self._equal(column, value) for value in values), 1.0)
 
     def _behind(self, comparison: Comparison) -> float | None:
-        """The share of rows that pass a bound; None where its value is not known."""
+        """Estimate the selectivity of a bound. Returns None if its value is unknown."""
         statistics = self._statistics(comparison.left)
         bound, order = without_key(comparison.right)
         key = None if statistics is None else _key(statistics, bound)
@@ -294,7 +299,7 @@ class Estimates:
 
 
 def combined(shares: Iterable[float]) -> float:
-    """The share that passes several conditions. Each further one counts less, as columns are seldom independent."""
+    """Combine selectivities. Each additional one has less weight, because columns are seldom independent."""
     share, weight = 1.0, 1.0
     for one in sorted(shares):
         share *= min(max(one, 0.0), 1.0) ** weight
@@ -314,17 +319,17 @@ def _is_key(index: Index, attnum: int) -> bool:
 
 
 def _key(statistics: ColumnStatistics, value: Expression) -> bytes | None:
-    """The key of a constant, by which the statistics know it."""
+    """Encode a constant as the key under which the statistics store it."""
     if not isinstance(value, tree.Const) or value.value is None or not same_key(statistics.type_oid, value.type):
         return None
-    if not statistics.common_keys and not statistics.histogram_keys:  # its type may have no keys
+    if not statistics.common_keys and not statistics.histogram_keys:  # the type may have no key encoding
         return None
     return key_encoder([(statistics.type_oid, False, False)])([value.value])
 
 
 def listed_values(array: Any) -> Sequence[Expression] | None:
-    """The values of a list that the statement spells out; None for any other array, and for a long list."""
-    if isinstance(array, tree.ArrayCast) and same_key(array.arg.type, array.type):  # IN of a varchar column
+    """Return the elements of a literal list. Returns None for any other array, and for a long constant array."""
+    if isinstance(array, tree.ArrayCast) and same_key(array.arg.type, array.type):  # IN on a varchar column
         return listed_values(array.arg) if not walk.has(array.element, tree.Call, tree.LengthCoercion) else None
     if isinstance(array, tree.ArrayExpr) and not array.nested:
         return array.elements
@@ -334,7 +339,7 @@ def listed_values(array: Any) -> Sequence[Expression] | None:
 
 
 def list_size(array: Any) -> float:
-    """The number of an array's elements."""
+    """Estimate the number of elements in an array."""
     if isinstance(array, tree.ArrayCast | tree.Relabel):
         return list_size(array.arg)
     if isinstance(array, tree.Param) and array.expected:
@@ -344,7 +349,7 @@ def list_size(array: Any) -> float:
 
 
 def function_rows(function: Expression) -> float:
-    """The rows that a function in FROM returns."""
+    """Estimate the number of rows that a function in FROM returns."""
     match function:
         case tree.ListedRows(count=count):
             return max(count, 1.0)

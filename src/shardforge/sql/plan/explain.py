@@ -1,4 +1,4 @@
-"""EXPLAIN: a plan as PostgreSQL prints one, with our own names where the node is our own."""
+"""Formats a plan for EXPLAIN in PostgreSQL's style. Nodes that PostgreSQL lacks have their own names."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ _JOIN_WORDS = {"inner": "", "left": " Left", "full": " Full", "semi": " Semi", "
 
 
 class Audience(NamedTuple):
-    """Whoever reads a plan: the catalog that names their tables, and what they may see of the statement."""
+    """Describes the user who reads a plan: the catalog that resolves table names, and whether constants are visible."""
 
     catalog: CatalogSnapshot
     sees_constants: bool = True
     sees_constants_in_hints: bool = True
-    """If not, a hint that needs one is left out."""
+    """If false, a hint that contains a constant is omitted."""
 
 
 def explain_lines(
     root: nodes.Node, estimates: Estimates, audience: Audience, annotation: Annotation | None = None
 ) -> list[str]:
-    """The lines of EXPLAIN."""
+    """Format a plan as the lines of EXPLAIN."""
     return list(_Explainer(root, estimates, audience, annotation).lines(root, 0, ""))
 
 
@@ -57,7 +57,7 @@ class _Explainer:
     # ---- nodes -----------------------------------------------------------------------------------
 
     def lines(self, node: nodes.Node, depth: int, label: str) -> Iterator[str]:
-        """A node, its details, and the nodes below it."""
+        """Yield the lines for a node, its details and its children."""
         if isinstance(node, nodes.Project):  # PostgreSQL computes outputs in the node below
             yield from self.lines(node.input, depth, label)
             return
@@ -89,7 +89,7 @@ class _Explainer:
             yield from self.lines(child, depth + 1, inner_label)
 
     def _parts(self, node: nodes.Node) -> Iterator[tuple[str, nodes.Node]]:
-        """Of a node that is not shown itself: the plan that stands in its place, and the labelled ones beside it."""
+        """For a node that is not shown, yield the plan that is shown instead, and then its other plans with labels."""
         match node:
             case nodes.With(body=body, ctes=ctes):
                 yield "", body
@@ -243,7 +243,7 @@ class _Explainer:
 
 
 def _without_hidden_rows(root: nodes.Node, annotation: Annotation) -> Annotation:
-    """The annotations without the counts that depend on the rows that a security barrier hides."""
+    """Wrap `annotation` so that it omits the counts that depend on rows hidden by a security barrier."""
     hidden: set[int] = set()
     allowed: dict[int, nodes.Node] = {}
     """The first line of each barrier's plan shows the counts of the node whose rows have passed the barrier."""

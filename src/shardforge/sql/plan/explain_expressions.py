@@ -1,4 +1,4 @@
-"""Expressions as text, for EXPLAIN. Good enough to read; never parsed again."""
+"""Formats expressions for EXPLAIN. The text is only meant to be read, and is never parsed."""
 
 from __future__ import annotations
 
@@ -29,19 +29,22 @@ def _operator_names() -> dict[int, str]:
 
 
 class Namer:
-    """Writes expressions, columns by their names. Unless it `shows_constants`, each of them is a question mark."""
+    """Formats expressions with column names.
+
+    Constants are printed as question marks unless `shows_constants` is set.
+    """
 
     def __init__(self, names: Mapping[ColumnId, str], *, shows_constants: bool = True) -> None:
         self._names = names
         self._shows_constants = shows_constants
 
     def conjunction(self, conditions: Sequence[Any]) -> str:
-        """Conditions joined by AND."""
+        """Format conditions joined by AND."""
         shown = [self.of(condition) for condition in conditions]
         return shown[0] if len(shown) == 1 else f"({' AND '.join(shown)})"
 
     def of(self, expression: Any) -> str:
-        """The text of one expression."""
+        """Format one expression."""
         yield_point()
         match expression:
             case tree.Const(value=value, type=oid):
@@ -88,7 +91,7 @@ class Namer:
                 return f"({self.of(left)} IS {'NOT ' if negated else ''}DISTINCT FROM {self.of(right)})"
             case PrefixBound(arg=arg):
                 return f"prefix({self.of(arg)})"
-            case _ if isinstance(expression, JsonExpression) and self._shows_constants:  # it may embed a path
+            case _ if isinstance(expression, JsonExpression) and self._shows_constants:  # it may contain a JSON path
                 return JsonSyntax(self.of, lambda oid, typmod, _domain: format_type(oid, typmod)).text(expression)
             case tree.Case():
                 return "CASE ... END"

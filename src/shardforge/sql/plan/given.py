@@ -1,4 +1,7 @@
-"""Plans over rows that a change has at hand, where there are subqueries in RETURNING, DO UPDATE or row security."""
+"""Plans the subqueries in RETURNING, ON CONFLICT DO UPDATE and row security checks.
+
+Their input is *given* rows: rows that the data-modifying node already holds, and passes to the subplan.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def values_plan(builder: Builder, expressions: tuple[tree.Expression, ...]) -> nodes.RowValues:
-    """Expressions over a row at hand, with a plan if they have subqueries."""
+    """Wrap expressions over a given row, and plan them if they contain subqueries."""
     if not walk.has(expressions, tree.Subquery):
         return nodes.RowValues(expressions)
     given = tuple(sorted(walk.references(expressions) - defined(expressions)))
@@ -38,18 +41,18 @@ def _over_given(
 
 
 def tests_plan(builder: Builder, tests: Sequence[tree.RowTest]) -> nodes.RowTests | None:
-    """What policies or check options ask of rows, if they ask anything."""
+    """Plan the checks that policies or check options apply to rows. Returns None if there are none."""
     if not tests:
         return None
     return nodes.RowTests(tuple(tests), values_plan(builder, tuple(test.condition for test in tests)))
 
 
 def with_conflict(builder: Builder, insert: nodes.Insert) -> nodes.Insert:
-    """An INSERT with the plans of its ON CONFLICT DO UPDATE."""
+    """Add the plans for ON CONFLICT DO UPDATE to an INSERT."""
     clause = insert.statement.conflict
     if clause is None or clause.assignments is None:
         return insert
-    # PostgreSQL skips a hidden row that fails the condition. Only a leakproof condition may be asked about that row.
+    # PostgreSQL skips a hidden row that fails the condition. Only a leakproof condition may be evaluated on that row.
     first, later = ((), clause.visible) if is_leakproof(clause.where) else (clause.visible, ())
     return replace(
         insert,
@@ -64,7 +67,7 @@ def with_conflict(builder: Builder, insert: nodes.Insert) -> nodes.Insert:
 def returning_plan(
     builder: Builder, bound: tree.Insert | tree.Update | tree.Delete
 ) -> tuple[Node | None, tuple[ColumnId, ...]]:
-    """A plan for RETURNING expressions that have subqueries."""
+    """Plan the RETURNING expressions, if they contain subqueries."""
     if not walk.has(bound.returning_expressions, tree.Subquery):
         return None, ()
     replaced = bound.conflict.replaced if isinstance(bound, tree.Insert) and bound.conflict else {}

@@ -1,6 +1,6 @@
-"""GROUP BY, aggregates and DISTINCT: by hashing, or from rows that come in order.
+"""Plans GROUP BY, aggregates and DISTINCT, either by hashing or over presorted input.
 
-`min` and `max` alone read the first row of an index that gives their order, in place of all rows.
+If the only aggregates are `min` and `max`, each reads just the first row of an index that provides its order.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from shardforge.sql.types import oids
 
 
 def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) -> Node:
-    """An aggregation."""
+    """Plan an aggregation."""
     below = context.build(aggregate.input, ALL)
     carried = {column for column, _ in aggregate.keys[len(aggregate.keys) - aggregate.determined :]}
     if "group_by_keys" not in context.off:
@@ -40,7 +40,7 @@ def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) 
     values = dict(aggregate.keys)
     order = through(want, {column: value for column, value in values.items() if not walk.is_volatile(value)})
     if not want.order and isinstance(keys[0], tree.ColumnRef) and can_be_key(keys[0].type):
-        order = (tree.SortKey(keys[0], descending=False, nulls_first=False),)  # any order gives its first groups early
+        order = (tree.SortKey(keys[0], descending=False, nulls_first=False),)  # any order yields groups early
     if not want.few or not order:
         return hashing
     ordered = context.build(aggregate.input, Want(order, want.rows * below.rows / rows))
@@ -56,7 +56,7 @@ def plan_aggregate(context: PlanContext, aggregate: tree.Aggregate, want: Want) 
 
 
 def through(want: Want, values: Mapping[ColumnId, tree.Expression]) -> tuple[tree.SortKey, ...]:
-    """The first keys of an order as expressions over a node's input, as far as `values` tell their columns."""
+    """Translate the longest prefix of an order whose columns `values` defines into keys over a node's input."""
     keys: list[tree.SortKey] = []
     for key in want.order:
         if not walk.references(key) <= values.keys():
@@ -66,7 +66,10 @@ def through(want: Want, values: Mapping[ColumnId, tree.Expression]) -> tuple[tre
 
 
 def _node(aggregate: tree.Aggregate, below: Node, rows: float, dependent: Collection[ColumnId] = ()) -> nodes.Aggregate:
-    """With grouping sets, only the last keys may be `dependent`, so that the others keep their offsets."""
+    """Build an Aggregate.
+
+    With grouping sets only trailing keys may be `dependent`, so the others keep their offsets.
+    """
     compared = {column: value for column, value in aggregate.keys if column not in dependent}
     carried = {column: value for column, value in aggregate.keys if column in dependent}
     keys, calls = tuple(compared.values()), tuple(call for _, call in aggregate.calls)
@@ -85,7 +88,7 @@ def _node(aggregate: tree.Aggregate, below: Node, rows: float, dependent: Collec
 
 
 def _ends(context: PlanContext, aggregate: tree.Aggregate) -> Node | None:
-    """Each min and max over the first row of its order; None unless that is all, and indexes give the orders."""
+    """Plan each min and max as a read of one index end. Returns None unless that is possible for every aggregate."""
     if not aggregate.calls or not all(_is_extreme(call) for _, call in aggregate.calls):
         return None
     if not is_repeatable(aggregate):
@@ -122,7 +125,7 @@ def _beside(left: Node, right: Node) -> Node:
 
 
 def plan_distinct(context: PlanContext, distinct: tree.Distinct, want: Want) -> Node:
-    """DISTINCT and DISTINCT ON. The second keeps the order of its input, so the first becomes that to give one."""
+    """Plan DISTINCT or DISTINCT ON. Only DISTINCT ON preserves input order, so an ordered DISTINCT is run as one."""
     by_keys = not distinct.on and "group_by_keys" not in context.off
     if by_keys and has_distinct_rows(distinct.input):
         return context.build(distinct.input, want)

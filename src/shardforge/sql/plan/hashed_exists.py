@@ -1,6 +1,6 @@
-"""An EXISTS that is no join, and that no index serves, keeps the keys of its rows and is not read for each outer row.
+"""Hashes the keys of an EXISTS that cannot become a join or use an index, instead of rescanning it per outer row.
 
-WHERE a.owner = 0 OR EXISTS (SELECT FROM b WHERE b.code = a.id)   ->   a.id is sought among the values of b.code
+WHERE a.owner = 0 OR EXISTS (SELECT FROM b WHERE b.code = a.id)   ->   look a.id up among the values of b.code
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.rules.unused import without_unused_columns
 
 _STARTUP_MAX: Final = 0.25
-"""A plan that spends more of its cost before its first row is not begun a second time."""
+"""A plan whose startup cost exceeds this fraction of its total cost is read in full, instead of being restarted."""
 
 
 def hashed_exists(context: PlanContext, root: Relation, plan: Node, outer: frozenset[ColumnId]) -> Node | None:
-    """What takes the place of the subquery's `plan`; None unless it depends on the `outer` columns by equalities."""
+    """Return a hashed replacement for the subquery's `plan`, or None unless it is correlated only by equalities."""
     if "hashed_exists" in context.off or _is_narrowed(plan, outer) or not is_pure(root):
         return None
     found = lifted_from(root, has_values=False, nested=True)
@@ -32,12 +32,12 @@ def hashed_exists(context: PlanContext, root: Relation, plan: Node, outer: froze
     pairs, rest = equal_pairs(found.conditions, set(outer), set(columns_of(found.relation)))
     if rest or not pairs:
         return None
-    # All keys are computed for every row, though one equality may be there to keep another from failing.
+    # Hashing computes all keys for every row, but one equality may guard another against an error.
     if len(pairs) > 1 and not all(map(is_discreet, found.conditions)):
         return None
     keys = tuple((context.ids.take(), key) for _, key in pairs)
     relation = tree.Project(found.relation, keys)
-    if "drop_columns" not in context.off:  # the scans have to pass on what only their conditions have used so far
+    if "drop_columns" not in context.off:  # the scans must now output columns that only their conditions used
         relation = without_unused_columns(relation)
     below = context.build(relation, ALL)
     return nodes.KeptKeys(
@@ -52,7 +52,7 @@ def hashed_exists(context: PlanContext, root: Relation, plan: Node, outer: froze
 
 
 def _is_narrowed(plan: Node, outer: frozenset[ColumnId]) -> bool:
-    """Whether the outer row decides what is read. A catalog table may have an index for any condition."""
+    """Whether the outer row narrows a scan. A catalog table is assumed to have an index for any condition."""
     return any(
         isinstance(node, nodes.VirtualTableScan)
         or (isinstance(node, nodes.TableScan) and not outer.isdisjoint(walk.references(node.access)))

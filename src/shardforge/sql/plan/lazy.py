@@ -1,4 +1,4 @@
-"""Values that are computed only when an expression gets to them, and the parts of an expression that it may skip."""
+"""Defines lazily evaluated subquery values, and finds the parts of an expression that short-circuiting may skip."""
 
 from __future__ import annotations
 
@@ -17,28 +17,31 @@ type Guards = tuple[Expression, ...]
 """Conditions that hold whenever a part of an expression is evaluated. A part that is always evaluated has none."""
 
 UNTOLD: Final = tree.Const(True, oids.BOOL)
-"""The guard of a part that may be skipped for a reason that no condition tells."""
+"""The guard of a part that may be skipped for a reason that no condition expresses."""
 _GUARDS_MAX: Final = 8
 """Only the innermost guards are kept, because a CASE may have thousands of branches."""
 
 
 @dataclass(frozen=True, slots=True)
 class LazyColumn:
-    """The value of a subquery that runs when this is evaluated. `ref` is the column of its lazy `Apply`."""
+    """A subquery's value. The subquery runs only when this is evaluated. `ref` is the column of its lazy `Apply`."""
 
     ref: tree.ColumnRef
     type: int
     typmod: int = -1
     calls: tuple[tree.Call, ...] = ()
-    """The volatile functions that it calls or can see, without arguments. They make its expression volatile."""
+    """The volatile functions that it calls or can observe, without their arguments.
+
+    They make the expression volatile.
+    """
     repeatable: bool = True
-    """Whether nobody can tell if it has run, but by the time and by its errors."""
+    """Whether running it is unobservable, except through its errors and the time that it takes."""
     shared: bool = False
-    """Whether it stands in several expressions of a row, for which it runs only once."""
+    """Whether it occurs in several expressions of a row. It still runs only once per row."""
 
 
 def is_delicate(value: Any) -> bool:
-    """Whether it matters how often, and for which rows, it is evaluated: it may be slow, or have side effects."""
+    """Whether it matters how often and for which rows a value is evaluated, because it may be slow or have effects."""
     return any(
         isinstance(node, LazyColumn)
         or (isinstance(node, tree.Call) and (node.proc >= FIRST_USER_OID or node.volatile == "v"))
@@ -47,12 +50,12 @@ def is_delicate(value: Any) -> bool:
 
 
 def may_run_early(value: Any) -> bool:
-    """Whether its subqueries may run before a row gets to them, to narrow what is read."""
+    """Whether the subqueries in a value may run before any row reaches them, in order to narrow a scan."""
     return all(node.repeatable for node in walk.nodes(value) if isinstance(node, LazyColumn))
 
 
 def leaves(value: Any, guards: Guards = ()) -> Iterator[tuple[Any, Guards]]:
-    """The columns and subqueries of expressions, in the order of evaluation. Subqueries are not entered."""
+    """Yield the columns and subqueries of expressions with their guards, in evaluation order. Skips subquery bodies."""
     yield_point()
     if isinstance(value, tree.ColumnRef | LazyColumn):
         yield value, guards
@@ -65,7 +68,7 @@ def leaves(value: Any, guards: Guards = ()) -> Iterator[tuple[Any, Guards]]:
 
 
 def _parts(value: Any) -> Iterator[tuple[Any, Guards]]:
-    """What is right below a node, each part with the guards that the node gives it."""
+    """Yield a node's direct children, each with the guards that the node adds."""
     match value:
         case tree.Const():
             pass
@@ -90,7 +93,7 @@ def _parts(value: Any) -> Iterator[tuple[Any, Guards]]:
         case tree.RowCompare(left=left, right=right):
             yield from (((left[0], right[0]), ()), ((left[1:], right[1:]), (UNTOLD,)))
         case tree.Call(proc=proc, strict=False, args=args) if proc >= FIRST_USER_OID:
-            yield args, (UNTOLD,)  # a body of one expression computes only the arguments that it needs
+            yield args, (UNTOLD,)  # a single-expression body evaluates only the arguments that it needs
         case tree.AggregateCall(filter=wanted) | tree.WindowCall(filter=wanted) if wanted is not None:
             yield wanted, ()
             yield from ((field, (wanted,)) for field in _fields(value) if field is not wanted)

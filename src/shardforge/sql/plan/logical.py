@@ -1,4 +1,4 @@
-"""What the planner adds to the bound tree, and questions about relations."""
+"""Defines the logical nodes that the planner adds to the bound tree, and helpers that inspect and rewrite relations."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.tree.node import KeepsNodes, tree_node
 
 RANKS: Final = frozenset(("row_number", "rank", "dense_rank"))
-"""The window functions that look at no later row, and whose values never fall within a partition."""
+"""The window functions that need no later row, and whose values never decrease within a partition."""
 Relation = Any
 """A `tree.Relation`, an `Apply` or a `Parameter`."""
 
 
 @tree_node
 class Apply(KeepsNodes):
-    """The input's rows with one column more: the value of a subquery for each of them.
+    """Adds a column to the input's rows that holds a subquery's value for each row.
 
-    If it is `lazy`, the column only holds what the subquery takes from the row, and a `LazyColumn` runs it. No row that
-    fails `reached` gets that far, so nothing is read ahead for it.
+    If `lazy` is set, the column holds only the values that the subquery needs from the row, and a `LazyColumn` runs the
+    subquery. A row that fails `reached` never evaluates it, so nothing is prefetched for that row.
     """
 
     input: Relation
@@ -35,7 +35,7 @@ class Apply(KeepsNodes):
 
 @tree_node
 class Parameter:
-    """The input's rows. The subquery's lazy column is an outer column for all of the input."""
+    """Passes the input's rows through, and provides a subquery's lazy value as an outer column to the whole input."""
 
     input: Relation
     column: ColumnId
@@ -43,19 +43,19 @@ class Parameter:
 
 
 class ColumnIds:
-    """New column ids, above all that a statement uses."""
+    """Allocates column ids above all those that a statement uses."""
 
     def __init__(self, statement: Any) -> None:
         self._last = max(_all_ids(statement), default=0)
 
     def take(self) -> ColumnId:
-        """An id that nothing has."""
+        """Allocate an unused id."""
         self._last += 1
         return ColumnId(self._last)
 
 
 _WITHOUT_COLUMNS = (tree.ColumnRef, tree.OutputColumn, tree.Param, tree.Const, tree.Call)
-"""Most nodes are of these kinds, which make no columns."""
+"""Node kinds that define no columns. Most nodes are of these kinds."""
 
 
 def _all_ids(statement: Any) -> set[ColumnId]:
@@ -74,7 +74,7 @@ def _all_ids(statement: Any) -> set[ColumnId]:
 
 
 def columns_of(relation: Relation) -> tuple[ColumnId, ...]:
-    """The columns that a relation yields, in the order of its rows."""
+    """Return the columns that a relation yields, in row order."""
     yield_point()
     if isinstance(relation, Apply):
         return (*columns_of(relation.input), relation.column)
@@ -107,7 +107,7 @@ _SOURCES = (
 
 
 def padded_columns(relation: Relation) -> set[ColumnId]:
-    """The columns that an outer join gives to rows without a partner, also under the names of a view."""
+    """Return the columns that an outer join NULL-extends, including those that a view renames."""
     match relation:
         case tree.Join(kind=kind, left=left, right=right):
             found = set(columns_of(left)) if kind in ("right", "full") else padded_columns(left)
@@ -120,7 +120,7 @@ def padded_columns(relation: Relation) -> set[ColumnId]:
 
 
 def defined(value: Any) -> set[ColumnId]:
-    """Every column that some node under `value` makes."""
+    """Return all columns that the nodes under `value` define."""
     return {column for node in walk.nodes(value) if not isinstance(node, _WITHOUT_COLUMNS) for column in _made_by(node)}
 
 
@@ -140,13 +140,13 @@ def free_columns(relation: Relation) -> frozenset[ColumnId]:
 
 
 def substitute[T](value: T, values: Mapping[ColumnId, Expression]) -> T:
-    """An expression or a relation with columns replaced, also in its subqueries."""
+    """Replace column references in an expression or a relation, including its subqueries."""
 
     def change(node: Any) -> Any:
         if not isinstance(node, tree.ColumnRef):
             return None
         found = values.get(node.column, node)
-        if isinstance(found, tree.ColumnRef) and not found.type:  # it passes a column on, whatever its type
+        if isinstance(found, tree.ColumnRef) and not found.type:  # an untyped pass-through column
             return tree.ColumnRef(found.column, node.type, node.typmod)
         return found
 
@@ -154,18 +154,18 @@ def substitute[T](value: T, values: Mapping[ColumnId, Expression]) -> T:
 
 
 def with_conditions(relation: Relation, conditions: Sequence[Expression]) -> Relation:
-    """The rows of a relation that pass the conditions."""
+    """Filter a relation by the conditions, if there are any."""
     condition = walk.conjunction(list(conditions))
     return relation if condition is None else tree.Filter(relation, condition)
 
 
 def passing_on(columns: Iterable[ColumnId]) -> tuple[tuple[ColumnId, Expression], ...]:
-    """The outputs of a projection that leaves these columns as they are."""
+    """Return projection outputs that pass these columns through unchanged."""
     return tuple((column, tree.ColumnRef(column, 0)) for column in columns)
 
 
 def with_inputs(relation: Relation, change: Callable[[Relation], Relation]) -> Relation:
-    """A relation with each one right below it changed: its inputs, its subquery, the queries of its WITH."""
+    """Apply `change` to each direct child of a relation: its inputs, its subquery and its WITH queries."""
     yield_point()
     updates: dict[str, Any] = {}
     for name in ("input", "left", "right", "body"):
@@ -182,7 +182,7 @@ def with_inputs(relation: Relation, change: Callable[[Relation], Relation]) -> R
 
 
 def with_query(cte: tree.Cte, change: Callable[[Relation], Relation]) -> tree.Cte:
-    """A WITH query, changed. One that changes rows is a statement of its own, and stays."""
+    """Apply `change` to a WITH query. A data-modifying one is a separate statement, and is returned unchanged."""
     if isinstance(cte.query, tree.Change):
         return cte
     if cte.recursive is not None:
@@ -192,31 +192,31 @@ def with_query(cte: tree.Cte, change: Callable[[Relation], Relation]) -> tree.Ct
 
 
 def is_repeatable(value: Any) -> bool:
-    """Whether nobody can tell how often, and for which rows, a relation or an expression is computed."""
+    """Whether it is unobservable how often, and for which rows, a relation or an expression is evaluated."""
     return not walk.is_volatile(value) and is_pure(value)
 
 
 def may_be_narrowed(relation: Relation) -> bool:
-    """Whether a relation may be computed anew, and only in part, for each row of another.
+    """Whether a relation may be re-evaluated, restricted to the matching rows, for each row of another.
 
-    It may call functions that return sets, but none in FROM that would give the same rows again each time.
+    It may call set-returning functions, but not one in FROM that would return the same rows on every evaluation.
     """
     scans = (node.functions for node in walk.nodes(relation) if isinstance(node, tree.FunctionScan))
     return is_pure(relation) and all(walk.references(calls) or not walk.is_volatile(calls) for calls in scans)
 
 
 def is_pure(value: Any) -> bool:
-    """Whether it calls nothing volatile, and changes nothing. It may call functions that return sets."""
+    """Whether a value calls nothing volatile and modifies nothing. It may call set-returning functions."""
     return not effects_of(value)
 
 
 def is_declared_pure(value: Any) -> bool:
-    """`is_pure` by the functions' declarations, for the rules that PostgreSQL applies to any stable function."""
+    """Like `is_pure`, but trusts declared volatility. For rules that PostgreSQL applies to any stable function."""
     return all(isinstance(node, tree.Call) and node.volatile != "v" for node in effects_of(value))
 
 
 def effects_of(value: Any) -> list[Any]:
-    """The locks and changes under `value`, and the calls that are volatile or may change something."""
+    """Return the row locks and writes under `value`, and the calls that are volatile or may modify something."""
     return [
         node
         for node in walk.nodes(value)
@@ -226,9 +226,10 @@ def effects_of(value: Any) -> list[Any]:
 
 
 def acts_on(condition: Expression | None, relation: Relation) -> bool:
-    """Whether a condition has side effects for each row of a relation that it is tested on.
+    """Whether a condition has side effects for each row of a relation that it is evaluated on.
 
-    A stable function that hides them counts only where the condition can neither join nor narrow an index.
+    A function that is declared stable but has side effects counts only if the condition can be neither a join condition
+    nor an index condition.
     """
     calls = [node for node in walk.nodes(condition) if is_noticed(node)]
     if any(call.volatile == "v" for call in calls):
@@ -280,13 +281,13 @@ def is_null_with(expression: Expression, columns: set[ColumnId]) -> bool:
 
 @tree_node
 class Given:
-    """Rows that the statement has already made: what RETURNING is over."""
+    """Rows that the statement has already produced, such as the input of RETURNING."""
 
     columns: tuple[ColumnId, ...]
 
 
 def column_types(relation: Relation, columns: Sequence[ColumnId]) -> tuple[int, ...]:
-    """The types of a relation's columns, from where they are made."""
+    """Find the types of a relation's columns from the nodes that define them."""
     found: dict[ColumnId, int] = {}
     for node in walk.nodes(relation):
         match node:

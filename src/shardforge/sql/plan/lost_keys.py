@@ -1,6 +1,6 @@
-"""Whether a statement can take away a key that other tables refer to. PURE.
+"""Determines whether a statement can delete or change a key that foreign keys reference. PURE.
 
-If it cannot, it neither plans nor locks those tables, which may have thousands of partitions.
+If it cannot, the referencing tables, which may have thousands of partitions, are neither planned nor locked.
 """
 
 from __future__ import annotations
@@ -13,7 +13,10 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 
 def may_lose_keys(change: tree.Insert | tree.Update | tree.Delete, catalog: CatalogSnapshot, kept: Kept | None) -> bool:
-    """Whether the foreign keys to a changed table may have to act. `kept` are its partitions, unless all are."""
+    """Whether foreign keys that reference the target may have to act.
+
+    `kept` lists its partitions, or is None for all.
+    """
     if isinstance(change, tree.Insert):
         return change.conflict is not None and change.conflict.assignments is not None
     if isinstance(change, tree.Delete) or is_whole(change.table):
@@ -24,7 +27,7 @@ def may_lose_keys(change: tree.Insert | tree.Update | tree.Delete, catalog: Cata
 
 
 def _may_change_keys(table: Table, assigned: set[str], catalog: CatalogSnapshot, kept: Kept | None) -> bool:
-    """A referenced key has a unique index. A row that moves to another partition takes all its keys away."""
+    """Any column of a unique index may be referenced. Moving a row to another partition removes all its keys."""
     if any(trigger.row and trigger.timing == "b" for trigger in table.triggers):
         return True
     changed = {column.id for column in table.columns if column.name in assigned or column.generated}

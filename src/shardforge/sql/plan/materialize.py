@@ -1,4 +1,4 @@
-"""Parts of an inner plan that do not depend on the outer row are kept, so that running it again costs no reading.
+"""Materializes the parts of an inner plan that do not depend on the outer row, so that a rerun does not rescan them.
 
 SubPlan over Filter(x.b < t.b) over Seq Scan x   ->   Filter(x.b < t.b) over Materialize over Seq Scan x
 """
@@ -20,13 +20,13 @@ _IN_MEMORY = (nodes.CteScan, nodes.GivenRows)
 
 
 def keep_independent_parts(node: Node, outer: frozenset[ColumnId]) -> Node:
-    """`node` with its largest parts that use none of `outer` materialized."""
+    """Materialize the largest subtrees of `node` that use no column of `outer`."""
     if not walk.references(node) & outer:
         if isinstance(node, _CHEAP) or _changes_each_time(node):
             return node
         return _kept(node)
     if isinstance(node, nodes.NearestVectors) and node.indexed is not None:
-        return node  # its input gives other rows each time
+        return node  # its input returns different rows on each run
     if isinstance(node, nodes.TableScan):
         return _scan(node, outer)
     if isinstance(node, nodes.Parameter):
@@ -46,7 +46,7 @@ def keep_independent_parts(node: Node, outer: frozenset[ColumnId]) -> Node:
 
 
 def _scan(scan: nodes.TableScan, outer: frozenset[ColumnId]) -> Node:
-    """A scan whose condition alone depends on the outer row: the rest of it is kept."""
+    """If only a scan's filter is correlated, materialize the scan and apply the correlated conditions above it."""
     if walk.references(scan.access) & outer:
         return scan
     own: list[Expression] = []
@@ -67,5 +67,5 @@ def _kept(node: Node) -> Node:
 
 
 def _changes_each_time(node: Node) -> bool:
-    """Whether running it again could show: volatile functions, effects, and CTE scans, which recursion changes."""
+    """Whether a rerun is observable: it has volatile calls, side effects, or CTE scans, which change in a recursion."""
     return not is_repeatable(node) or any(isinstance(part, _IN_MEMORY) for part in walk.nodes(node))

@@ -1,8 +1,8 @@
-"""Set-returning functions inside each other: the inner ones are expanded by a node of their own, below the outer ones.
+"""Unnests nested set-returning functions by moving the inner calls into a separate node below the outer ones.
 
     f(g(x)), h(y)   ->   f(a), b   over   a = g(x), b = h(y)
 
-As in PostgreSQL, functions of one depth run side by side, so `h` belongs to the inner node.
+As in PostgreSQL, functions of the same depth run in lockstep, so `h` belongs to the inner node.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from shardforge.sql.plan.logical import ColumnIds, Relation, columns_of
 
 
 def one_set_deep(project: tree.ProjectSet, ids: ColumnIds) -> tuple[Relation, tuple[tuple[ColumnId, Expression], ...]]:
-    """(input, outputs) whose set-returning functions have no others among their arguments."""
+    """Return (input, outputs) such that no set-returning function has another among its arguments."""
     source: Relation = project.input
     outputs = project.outputs
     while any(_is_set(node) and _has_set(node.args) for node in walk.nodes(tuple(value for _, value in outputs))):

@@ -1,7 +1,7 @@
-"""The plan: what will be done, node by node.
+"""Defines the nodes of a physical plan.
 
-A node says which columns its rows have, how many rows there may be, and what they cost. `execute.compiler` makes
-operators of it, `explain` text. A node knows nothing of its parent, and its expressions are over its inputs' columns.
+A node has output columns, an estimated row count and a cost. `execute.compiler` turns it into operators, and `explain`
+into text. A node does not know its parent, and its expressions refer to its inputs' columns.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ class Node:
     columns: tuple[ColumnId, ...]
     rows: float
     order: int = 0
-    """Its rows come by so many of the first keys that the node above has asked for."""
+    """The number of leading keys of the parent's requested order by which the rows are sorted."""
     startup: float = 0.0
-    """The cost until its first row, in the unit of `costs`."""
+    """The cost of producing the first row, in the unit of `costs`."""
     cost: float = 0.0
-    """The cost of all rows."""
+    """The cost of producing all rows."""
     cleared: tuple[int, ...] = ()
     """The numbers of the security barriers that its rows have passed (`barriers.cleared`)."""
 
@@ -42,7 +42,7 @@ class Node:
 
 @plan_node
 class TableScan(Node):
-    """Rows of a table; `attnums` say what its columns are. Values in the access are over enclosing columns."""
+    """Reads the columns `attnums` of a table. Values in `access` may refer to outer columns."""
 
     table: Table
     alias: str
@@ -50,26 +50,25 @@ class TableScan(Node):
     access: Access
     condition: Expression | None = None
     index_only: bool = False
-    """Whether its columns are read from the keys of the index's entries, and no row is fetched."""
+    """Whether the columns are decoded from index keys, so that no row is fetched."""
     ordered: bool = False
-    """Whether anything above relies on the order of its keys."""
+    """Whether a node above relies on the key order."""
     advice: tuple[str, ...] = ()
-    """The keys of an index that would spare it most of its rows."""
+    """The keys of a suggested index that would avoid reading most of the rows."""
 
 
 class Rival(NamedTuple):
-    """Another access for the rows of a scan, and the plan that gives them by it, in the scan's order."""
+    """An alternative access for a scan, and the plan that uses it to return the rows in the scan's order."""
 
     access: Access
     plan: Node
     pace: float
-    """It takes over when it has no more than so many entries for each row that the scan has read."""
+    """It takes over if it has at most this many entries per row that the scan has read."""
 
 
 @plan_node
 class Race(Node):
-    """The rows of `scan`, until a rival turns out to have few entries beside those that the scan has read: then the
-    rest by that one. `key` is the column of the rows' keys."""
+    """Runs `scan`, then switches to a rival index that turns out to have few entries. `key` is the row key column."""
 
     scan: TableScan
     rivals: tuple[Rival, ...]
@@ -77,15 +76,15 @@ class Race(Node):
     counts_first: bool
     """Whether the rivals' entries are counted before the scan begins."""
     expected: int
-    """The estimate of the first rival's entries, if that rival is thought to be cheaper than the scan; else 0."""
+    """The first rival's estimated entries if it is expected to be cheaper than the scan, otherwise 0."""
 
 
 @plan_node
 class NearestScan(Node):
-    """Rows of a table among which are the first of a sort by distance.
+    """Returns a superset of the first `top` rows of a table by distance.
 
-    `scan` reads all of it. `index` keeps it by the points or the trigrams of its column `place`, and `distance` is that
-    of a row from `around`. `top` is how many rows the sort wants.
+    `scan` reads the whole table. `index` holds the points or trigrams of its column number `place`. `distance` is a
+    row's distance from `around`.
     """
 
     scan: TableScan
@@ -98,9 +97,9 @@ class NearestScan(Node):
 
 @plan_node
 class VectorScan(Node):
-    """The rows of `scan` that the NearestVectors above asks for: those that `index` has proposed, or all.
+    """Returns the rows of `scan` that the NearestVectors above requests: the candidates from `index`, or all.
 
-    `condition` is all that `scan` asks of a row, by its access too. `distance` is what the index orders rows by.
+    `condition` is the scan's whole predicate, including its access. `index` orders rows by `distance`.
     """
 
     scan: TableScan
@@ -108,15 +107,15 @@ class VectorScan(Node):
     condition: Expression | None
     distance: Expression
     race: Race | None = None
-    """The race that `scan` begins, if it has rivals."""
+    """The race that wraps `scan`, if the scan has rivals."""
 
 
 @plan_node
 class NearestVectors(Node):
-    """Rows of the input among which are the first `top` of a sort by the distance of `vector` from `around`.
+    """Returns a superset of the input's first `top` rows by the distance of `vector` from `around`.
 
-    `indexed` is the VectorScan in the input, if it has one. The input then runs once for each set of proposed rows.
-    `within` are conditions over the column DISTANCE: once one is false, no row at a greater distance passes.
+    `indexed` is the VectorScan in the input, if any. The input then runs once for each batch of candidates. `within`
+    are conditions on the column DISTANCE: once one is false, no more distant row can pass.
     """
 
     input: Node
@@ -134,14 +133,14 @@ DISTANCE = ColumnId(-1)
 
 @plan_node
 class VirtualTableScan(Node):
-    """Rows of a catalog table; `positions` are its columns'."""
+    """Reads the columns at `positions` of a catalog table."""
 
     relation: str
     alias: str
     table: VirtualTable
     positions: tuple[int, ...]
     asked: Expression | None = None
-    """What is checked above it: it may tell which rows are needed."""
+    """The filter above this node, which the scan may use to produce fewer rows."""
 
 
 @plan_node
@@ -153,7 +152,7 @@ class ValuesScan(Node):
 
 @plan_node
 class FunctionScan(Node):
-    """Set-returning functions side by side."""
+    """Set-returning functions, evaluated in lockstep."""
 
     functions: tuple[Expression, ...]
     widths: tuple[int, ...]
@@ -171,7 +170,7 @@ class CteScan(Node):
 
 @plan_node
 class GivenRows(Node):
-    """Rows that the operator above already has (RETURNING with subqueries)."""
+    """Rows supplied by the parent operator, as for RETURNING with subqueries."""
 
 
 # ---------------------------------------------------------------- rows one by one
@@ -179,7 +178,7 @@ class GivenRows(Node):
 
 @plan_node
 class Filter(Node):
-    """Rows for which the condition is true."""
+    """Returns the rows for which the condition is true."""
 
     input: Node
     condition: Expression
@@ -187,7 +186,7 @@ class Filter(Node):
 
 @plan_node
 class Project(Node):
-    """The outputs, computed."""
+    """Computes the outputs for each row."""
 
     input: Node
     outputs: tuple[Expression, ...]
@@ -195,7 +194,7 @@ class Project(Node):
 
 @plan_node
 class ProjectSet(Node):
-    """The outputs, of which some are set-returning functions."""
+    """Computes outputs that include set-returning functions."""
 
     input: Node
     outputs: tuple[Expression, ...]
@@ -203,9 +202,9 @@ class ProjectSet(Node):
 
 @plan_node
 class Apply(Node):
-    """A column more: a subquery's value for each row. `outer` are the columns that the subquery takes.
+    """Adds a column with a subquery's value for each row. `outer` are the columns that the subquery references.
 
-    See `logical.Apply` for `lazy` and `reached`. `pure`: its result for the same outer values may be used again.
+    See `logical.Apply` for `lazy` and `reached`. If `pure`, results may be reused for equal outer values.
     """
 
     input: Node
@@ -221,7 +220,7 @@ class Apply(Node):
 
 @plan_node
 class Parameter(Node):
-    """The input's rows. `value` is a lazy Apply over one row, whose column is an outer one for the input."""
+    """Passes the input's rows through. `value` is a lazy one-row Apply whose column the input can reference."""
 
     input: Node
     value: Node
@@ -229,7 +228,7 @@ class Parameter(Node):
 
 @plan_node
 class Branch(Node):
-    """One of two plans for the same rows, by a condition that no row decides."""
+    """Chooses between two equivalent plans by a guard that does not depend on their rows."""
 
     guard: Expression
     then: Node
@@ -238,8 +237,10 @@ class Branch(Node):
 
 @plan_node
 class Choice(Node):
-    """The first rows of an order, by whichever of two plans gets there. They take turns, each time with a larger
-    budget of rows to read; `budget` is the first. `sorting` is the number of the plan that serves without a LIMIT."""
+    """Runs two top-N plans in turns until one finishes, with a growing row budget that starts at `budget`.
+
+    `sorting` is the index of the plan to use without a LIMIT.
+    """
 
     plans: tuple[Node, Node]
     sorting: int
@@ -249,7 +250,7 @@ class Choice(Node):
 
 @plan_node
 class Lead(Node):
-    """A join, by the plan whose count is the least share of its `most`. The first plan serves if all are more."""
+    """Runs the join plan whose entry count is the smallest fraction of its `most`, or the first if all exceed it."""
 
     plans: tuple[Node, ...]
     counts: tuple[Count, ...]
@@ -257,23 +258,23 @@ class Lead(Node):
 
 @plan_node
 class Materialize(Node):
-    """Keeps the input's rows the first time, and gives them again each further time."""
+    """Buffers the input's rows on the first run, and replays them on later runs."""
 
     input: Node
 
 
 @plan_node
 class KeptKeys(Node):
-    """One row without columns, if a row of the input has `keys` that equal the values `sought`.
+    """Returns one empty row if some input row has `keys` equal to `sought`.
 
-    These are over outer columns. The input uses none, so its keys are kept for the next outer row.
+    `sought` refers to outer columns. The input does not, so its keys are cached across outer rows.
     """
 
     input: Node
     keys: tuple[Expression, ...]
     sought: tuple[Expression, ...]
     at_once: bool
-    """Whether the input is read whole for the first outer row. Else it is read only as far as needed."""
+    """Whether the whole input is read for the first outer row, rather than only as far as needed."""
 
 
 @plan_node
@@ -302,7 +303,7 @@ class Limit(Node):
 
 @plan_node
 class HashJoin(Node):
-    """inner, left, full, semi or anti join by equal keys: the right side is kept in a hash table."""
+    """An inner, left, full, semi or anti equijoin. The right input is the build side."""
 
     kind: str
     left: Node
@@ -311,12 +312,12 @@ class HashJoin(Node):
     right_keys: tuple[Expression, ...]
     condition: Expression | None
     left_first: bool = False
-    """Whether the right side is read only after the left one has given a row."""
+    """Whether the right input is read only after the left one has returned a row."""
 
 
 @plan_node
 class NestedLoop(Node):
-    """Any join by any condition. With `lateral` the right side is run for each row of the left."""
+    """A join of any kind on any condition. With `lateral`, the right input is rerun for each left row."""
 
     kind: str
     left: Node
@@ -328,10 +329,10 @@ class NestedLoop(Node):
 
 
 class Hashed(NamedTuple):
-    """The hash join that takes the rest of the left rows when more than `after` have been looked up.
+    """A fallback hash join that handles the remaining left rows once more than `after` have been looked up.
 
-    It takes them sooner if one of the `counted` accesses of its table has at most `pace` entries for each left row.
-    It takes them later if `unmeasured` has too many: that reads a whole table whose size is only a guess.
+    It starts sooner if one of the table's `counted` accesses has at most `pace` entries per left row. It starts later
+    if `unmeasured`, a full scan of a table whose size is only guessed, has too many.
     """
 
     after: int
@@ -346,7 +347,7 @@ class Hashed(NamedTuple):
 
 @plan_node
 class IndexJoin(Node):
-    """inner, left, semi or anti join by look-ups in an index: `scan.access` is over the left's columns."""
+    """An inner, left, semi or anti join by index lookups. `scan.access` refers to the left input's columns."""
 
     kind: str
     left: Node
@@ -368,20 +369,20 @@ class Aggregate(Node):
     sets: tuple[tuple[int, ...], ...] | None
     grouping: tuple[tuple[int, ...], ...]
     presorted: tuple[Expression, ...] = ()
-    """The keys by which the input comes: groups go out whenever these change."""
+    """The keys by which the input is sorted. Groups are emitted whenever these change."""
     carried: tuple[Expression, ...] = ()
     """Values that the keys determine. Their columns follow those of the keys."""
 
 
 class LastRank(NamedTuple):
-    """No row is needed once the window's call with this number has given more than `bound`."""
+    """A run condition: no more rows are needed once window call number `call` exceeds `bound`."""
 
     call: int
     bound: Expression
 
 
 class Streaming(NamedTuple):
-    """The order in which a window's rows come. `early`: it may give a partition's first rows before its last came."""
+    """The order of a window's presorted input. If `early`, it may emit rows before their partition is complete."""
 
     keys: tuple[tree.SortKey, ...]
     early: bool
@@ -398,12 +399,12 @@ class Window(Node):
     frame: tree.Frame
     calls: tuple[tree.WindowCall, ...]
     streaming: Streaming | None = None
-    """None: it sorts all rows itself."""
+    """None if the window sorts all rows itself."""
 
 
 @plan_node
 class Sort(Node):
-    """ORDER BY; `top` is set when no more than that many rows are wanted."""
+    """ORDER BY. `top` is set if only the first rows are needed."""
 
     input: Node
     keys: tuple[tree.SortKey, ...]
@@ -412,7 +413,7 @@ class Sort(Node):
 
 @plan_node
 class TieSort(Node):
-    """ORDER BY of rows that come by its first keys already: only the rows that are equal in these are sorted."""
+    """An incremental sort: the input is sorted by the first `presorted` keys, so only ties are sorted."""
 
     input: Node
     keys: tuple[tree.SortKey, ...]
@@ -421,7 +422,7 @@ class TieSort(Node):
 
 @plan_node
 class Distinct(Node):
-    """The first row of each distinct key (all columns when there is none)."""
+    """Returns the first row for each distinct value of `on`, or of all columns if `on` is empty."""
 
     input: Node
     on: tuple[Expression, ...]
@@ -430,7 +431,7 @@ class Distinct(Node):
 
 @plan_node
 class Append(Node):
-    """One input after the other, columns by position. With `keys`, inputs in that order are merged."""
+    """Concatenates its inputs, matching columns by position. With `keys`, it merges inputs sorted in that order."""
 
     inputs: tuple[Node, ...]
     keys: tuple[tree.SortKey, ...] = ()
@@ -463,7 +464,7 @@ class CtePlan(NamedTuple):
 
 @plan_node
 class With(Node):
-    """CTEs, each kept as rows, and the query that uses them."""
+    """Materialized CTEs, and the query that uses them."""
 
     ctes: tuple[CtePlan, ...]
     body: Node
@@ -474,7 +475,7 @@ class With(Node):
 
 @tree_node
 class RowValues:
-    """Expressions over rows that a change has at hand. With subqueries, `plan` computes them over GivenRows."""
+    """Expressions on the rows being modified. If they have subqueries, `plan` computes them over GivenRows."""
 
     expressions: tuple[Expression, ...]
     given: tuple[ColumnId, ...] = ()
@@ -483,7 +484,7 @@ class RowValues:
 
 @tree_node
 class RowTests:
-    """What policies or check options ask of rows, and the values of their conditions."""
+    """The checks that policies or check options apply to rows, and the values of their conditions."""
 
     tests: tuple[tree.RowTest, ...]
     values: RowValues
@@ -500,14 +501,14 @@ class Insert(Node):
     given: tuple[ColumnId, ...] = ()
     where: RowValues | None = None
     assigned: RowValues | None = None
-    """The condition and the values of ON CONFLICT DO UPDATE, over the existing row beside the proposed one."""
+    """The condition and the values of ON CONFLICT DO UPDATE, over the existing row and the proposed row."""
     tests: RowTests | None = None
     options: RowTests | None = None
     visible: RowTests | None = None
     met: RowTests | None = None
-    """Of the row that ON CONFLICT DO UPDATE has met, before its condition and after it."""
+    """Checks on the conflicting row: `visible` runs before the DO UPDATE condition, and `met` after it."""
     updated: RowTests | None = None
-    """Of what it makes of that row."""
+    """Checks on the updated version of that row."""
 
 
 @plan_node
@@ -522,7 +523,7 @@ class Update(Node):
     tests: RowTests | None = None
     options: RowTests | None = None
     met: RowTests | None = None
-    """Of the rows as they were, for MERGE."""
+    """Checks on the old rows, for MERGE."""
 
 
 @plan_node
@@ -554,7 +555,7 @@ class Merge(Node):
 
 
 def all_below(node: Node) -> list[Node]:
-    """The node and all below it."""
+    """Return the node and all its descendants."""
     found = [node]
     for one in found:
         found += children(one)
@@ -562,7 +563,7 @@ def all_below(node: Node) -> list[Node]:
 
 
 def children(node: Any) -> tuple[Node, ...]:
-    """The nodes right below, in the order of EXPLAIN."""
+    """Return a node's direct children, in EXPLAIN order."""
     match node:
         case TableScan():
             return ()

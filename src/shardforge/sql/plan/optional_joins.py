@@ -1,8 +1,8 @@
-"""An optional filter over an outer join gets a plan of its own, in which that join is an inner one.
+"""Gives an optional filter above an outer join a separate plan, in which that join is an inner join.
 
     a LEFT JOIN b ON ... WHERE $1 IS NULL OR b.x = $1   ->   unless $1 IS NULL: a JOIN b ON ... WHERE b.x = $1
 
-The whole query is planned again, because the order of its joins and its way to a LIMIT change too.
+The whole query is replanned, because its join order and its strategy for a LIMIT can change too.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _VARIANTS_MAX: Final = 3
 
 
 def variants_of(query: Relation) -> list[tuple[Expression, Relation]]:
-    """Guards on the parameters, each with what the query comes to where it is true. The rules have been applied."""
+    """Return guards on the parameters, each with the query as simplified under it. `query` is already rewritten."""
     filters = [node for node in walk.nodes(query) if type(node) is tree.Filter and padded_columns(node.input)]
     if not filters or not is_repeatable(query) or walk.has(query, tree.With):
         return []
@@ -40,7 +40,7 @@ def _variants(query: Relation, above: tree.Filter) -> Iterator[tuple[Expression,
 
 
 def _cannot_fail(guard: Expression) -> bool:
-    """The guard is evaluated first, even if no row would have come to its condition."""
+    """The guard must not fail, because it is evaluated up front even if no row would have reached its condition."""
     return all(map(is_infallible, walk.nodes(guard)))
 
 

@@ -1,6 +1,7 @@
-"""The scans of partitioned tables in a statement, and their replacement by the partitions that a plan reads.
+"""Finds the scans of partitioned tables in a statement, and expands them into the partitions that a plan reads.
 
-The binder leaves such a table as one scan (`Scan.spread`), so that binding does not cost by its partitions.
+The binder leaves a partitioned table as a single unexpanded scan (`Scan.spread`), so that the cost of binding does not
+depend on the number of partitions.
 """
 
 from __future__ import annotations
@@ -21,28 +22,28 @@ from shardforge.sql.plan.rules.pushdown import comparisons_for, push_into
 
 
 class Chosen(NamedTuple):
-    """The partitions that one plan of a statement has."""
+    """The partitions that one plan of a statement includes."""
 
     read: Mapping[int, Kept]
-    """By the number of each scan."""
+    """The partitions to read, by scan number."""
     changed: Mapping[int, Kept]
-    """By the oid of each table that the statement changes."""
+    """The partitions to modify, by the oid of each target table."""
 
 
 class Reading(NamedTuple):
-    """One place at which a partitioned table is read. Only the rows that pass the conditions matter there."""
+    """One scan of a partitioned table, with the conditions that its rows must satisfy."""
 
     scan: tree.Scan
     conditions: list[tree.Expression]
 
 
 def spread_scans(parts: Iterable[object]) -> list[tree.Scan]:
-    """The scans among these nodes that stand for the partitions of their tables."""
+    """Return the unexpanded scans of partitioned tables among these nodes."""
     return [part for part in parts if type(part) is tree.Scan and part.spread]
 
 
 def numbered[B: tree.BoundStatement](bound: B) -> B:
-    """The statement with a number of its own in each such scan, by which it is found again after the rules."""
+    """Give each unexpanded scan a unique number, which identifies it after the rewrite rules have run."""
     numbers: dict[object, int] = {}
 
     def change(node: Any) -> Any:
@@ -54,7 +55,7 @@ def numbered[B: tree.BoundStatement](bound: B) -> B:
 
 
 def with_partitions_read[B: tree.BoundStatement](bound: B, catalog: CatalogSnapshot, chosen: Chosen | None) -> B:
-    """The statement with the chosen partitions in the place of each numbered scan, or with all of them."""
+    """Expand each numbered scan into its chosen partitions, or into all of them if `chosen` is None."""
     ids = ColumnIds(bound)
     made: dict[int, tree.Relation] = {}  # copies of one subquery have to stay equal
 
@@ -70,9 +71,10 @@ def with_partitions_read[B: tree.BoundStatement](bound: B, catalog: CatalogSnaps
 
 
 def deciding_literals(bound: tree.BoundStatement) -> set[int]:
-    """The parameters whose values decide whether the first rows of an order come from the partitions' indexes.
+    """Find the parameters whose values decide whether a top-N query should read the partitions in index order.
 
-    They bound a column that no index has. A wrong guess of how many rows pass would have every partition read whole.
+    They are bounds on a column that is in no index. A wrong selectivity guess would cause a full scan of every
+    partition.
     """
     parts = list(walk.nodes(bound))
     scans = spread_scans(parts)
@@ -90,7 +92,7 @@ def deciding_literals(bound: tree.BoundStatement) -> set[int]:
 
 
 def readings_in(relations: Iterable[object]) -> list[Reading]:
-    """Every place at which the relations read a partitioned table. The rules have brought conditions down to them."""
+    """Find every scan of a partitioned table in the relations. The rules must have pushed the conditions down."""
     parts = [part for relation in relations for part in walk.nodes(_without_barriers(relation))]
     found = [
         Reading(part.input, walk.conjuncts(part.condition))
@@ -103,7 +105,7 @@ def readings_in(relations: Iterable[object]) -> list[Reading]:
 
 
 def _without_barriers(relation: Any) -> Any:
-    """The relation with all comparisons at its tables. Choosing partitions evaluates nothing for a row."""
+    """Push comparisons through security barriers. That is safe here, because pruning evaluates nothing per row."""
 
     def change(node: Any) -> Any:
         if type(node) is not tree.Filter or type(node.input) is not tree.AllowedRows:

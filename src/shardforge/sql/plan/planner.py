@@ -1,4 +1,4 @@
-"""From a bound statement to a plan: rewriting rules, then access paths and join methods."""
+"""The planner's entry point: applies the rewrite rules, then chooses access paths and join methods."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from shardforge.sql.plan.partition_scans import Reading, readings_in
 from shardforge.sql.plan.rules import RULES
 
 INLINE_FUNCTIONS: Final = "inline_functions"
-"""This rule has to bind, and changes which rights and locks are needed. So it comes before `plan`, in `routines`."""
+"""This rule binds function bodies and affects privileges and locks, so it runs before `plan`, in `routines`."""
 SWITCHES: Final = frozenset((*PATHS, INLINE_FUNCTIONS, *(rule.name for rule in RULES if not rule.needed)))
 """The rules and paths that a session can switch off."""
 
@@ -36,21 +36,21 @@ def switched_off(off: str) -> frozenset[str]:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a statement will do. `columns` are the result's, None when there are none."""
+    """The plan of a statement. `columns` are the result columns, or None if it has no result."""
 
     kind: str
     columns: tuple[OutputColumn, ...] | None
     root: nodes.Node
     estimates: Estimates
     query: tree.Query | None = None
-    """What was planned, unless it changes something: large queries are answered from columns."""
+    """The bound query, from which the columnar copy answers large queries. None for a data-modifying statement."""
     failure: DatabaseError | None = None
-    """What running it fails with before it reads anything (`constants`)."""
+    """The error that execution raises before it reads anything (see `constants`)."""
     given: GivenConstants | None = None
-    """What its parameters may make it fail with before it reads anything."""
+    """The check for errors that the parameter values cause before anything is read."""
 
     def explain(self, audience: Audience, annotation: Callable[[nodes.Node], str] | None = None) -> list[str]:
-        """The lines of EXPLAIN; `annotation` adds what EXPLAIN ANALYZE found out."""
+        """Return the lines of EXPLAIN. `annotation` adds the measurements of EXPLAIN ANALYZE."""
         return explain_lines(self.root, self.estimates, audience, annotation)
 
 
@@ -63,11 +63,13 @@ def plan(
     changed: Mapping[int, Kept] | None = None,
     readings: list[Reading] | None = None,
 ) -> Plan:
-    """The plan of a bound statement; `replica`: for a session whose replication role that is.
+    """Plan a bound statement.
 
-    `off` names the rules and paths that are not used, with commas between them, or is "all".
-    `changed` has the partitions that the statement needs of the tables that it changes, unless it needs all.
-    Only the plan of an outline may have scans that are still `spread`. `readings` then gets the places of these.
+    - `replica`: whether the session's replication role is "replica".
+    - `off`: a comma-separated list of the rules and paths to disable, or "all".
+    - `changed`: the partitions that the statement needs of each target table, unless it needs all of them.
+    - `readings`: receives the scans of partitioned tables that are still unexpanded (`spread`). Only the plan of an
+      outline, from which partitions are chosen, may have such scans.
     """
     bound, failure, given = with_constants(bound)
     has_barrier, unused = hides_rows(bound), switched_off(off)

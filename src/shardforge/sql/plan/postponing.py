@@ -1,7 +1,8 @@
-"""Volatile outputs of a select list are computed behind its ORDER BY, row by row in that order, as PostgreSQL does.
+"""Evaluates volatile select list outputs after ORDER BY, row by row in sorted order, as PostgreSQL does.
 
-So locks and numbers of a sequence are taken in the order that was asked for, and by no row that a LIMIT leaves out.
-An output that can see what they do to the session goes with them.
+Locks and sequence values are therefore acquired in the requested order, and not for rows that a LIMIT discards. An
+output that can observe their effects on the session is postponed with them.
+
 Source: PostgreSQL 15, make_sort_input_target (src/backend/optimizer/plan/planner.c).
 """
 
@@ -16,7 +17,7 @@ from shardforge.sql.plan.logical import columns_of, is_repeatable
 
 
 def postponed(sort: tree.Sort) -> tuple[tree.Sort, tuple[tuple[ColumnId, Expression], ...]] | None:
-    """The ORDER BY without what can wait, and the select list over it; None when there is no such thing in it."""
+    """Return the sort without the postponed outputs, and the select list above it. None if nothing is postponed."""
     project = sort.input
     if not isinstance(project, tree.Project):
         return None

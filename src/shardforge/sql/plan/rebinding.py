@@ -1,11 +1,11 @@
-"""Gives a plan other tables of the same definitions, without binding or planning it again. PURE.
+"""Copies a plan for other tables with the same definitions, without binding or planning it again. PURE.
 
-A `Rebinder` walks the plan once, and notes which of its nodes lead to those tables. Each copy makes only these nodes
-anew, and shares all others.
+A `Rebinder` walks the plan once and records which nodes refer to the tables, directly or through their children. Each
+copy rebuilds only those nodes and shares all others. A *slot* is the index of one rebuilt value during a copy.
 
-The walk fails closed. It knows descriptors, and the few fields that hold an oid or a schema's name. It raises
-`NotRebindableError` for such a value anywhere else, and for any object that it cannot look into. So a new kind of node
-or a new field can cost a shared plan, but it cannot lead to another table's rows.
+The walk fails closed. It recognizes descriptors, and the few fields that hold an oid or a schema name. It raises
+`NotRebindableError` if it finds such a value anywhere else, or an object that it cannot inspect. A new kind of node or
+a new field can therefore prevent plan sharing, but cannot make a plan access the wrong table.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ from shardforge.sql.types.values import Array
 from shardforge.storage.rows.rowcodec import RowCodec
 
 _KEPT: Final = -1
-"""In the place of a slot: all copies share the value."""
+"""Used instead of a slot number for a value that all copies share."""
 _WITHOUT_TABLES: Final = (type(None), float, bytes, Enum, IndexColumn, GivenConstants, RowCodec)
 _BY_INDEX_OID: Final = ("index_expressions", "index_predicates", "assumed")
 """The fields that are mappings with the oids of indexes as their keys."""
 
 
 class NotRebindableError(Exception):
-    """A plan has a part that is not known to suit other tables."""
+    """Raised when a plan has a part that is not known to be valid for other tables."""
 
 
 class Counterparts(NamedTuple):
-    """What takes the place of a plan's tables. The keys are the plan's own oids."""
+    """The replacements for a plan's tables, keyed by the oids in the original plan."""
 
     tables: Mapping[int, Table]
     oids: Mapping[int, int]
@@ -49,7 +49,7 @@ class Counterparts(NamedTuple):
 
 
 class _Step(NamedTuple):
-    """Makes one changed node from its parts, of which `holes` says which come from other slots."""
+    """Rebuilds one node from its `parts`. `holes` lists the parts that are taken from other slots."""
 
     slot: int
     make: Callable[[Any], object]
@@ -63,9 +63,9 @@ class Rebinder:
     def __init__(
         self, plan: object, replaced: Iterable[Table], kept: Iterable[Table], numbers: Collection[int], schema: str
     ) -> None:
-        """`numbers` are the oids and storage numbers of the `replaced` tables and enums, which lie in `schema`."""
+        """`numbers` are the oids and storage numbers of the `replaced` tables and of the enums in `schema`."""
         self._plan = plan
-        """A plan, or any nodes of one. It is kept so that no other object gets the id() of a part."""
+        """A plan, or any of its nodes. It is kept alive so that the id() of its parts cannot be reused."""
         self._numbers = numbers
         self._schema = schema
         self._slots = 0
@@ -73,7 +73,10 @@ class Rebinder:
         self._steps: list[_Step] = []
         self._lists: list[tuple[int, list[Any]]] = []
         self._seen: dict[object, int] = {}
-        """The slots of the objects that were met, by their id(). The planner copies foreign keys: those go by value."""
+        """The slots of visited objects, by id().
+
+        Foreign keys are looked up by value, because the planner copies them.
+        """
         self._places: dict[object, Callable[[Counterparts], object]] = {}
         self.changes_anything = False
         for table in kept:
@@ -81,12 +84,12 @@ class Rebinder:
         for table in replaced:
             self._note(table)
         self._root = self._walk(plan)
-        for slot, items in self._lists:  # they come last, because they may lead back to their owners
+        for slot, items in self._lists:  # lists are filled last, because they may refer back to their owners
             self._steps.append(_Step(slot, list, list(items), self._holes(enumerate(items))))
         self._seen, self._places = {}, {}
 
     def copy_for(self, own: Counterparts) -> Any:
-        """The plan as it would have been made for these tables."""
+        """Return the plan as it would have been built for these tables."""
         made: list[Any] = [None] * self._slots
         for slot, find in self._given:
             made[slot] = find(own)
@@ -130,7 +133,7 @@ class Rebinder:
         return [(place, slot) for place, part in parts if (slot := self._walk(part)) != _KEPT]
 
     def _walk(self, value: Any) -> int:
-        """The slot that will hold the value's counterpart."""
+        """Return the slot that will hold the value's replacement, or _KEPT."""
         if isinstance(value, (int, str)):
             if value in self._numbers or (value and value == self._schema):
                 raise NotRebindableError
@@ -171,7 +174,7 @@ class Rebinder:
         if any(isinstance(one, int) and one in self._numbers for one in values):
             raise NotRebindableError
         if constant.type in (oids.RECORD, oids.RECORD_ARRAY) and any(oid in ENUM_OIDS for oid in self._numbers):
-            raise NotRebindableError  # a row has the types of its fields
+            raise NotRebindableError  # a row value embeds the types of its fields
         own = [(0, self._type(constant.type))]
         return self._made(lambda parts: replace(constant, type=parts[0]), [constant.type], own)
 
@@ -194,7 +197,7 @@ class Rebinder:
         return self._walk(value)
 
     def _type(self, oid: int) -> int:
-        """Only enums are exchanged. Their values are plain numbers, so constants and codecs suit the partner too."""
+        """Only enum types are replaced. Their values are plain numbers, so constants and codecs remain valid."""
         return self._oid(oid) if oid in ENUM_OIDS else self._walk(oid)
 
     def _oid(self, oid: int) -> int:

@@ -1,4 +1,4 @@
-"""ORDER BY and LIMIT: an index that gives the order, or a sort."""
+"""Plans ORDER BY and LIMIT, either as a *walk*, which reads an index in the requested order, or as a sort."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ from shardforge.sql.plan.paths.partitions import first_of_each
 from shardforge.sql.plan.postponing import postponed
 
 _WALK_BONUS: Final = 1.5
-"""A walk in order is taken though it is thought to cost so many times a sort: a sort reads all rows, however many."""
+"""A walk is preferred up to this multiple of a sort's estimated cost, because a sort always reads all rows."""
 _BUDGET_MIN: Final = 1000
 
 
 def plan_limit(context: PlanContext, limit: tree.Limit, want: Want) -> Node:
-    """LIMIT and OFFSET."""
+    """Plan LIMIT and OFFSET."""
     skipped, count = rows_in(limit.offset, 0.0), rows_in(limit.limit, math.inf)
     inner = limit.input
     ties: tuple[tree.SortKey, ...] = ()
-    # Which rows a LIMIT leaves must not depend on an order that is wanted above it: only its own sort is asked.
+    # The rows that a LIMIT keeps must not depend on the parent's order, so only its own sort receives that order.
     taken = Want(want.order, skipped + min(count, math.inf if want.order else want.rows))
     top = None if limit.limit is None or limit.with_ties else (limit.limit, limit.offset)
     if isinstance(inner, tree.Sort):
@@ -47,7 +47,7 @@ def plan_limit(context: PlanContext, limit: tree.Limit, want: Want) -> Node:
 
 
 def _can_wait(project: nodes.Project) -> bool:
-    """Whether it is better computed behind a LIMIT. A sort or a scan may give a thousand rows where ten are taken."""
+    """Whether a projection is better computed after a LIMIT. Its input may produce 1,000 rows of which ten are used."""
     return costs.evaluation(project.outputs) > 0 and not walk.is_volatile(project.outputs)
 
 
@@ -67,9 +67,9 @@ def _limited(limit: tree.Limit, below: Node, ties: tuple[tree.SortKey, ...]) -> 
 
 
 def _leaves_a_row(limit: tree.Limit) -> bool:
-    """Whether a LIMIT is sure to let the first row through."""
+    """Whether a LIMIT is certain to return the first row."""
     match limit.limit:
-        # The plan cache makes a parameter of a literal LIMIT only if that is 2 or more.
+        # The plan cache parameterizes a literal LIMIT only if it is 2 or more.
         case tree.Const(value=int() as count) | tree.Param(expected=count):
             return count > 0 and limit.offset is None
     return False
@@ -82,7 +82,7 @@ def _is_one_key(node: Node) -> bool:
 
 
 def rows_in(expression: Expression | None, absent: float) -> float:
-    """The estimate of a number of rows, such as a LIMIT. `absent` stands for NULL."""
+    """Estimate a row count such as a LIMIT. Returns `absent` if it is missing or NULL."""
     if expression is None:
         return absent
     if isinstance(expression, tree.Const):
@@ -91,7 +91,7 @@ def rows_in(expression: Expression | None, absent: float) -> float:
 
 
 def plan_sort(context: PlanContext, sort: tree.Sort, want: Want, top: Top | None = None) -> Node:
-    """ORDER BY. `top`: the LIMIT right above it."""
+    """Plan ORDER BY. `top` is the LIMIT directly above it."""
     late = postponed(sort)
     if late is None:
         return _sort(context, sort, want, top)
@@ -105,7 +105,7 @@ def _sort(context: PlanContext, sort: tree.Sort, above: Want, top: Top | None) -
     below = context.build(source, want if not walk.is_volatile(sort.keys) else ALL)
     plan = _sorted(context, context.build(source, ALL) if below.order else below, want, top)
     if below.order and any(isinstance(node, nodes.VectorScan) for node in nodes.all_below(plan)):
-        # The plan that sorts its first table joins by look-ups, which suits the few rows that an index proposes.
+        # A plan that sorts its first table joins by lookups, which is best for the few candidates of a vector index.
         proposed = _sorted(context, below, want, top)
         plan = proposed if searches_first(proposed) else plan
     elif below.order:
@@ -121,7 +121,7 @@ def _sorted(context: PlanContext, below: Node, want: Want, top: Top | None) -> N
 
 
 def _better(context: PlanContext, walking: Node, sorting: Node, want: Want, top: Top | None, source: object) -> Node:
-    """The plan that reads in order, the one that sorts, or a `Choice` of the two where estimates cannot tell."""
+    """Choose the walk or the sort, or return a `Choice` of both if the estimates cannot decide."""
     walk_cost = cost_of_first(walking, want.rows)
     walks = walk_cost <= sorting.cost * (_WALK_BONUS if want.few else 1.0)
     first, above = walking if walks else sorting, _above_walk(walking)
@@ -142,7 +142,7 @@ def _better(context: PlanContext, walking: Node, sorting: Node, want: Want, top:
 
 
 def _sure_cost(node: Node) -> float:
-    """What a plan that sorts costs at least, for any parameters. A shorter turn of it would be in vain."""
+    """Return the minimum cost of a sorting plan for any parameters. A `Choice` turn below that would be wasted."""
     match node:
         case nodes.TableScan(access=access):
             is_fixed = not (access.low or access.high or access.region or access.gathers or access.shard)
@@ -166,9 +166,9 @@ def _shared(one: Node, other: Node) -> tuple[tree.ColumnId, ...]:
 
 
 def _above_walk(node: Node) -> list[Node]:
-    """The joins, filters and groupings above the scan that gives a plan its order; none if no scan does.
+    """Return the joins, filters and groupings above the scan that provides a plan's order. Empty if no scan does.
 
-    A scan alone needs no rival plan, as it has rivals of its own.
+    A bare scan needs no rival plan, because it has its own rival indexes.
     """
     above: list[Node] = []
     while not isinstance(node, nodes.TableScan | nodes.Race | nodes.Branch):
@@ -186,7 +186,7 @@ def _above_walk(node: Node) -> list[Node]:
 
 
 def _drops_rows(node: Node) -> bool:
-    """Whether a walk may have to read any number of rows for one that a node above it gives."""
+    """Whether this node may consume any number of a walk's rows for each row that it returns."""
     match node:
         case nodes.IndexJoin(kind="inner", scan=scan, condition=condition):
             return condition is not None or scan.condition is not None or not scan.access.index.primary

@@ -1,4 +1,4 @@
-"""Nodes that stand over one other node, with their rows and costs."""
+"""Helpers that build single-input plan nodes and compute their row estimates and costs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from shardforge.sql.plan.nodes import Node
 
 
 def streaming(below: Node, each: float = 0.0, rows: float | None = None) -> dict[str, Any]:
-    """The figures of a node that hands rows on as they come, in their order, at a cost for `each`."""
+    """Return the estimates for a node that streams its input in order, at a cost of `each` per row."""
     return {
         "rows": below.rows if rows is None else max(rows, 1.0),
         "order": below.order,
@@ -26,13 +26,13 @@ def streaming(below: Node, each: float = 0.0, rows: float | None = None) -> dict
 
 
 def blocking(below: Node, work: float, rows: float | None = None) -> dict[str, Any]:
-    """The figures of a node that reads all rows before it gives the first."""
+    """Return the estimates for a node that reads all its input before it returns the first row."""
     cost = below.cost + work
     return {"rows": below.rows if rows is None else max(rows, 1.0), "startup": cost, "cost": cost}
 
 
 def filtered(estimates: Estimates, below: Node, conditions: Sequence[Expression]) -> Node:
-    """The rows that pass the conditions."""
+    """Add a filter for the conditions, if there are any."""
     condition = walk.conjunction(list(conditions))
     if condition is None:
         return below
@@ -43,14 +43,14 @@ def filtered(estimates: Estimates, below: Node, conditions: Sequence[Expression]
 
 
 def projected(below: Node, outputs: Sequence[tuple[ColumnId, Expression]]) -> nodes.Project:
-    """The outputs of each row."""
+    """Add a projection."""
     values = tuple(value for _, value in outputs)
     figures = streaming(below, costs.PASS + costs.evaluation(values))
     return nodes.Project(columns=tuple(column for column, _ in outputs), input=below, outputs=values, **figures)
 
 
 def with_columns(below: Node, columns: tuple[ColumnId, ...]) -> Node:
-    """`below` yielding exactly these columns."""
+    """Make `below` yield exactly these columns."""
     if below.columns == columns:
         return below
     if isinstance(below, nodes.Project):
@@ -60,7 +60,7 @@ def with_columns(below: Node, columns: tuple[ColumnId, ...]) -> Node:
 
 
 def branched(sides: Sequence[tuple[Expression, Node]], otherwise: Node, columns: tuple[ColumnId, ...]) -> Node:
-    """The plan of the first side whose guard is true, or else the other. All must have the same order."""
+    """Build branches that run the first side whose guard is true, or `otherwise`. All must have the same order."""
     whole = with_columns(otherwise, columns)
     for guard, node in reversed(sides):
         then = with_columns(node, columns)
@@ -74,7 +74,7 @@ def branched(sides: Sequence[tuple[Expression, Node]], otherwise: Node, columns:
 
 
 def rows_to_read(estimates: Estimates, node: Node, want: Want) -> float:
-    """The rows that a reader takes of a plan. Where it gives a part of the order, the last ties are read whole."""
+    """Estimate how many rows the parent reads. If the plan provides only part of the order, that includes last ties."""
     if node.order >= len(want.order):
         return want.rows
     if not node.order:
@@ -83,7 +83,7 @@ def rows_to_read(estimates: Estimates, node: Node, want: Want) -> float:
 
 
 def in_order(estimates: Estimates, below: Node, want: Want, top: nodes.Top | None = None) -> Node:
-    """`below` in the whole order, by a sort of what it leaves to be done. `top`: no further rows are needed."""
+    """Sort `below` as far as needed to provide the whole requested order. `top` limits the rows that are needed."""
     keys = want.order
     if below.order >= len(keys):
         return below
@@ -104,7 +104,7 @@ def in_order(estimates: Estimates, below: Node, want: Want, top: nodes.Top | Non
 
 
 def is_single(node: Node) -> bool:
-    """Whether a plan surely gives one row at most."""
+    """Whether a plan is guaranteed to return at most one row."""
     match node:
         case nodes.TableScan(access=access):
             return access.single

@@ -1,10 +1,10 @@
-"""A pass over the finished plan of a query that leaves columns in their stored rows until somebody looks at them.
+"""Late materialization: rewrites a finished query plan so that columns stay encoded until they are needed.
 
-A scan then gives the stored row as one column, beside the values that conditions, joins and sorts need. The other
-columns are decoded behind a top-N sort, or never: the result's rows are packed (`storage.rows.packing`).
+A scan then outputs the stored row as one column, in addition to the values that conditions, joins and sorts need. The
+other columns are decoded after a top-N sort, or not at all if the result rows are packed (`storage.rows.packing`).
 EXPLAIN shows the plan as it was before this pass.
 
-Invariant: a node that this pass does not know gets the same columns, as values, in the same order as before.
+Invariant: a node that this pass does not recognize receives the same decoded columns in the same order as before.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.storage.rows.valuecodec import fixed
 
 STORED_ROW: Final = -7
-"""The column number that stands for the stored row."""
+"""The attnum that represents the whole stored row."""
 CARRIED_MIN: Final = 3
-"""Fewer columns are decoded sooner than their row is carried along."""
+"""With fewer deferred columns than this, decoding them is cheaper than carrying the stored row."""
 
 
 @plan_node
 class CarryingScan(nodes.TableScan):
-    """A scan whose last column is the stored row. Only the columns `carried` will be read from that."""
+    """A scan whose last column is the stored row. Only the columns in `carried` will be decoded from it."""
 
     carried: tuple[int, ...]
 
@@ -51,7 +51,7 @@ class StoredField:
 
 
 class _Carrying(NamedTuple):
-    """A rewritten node, and the columns that can be read from stored rows among its own."""
+    """A rewritten node, and the columns that can be decoded from the stored rows that it outputs."""
 
     node: Node
     fields: dict[ColumnId, StoredField]
@@ -70,11 +70,11 @@ _INPUTS: Final[dict[type, tuple[str, ...]]] = {
     nodes.NestedLoop: ("left", "right"),
     nodes.IndexJoin: ("left", "scan"),
 }
-"""The nodes that pass their inputs' columns on, with the fields that hold those inputs."""
+"""The nodes that pass their inputs' columns through, with the fields that hold those inputs."""
 
 
 def with_stored_rows(root: Node, *, packed: bool) -> Node:
-    """The plan with late decoding. `packed`: its rows may be packed."""
+    """Rewrite a plan for late decoding. `packed` allows its result rows to be packed."""
     if isinstance(root, nodes.Modification | nodes.Merge):
         return root
     rewriter = _Rewriter()
@@ -99,7 +99,7 @@ def _packed(node: Node, fields: dict[ColumnId, StoredField], columns: Sequence[C
 
 
 def _decoded(node: Node, fields: dict[ColumnId, StoredField], columns: Sequence[ColumnId]) -> Node:
-    """The node with exactly these columns, as values."""
+    """Make a node output exactly these columns, decoded."""
     if node.columns == tuple(columns):
         return node
     present = set(node.columns)
@@ -108,7 +108,7 @@ def _decoded(node: Node, fields: dict[ColumnId, StoredField], columns: Sequence[
 
 
 def _projected(node: Node, outputs: dict[ColumnId, Expression]) -> Node:
-    """The node with constants and some of its columns; one projection does for two if that drops no computation."""
+    """Project constants and some of a node's columns. Merges two projections if that drops no computation."""
     if isinstance(node, nodes.Project):
         own = dict(zip(node.columns, node.outputs, strict=True))
         if all(column in outputs or _passed(value) is not None for column, value in own.items()):
@@ -118,20 +118,20 @@ def _projected(node: Node, outputs: dict[ColumnId, Expression]) -> Node:
 
 
 def _passed(output: Expression) -> ColumnId | None:
-    """The column that an output passes on unchanged."""
+    """Return the column that an output passes through unchanged, if any."""
     while isinstance(output, tree.Relabel):
         output = output.arg
     return output.column if isinstance(output, tree.ColumnRef) else None
 
 
 def _others(node: Node, inputs: Sequence[str]) -> dict[str, Any]:
-    """The fields of a node that may hold plans or expressions, but for these inputs."""
+    """Return the fields of a node that may hold plans or expressions, except `inputs`."""
     kind: Any = type(node)
     return {name: getattr(node, name) for name in walk.branches(kind) or () if name not in inputs}
 
 
 def _passed_inputs(node: Node) -> tuple[str, ...]:
-    """The fields with the inputs whose columns a node gives."""
+    """Return the names of the input fields whose columns a node outputs."""
     names = _INPUTS[type(node)]
     return names[:1] if getattr(node, "kind", "") in ("semi", "anti") else names
 
@@ -150,7 +150,7 @@ def _holds_plan(value: Any) -> bool:
 
 
 def _keeps(node: Node, name: str) -> bool:
-    """Whether a node keeps all rows of an input in memory, however many they are."""
+    """Whether a node buffers all rows of an input in memory, without a bound."""
     if isinstance(node, nodes.Sort):
         return node.top is None
     if isinstance(node, nodes.NestedLoop):
@@ -159,13 +159,13 @@ def _keeps(node: Node, name: str) -> bool:
 
 
 def _is_top(node: Node) -> bool:
-    """Whether a node gives only the first rows of a sort."""
+    """Whether a node returns only the first rows of a sort."""
     sort = node.input if isinstance(node, nodes.Limit) else node
     return type(sort) is nodes.Sort and sort.top is not None
 
 
 def covers(table: Table, attnums: Iterable[int]) -> bool:
-    """Whether a stored row has no value of variable length besides these columns, as far as its layout is new."""
+    """Whether these columns include every variable-length column in the table's newest row layout."""
     wanted = {ROWID_COLUMN, *attnums}
     return all(attnum in wanted or fixed(oid) is not None for attnum, oid in table.layouts[-1])
 
@@ -175,16 +175,19 @@ class _Rewriter:
 
     def __init__(self) -> None:
         self._ids = count(STORED_ROW - 1, -1)
-        """The ids of stored rows. The binder's are positive."""
+        """Column ids for stored rows. They are negative, and the binder's are positive."""
         self._rows: dict[ColumnId, ColumnId] = {}
 
     def values(self, node: Node) -> Node:
-        """The node with its columns as values."""
+        """Rewrite a node so that all its columns are decoded."""
         found, fields = self.carrying(node, set(node.columns), kept=False)
         return _decoded(found, fields, node.columns)
 
     def carrying(self, node: Node, needed: set[ColumnId], *, kept: bool) -> _Carrying:
-        """The node with the columns `needed` as values. `kept`: somebody above keeps all its rows in memory."""
+        """Rewrite a node so that the `needed` columns are decoded.
+
+        `kept` means that an ancestor buffers all its rows.
+        """
         if type(node) is nodes.TableScan:
             return self._scan(node, needed, kept=kept)
         if type(node) is nodes.Project:
@@ -200,7 +203,7 @@ class _Rewriter:
         return _Carrying(_changed(node, self._below(_others(node, ()))), {})
 
     def _below(self, fields: dict[str, Any]) -> dict[str, Any]:
-        """The fields of a node, with the plans among them rewritten."""
+        """Rewrite the plans among a node's fields."""
         return {name: self._field(value) for name, value in fields.items()}
 
     def _field(self, value: Any) -> Any:
@@ -234,21 +237,21 @@ class _Rewriter:
         )
 
     def _row_column(self, scan: nodes.TableScan) -> ColumnId:
-        """The id of a scan's stored row. Rival scans for the same columns have the same."""
+        """Return the column id of a scan's stored row. Rival scans of the same columns share one id."""
         known = next((self._rows[column] for column in scan.columns if column in self._rows), None)
         row = known or ColumnId(next(self._ids))
         self._rows.update(dict.fromkeys(scan.columns, row))
         return row
 
     def _alike(self, plan: Node, model: Node, needed: set[ColumnId], *, kept: bool) -> Node | None:
-        """A rival plan with the columns that `model` has been given; None if it cannot carry the same rows."""
+        """Rewrite a rival plan to output the same columns as `model`. Returns None if it cannot carry the same rows."""
         found, fields = self.carrying(plan, needed, kept=kept)
         return _decoded(found, fields, model.columns) if set(model.columns) <= {*found.columns, *fields} else None
 
     def _rivals(
         self, node: nodes.Race | nodes.Choice | nodes.Lead | nodes.Branch, needed: set[ColumnId], *, kept: bool
     ) -> _Carrying:
-        """A node with several plans for the same rows: all carry them, or none."""
+        """Rewrite a node with alternative plans. Either all of them carry stored rows, or none does."""
         first, *others = nodes.children(node)
         model, fields = self.carrying(first, needed | {node.key} if isinstance(node, nodes.Race) else needed, kept=kept)
         plans = [plan for other in others if (plan := self._alike(other, model, needed, kept=kept)) is not None]
@@ -281,7 +284,7 @@ class _Rewriter:
         return _Carrying(replace(node, input=below, columns=columns, outputs=tuple(value for _, value in made)), fields)
 
     def _groups(self, node: nodes.Aggregate, needed: set[ColumnId]) -> _Carrying:
-        """A group keeps the stored row of its first row, in the place of the columns that it only carries."""
+        """Make each group keep its first stored row, instead of the columns that it only carries."""
         start, end = len(node.keys), len(node.keys) + len(node.carried)
         carried = dict(zip(node.columns[start:end], node.carried, strict=True))
         sources = {column: source for column, value in carried.items() if (source := _passed(value)) is not None}
@@ -298,7 +301,7 @@ class _Rewriter:
         )
 
     def _top(self, node: Node, needed: set[ColumnId], *, kept: bool) -> _Carrying:
-        """What is needed above a top-N sort is decoded only for the rows that it gives."""
+        """Decode the columns that are needed above a top-N sort only for the rows that it returns."""
         found, fields = self._passing(node, set(), kept=kept)
         missing = [column for column in node.columns if column in needed and column not in found.columns]
         if not missing:
@@ -343,7 +346,7 @@ class _Rewriter:
 
 
 def _changed(node: Node, fields: dict[str, Any]) -> Node:
-    """The node with these fields; itself where they are what it has."""
+    """Replace fields of a node. Returns the same object if nothing changes."""
     changes = {name: value for name, value in fields.items() if not _is_same(value, getattr(node, name))}
     return replace(node, **changes) if changes else node
 

@@ -1,4 +1,4 @@
-"""All that a change of a table's rows takes: its constraints, indexes, foreign keys and partitions."""
+"""Defines `TableChange`: the bound constraints, indexes, foreign keys and partitions that a write to a table needs."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ from shardforge.sql.catalog.replication.publishing import Refusal
 
 @dataclass(frozen=True, slots=True)
 class Referenced:
-    """A foreign key of a changed table, and the index of the other table that has the keys."""
+    """A foreign key of a modified table, and the unique index of the referenced table."""
 
     key: ForeignKey
     target: Table
     index: Index
     parts: ReferencedParts | None = None
-    """Where the target is partitioned."""
+    """Set if the target is partitioned."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReferencedParts:
-    """The partitions of a referenced table, by the values at `places` among the foreign key's columns.
+    """Maps a foreign key to a partition of the referenced table. `places` are the partition key's positions in it.
 
-    A plan knows none of them. A check finds the one that it needs in the catalog (`ReferencedKeys`).
+    The plan lists none of the partitions. Each check looks up the one that it needs in the catalog (`ReferencedKeys`).
     """
 
     map: PartitionMap
@@ -38,21 +38,21 @@ class ReferencedParts:
 
 @dataclass(frozen=True, slots=True)
 class Referencing:
-    """A foreign key of another table to a changed one.
+    """A foreign key that references a modified table.
 
-    `change` is how that table is changed by the key's actions, with its partitions. A key to a partitioned table is one
-    to each partition.
+    `change` describes how the key's actions modify the referencing table and its partitions. A key that references a
+    partitioned table counts as one key for each partition.
     """
 
     key: ForeignKey
     change: TableChange
     referenced: Referenced
-    """What the key refers to: the whole table of a partition."""
+    """The key's declared target. For a partition, that is the partitioned table."""
 
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """A partition, `name` in `map`, whose rows belong there by the values of `key`, expressions over attnums."""
+    """A partition constraint: `map` must route the values of `key`, expressions over attnums, to partition `name`."""
 
     map: PartitionMap
     name: int
@@ -61,22 +61,22 @@ class Membership:
 
 @dataclass(frozen=True, slots=True)
 class Partitions:
-    """Where the rows of a partitioned table go, by the values of `key`, expressions over attnums.
+    """Routes the rows of a partitioned table by the values of `key`, which are expressions over attnums.
 
-    Also where those of a table and its descendants are.
+    It also locates the rows of a table and its inheritance children.
     """
 
     map: PartitionMap | InheritanceMap
     key: tuple[Expression, ...]
     changes: dict[int, TableChange]
-    """Of each partition that the statement is known to need, by its oid. An INSERT may reach others when it runs."""
+    """The changes for the partitions known to be needed, by oid. An INSERT may reach others at run time."""
     attnums: dict[int, dict[int, int]]
-    """Of each partition's columns, by those of the table."""
+    """For each partition, maps the table's attnums to the partition's."""
 
 
 @dataclass(frozen=True, slots=True)
 class TableChange:
-    """What changing a table's rows takes, expressions over column ids `row` (attnum -> id)."""
+    """Everything needed to modify a table's rows. Expressions use the column ids in `row` (attnum -> id)."""
 
     table: Table
     schema: str
@@ -87,28 +87,32 @@ class TableChange:
     index_predicates: dict[int, Expression]
     references: tuple[Referenced, ...]
     referencing: list[Referencing] = field(compare=False, repr=False)
-    """Filled after all tables of a cycle are known, if keys may be lost. Nothing that compares or walks follows it."""
+    """Filled in once all tables of a cycle are bound, if referenced keys can change. Comparisons and walks skip it."""
     defaults: dict[int, Expression]
     domains: tuple[tuple[int, Expression], ...]
-    """(attnum, its value as one of the domain) of each column that is of a domain."""
+    """(attnum, its value wrapped in the domain's checks) for each column of a domain type."""
     within: tuple[Membership, ...] = ()
-    """Of a partition, at each level."""
+    """For a partition, its partition constraint at each level."""
     partitions: Partitions | None = None
     given: frozenset[int] = frozenset()
-    """The columns that the statement gives values. An error may show these to a role that cannot read them."""
+    """The columns for which the statement supplies values. An error may show these to a role that cannot read them."""
     refusals: Mapping[str, Refusal] = field(default_factory=dict)
-    """The actions that the table's subscribers could not follow."""
+    """The actions that the table's subscribers could not replicate."""
     published_in: int | None = None
-    """The table's database, if a publication has the table."""
+    """The table's database, if the table is in a publication."""
     trigger_conditions: Effects = 0
     """The effects of the WHEN clauses of its row triggers."""
     null_paths: Mapping[str, NullPaths] = field(default_factory=dict)
-    """By column name, the parts of a new value whose NULLs pass `domains`. Partitions get these when they are used."""
+    """By column name, the parts of a new value where `domains` accept NULL. Applied to partitions when they
+    are used.
+    """
     conflict_null_paths: Mapping[str, NullPaths] = field(default_factory=dict)
-    """Further ones, for the rows that ON CONFLICT updates."""
+    """Additional such parts, for the rows that ON CONFLICT updates."""
 
     def passing_nulls(self, paths: Mapping[str, NullPaths], on_conflict: Mapping[str, NullPaths]) -> TableChange:
-        """The change for new values that have some of their domains already."""
+        """Return a copy whose domain checks accept NULLs at `paths`, where new values already have their
+        domain type.
+        """
         if not paths and not on_conflict:
             return self
         by_attnum = {

@@ -1,7 +1,7 @@
-"""The codec of a table's rows and the key spaces of its indexes, made once for all plans.
+"""Caches the row codec of each table and the key spaces of its indexes for all plans.
 
-Both follow from the descriptor alone, and a descriptor never changes. So they are kept by its identity, and DDL has
-nothing to invalidate.
+Both depend only on the table's descriptor, which is immutable. They are cached by its identity, so DDL has nothing to
+invalidate.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _TABLES_MAX: Final = 512
 
 
 class _Forms:
-    """What has been made of one descriptor. It holds that descriptor, so that no other gets its id()."""
+    """The cached objects for one descriptor. It holds the descriptor so that its id() cannot be reused."""
 
     __slots__ = ("codec", "spaces", "table")
 
@@ -26,7 +26,7 @@ class _Forms:
         self.table: Table | None = None
         self.codec: RowCodec | None = None
         self.spaces: dict[int, IndexSpace] = {}
-        """By the id() of their index, which they hold."""
+        """Keyed by the id() of the index, which each space keeps alive."""
 
 
 @lru_cache(maxsize=_TABLES_MAX)
@@ -41,7 +41,7 @@ def _forms_of(table: Table) -> _Forms:
 
 
 def codec_of(table: Table) -> RowCodec:
-    """The codec of a table's rows."""
+    """Return the codec of a table's rows."""
     forms = _forms_of(table)
     if forms.codec is None:
         missing = tuple([(one.id, one.type_oid, one.missing) for one in table.columns if one.missing is not None])
@@ -54,12 +54,12 @@ def codec_of(table: Table) -> RowCodec:
 
 @lru_cache(maxsize=_TABLES_MAX)
 def _codec_for(layouts: object, missing: object) -> list[RowCodec]:
-    """The place of the one codec of all tables that store their rows alike, as those of tenants do."""
+    """Return a cell for the codec shared by all tables with the same row layout, such as those of different tenants."""
     return []
 
 
 def space_of(table: Table, index: Index) -> IndexSpace:
-    """The keys of an index of a table."""
+    """Return the key space of an index."""
     spaces = _forms_of(table).spaces
     space = spaces.get(id(index))
     if space is None:

@@ -1,4 +1,4 @@
-"""The first rows of a UNION ALL, or of a table's partitions, by merging parts that each come in order."""
+"""Plans a merge append: gets the first rows of a UNION ALL or a partitioned table by merging its sorted parts."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from shardforge.sql.plan.paths.partitions import is_empty
 
 
 def merged_parts(context: PlanContext, union: tree.SetOperation, want: Want) -> Node | None:
-    """The plan that gives the wanted order; None where no part has any of it, or all rows will be read."""
+    """Plan a merge in the requested order. Returns None if no part provides any of it, or if all rows will be read."""
     if not (want.order and want.few and _appends(union)) or "merge_append" in context.off or not is_repeatable(union):
         return None
     parts: list[Node] = []
@@ -29,7 +29,7 @@ def merged_parts(context: PlanContext, union: tree.SetOperation, want: Want) -> 
         if is_empty(plan):
             continue
         has_order = has_order or plan.order > 0
-        # A part with few rows is better sorted than walked.
+        # For a part with few rows, sorting may be cheaper than reading in index order.
         ways = [plan, context.build(relation, ALL)] if plan.order and plan.rows < want.rows else [plan]
         best = min((steps.in_order(context.estimates, way, wanted) for way in ways), key=lambda way: way.cost)
         parts.append(steps.with_columns(best, columns))
@@ -52,7 +52,7 @@ def _appends(relation: Relation) -> bool:
 
 
 def _parts(relation: Relation, columns: tuple[ColumnId, ...]) -> Iterator[tuple[Relation, tuple[ColumnId, ...]]]:
-    """The relations that are appended, each with its own names for these columns."""
+    """Yield the appended relations, each with its own ids for these columns."""
     if not _appends(relation):
         yield relation, columns
         return

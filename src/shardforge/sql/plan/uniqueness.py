@@ -1,4 +1,4 @@
-"""Whether the right side of a join has one partner at most for each left row."""
+"""Determines whether the right side of a join has at most one match for each left row."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from shardforge.sql.plan.logical import Relation, columns_of
 
 
 def has_one_partner(right: Relation, condition: Expression | None) -> bool:
-    """Whether the condition's equalities leave one row of `right` at most."""
+    """Whether the condition's equalities match at most one row of `right`."""
     return _is_unique(right, _equated(condition, set(columns_of(right))))
 
 
 def _equated(condition: Expression | None, own: set[ColumnId]) -> set[ColumnId]:
-    """The columns among `own` that have one value, as their indexes see it, for each row of the other side."""
+    """Return the columns in `own` that equalities fix to a single index key for each row of the other side."""
     found: set[ColumnId] = set()
     for part in walk.conjuncts(condition):
         comparison = as_comparison(part)
@@ -33,7 +33,7 @@ def _equated(condition: Expression | None, own: set[ColumnId]) -> set[ColumnId]:
 
 
 def _is_unique(relation: Relation, fixed: set[ColumnId]) -> bool:
-    """Whether a relation has one row at most for given values of some columns."""
+    """Whether a relation has at most one row for given values of the `fixed` columns."""
     match relation:
         case tree.Scan(table=table, columns=columns):
             attnums = {attnum for column, attnum in columns if column in fixed and attnum > 0}

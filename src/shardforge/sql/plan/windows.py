@@ -1,7 +1,9 @@
-"""Window functions: over a sort of all rows, or over rows that come in order and are read only as far as needed.
+"""Plans window functions, either over a full sort or streamed over ordered input that is read only as far as needed.
 
-SELECT lag(x) OVER (ORDER BY id) FROM t ORDER BY id LIMIT 10
-SELECT * FROM (SELECT *, row_number() OVER (ORDER BY id) AS n FROM t) q WHERE n <= 10
+Streaming applies to queries such as these:
+
+    SELECT lag(x) OVER (ORDER BY id) FROM t ORDER BY id LIMIT 10
+    SELECT * FROM (SELECT *, row_number() OVER (ORDER BY id) AS n FROM t) q WHERE n <= 10
 """
 
 from __future__ import annotations
@@ -24,12 +26,12 @@ from shardforge.sql.plan.sorts import rows_in
 from shardforge.sql.types import oids
 
 SHIFTS: Final = {"lag": -1, "lead": 1}
-"""The functions that look at one other row, each with its direction."""
+"""The functions that read one other row, each with its direction."""
 _OF_FRAMES: Final = frozenset(("first_value", "last_value", "nth_value"))
 
 
 def plan_window(context: PlanContext, window: tree.Window, want: Want, conditions: Sequence[Expression] = ()) -> Node:
-    """A window. Only the rows that pass the `conditions` are needed."""
+    """Plan a window. Only the rows that satisfy `conditions` are needed."""
     whole = context.build(window.input, ALL)
     keys = (*(tree.SortKey(key, descending=False, nulls_first=False) for key in window.partition_by), *window.order_by)
     figures = steps.blocking(whole, costs.sorting(whole.rows) + whole.rows * costs.KEEP)
@@ -44,7 +46,7 @@ def plan_window(context: PlanContext, window: tree.Window, want: Want, condition
 
 
 def _shared_order(keys: Sequence[tree.SortKey], want: Want) -> int:
-    """How many of the wanted keys an order begins with."""
+    """Return the length of the common prefix of `keys` and the requested order."""
     shared = min(len(keys), len(want.order))
     return next((n for n in range(shared) if keys[n] != want.order[n]), shared)
 
@@ -62,7 +64,7 @@ def _node(window: tree.Window, below: Node, figures: dict[str, Any]) -> nodes.Wi
 
 
 def _streamed(context: PlanContext, window: tree.Window, want: Want, conditions: Sequence[Expression]) -> Node | None:
-    """The window over an input that gives its order; None if there is none, or if all rows would be read anyway."""
+    """Plan the window over presorted input. Returns None if there is none, or if all rows would be read anyway."""
     early = all(_ends_early(call, window.frame) for _, call in window.calls)
     last = _last_rank(window, conditions) if early and not window.partition_by else None
     keys = (*_partition_order(window, want), *window.order_by)
@@ -88,9 +90,9 @@ def _streamed(context: PlanContext, window: tree.Window, want: Want, conditions:
 
 
 def _ends_early(call: tree.WindowCall, frame: tree.Frame) -> bool:
-    """Whether the first values can be told from the first rows of a partition.
+    """Whether a call's first values can be computed from the first rows of a partition.
 
-    They are computed again when more rows have come, which an aggregate of users could notice.
+    They are recomputed when more rows arrive, which a user-defined aggregate could observe.
     """
     if call.aggregate is not None:
         return call.aggregate.proc < FIRST_USER_OID and frame.end != "unbounded_following"
@@ -98,7 +100,7 @@ def _ends_early(call: tree.WindowCall, frame: tree.Frame) -> bool:
 
 
 def _partition_order(window: tree.Window, want: Want) -> list[tree.SortKey]:
-    """An order that keeps partitions together. Any does, so it begins as the wanted one if it can."""
+    """Choose an order for the partition keys. Any order works, so it starts like the requested order if possible."""
     left, keys = list(window.partition_by), []
     for key in want.order:
         value = without_key(key.expression)[0]
@@ -110,7 +112,7 @@ def _partition_order(window: tree.Window, want: Want) -> list[tree.SortKey]:
 
 
 def _last_rank(window: tree.Window, conditions: Sequence[Expression]) -> nodes.LastRank | None:
-    """The bound that a condition such as `row_number() <= 10` sets."""
+    """Find the bound on a rank in a condition such as `row_number() <= 10`."""
     ranks = {c: n for n, (c, call) in enumerate(window.calls) if call.aggregate is None and call.name in RANKS}
     for comparison in filter(None, map(as_comparison, conditions)):
         for strategy, rank, bound in (comparison, comparison.flipped()):

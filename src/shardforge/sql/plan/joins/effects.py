@@ -1,10 +1,13 @@
-"""The place in a join of an input with side effects, such as a WITH query that calls `nextval` or `set_config`.
+"""Constrains the join order when an input has side effects, such as a WITH query that calls `nextval` or `set_config`.
 
-    FROM item, w WHERE item.id = 7    w is read only if there is such an item
-    FROM doc, w                       w is read first, if the conditions on doc can see a setting that it changes
+The join order decides whether such an input runs at all, and whether the other inputs see its effects. In these
+examples, `w` has side effects:
 
-PostgreSQL promises neither. But its plans begin with the input that it expects the fewest rows of, and with the one
-that is written first among equals, and programs have come to rely on that.
+    FROM item, w WHERE item.id = 7    w is read only if that item exists
+    FROM doc, w                       w is read first, if the conditions on doc read a setting that w changes
+
+PostgreSQL guarantees neither behavior. However, its plans start with the input that has the fewest estimated rows, or
+with the one written first in case of a tie, and applications have come to rely on that.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from shardforge.sql.plan.steps import is_single
 
 
 def order_by_effects(context: PlanContext, graph: Graph) -> None:
-    """Have inputs wait for others, where a side effect would show the order."""
+    """Add ordering constraints between the inputs wherever a side effect makes their order observable."""
     inputs = graph.inputs
     for number, item in enumerate(inputs):
         effects = effects_in(context, item.relation)
@@ -31,7 +34,7 @@ def order_by_effects(context: PlanContext, graph: Graph) -> None:
         changes = observable(effects)
         readers = [n for n, other in enumerate(inputs) if n != number and _may_see(other, changes)]
         if readers and not changes & SETTING and context.build(item.relation, ALL).rows > 1:
-            readers = []  # it is there for its rows, so costs decide
+            readers = []  # a multi-row input is joined for its data, so order it by cost
         follows = number > 0 and all(_has_one_row(context, earlier) for earlier in inputs[:number])
         if not item.may_lead:
             inputs[number] = replace(inputs[number], waits=True)
@@ -43,7 +46,7 @@ def order_by_effects(context: PlanContext, graph: Graph) -> None:
 
 
 def effects_in(context: PlanContext, relation: Relation) -> list[Any]:
-    """The calls with side effects in a relation, with those of the WITH queries that it reads. Each is there once."""
+    """Return the distinct calls with side effects in a relation and in the WITH queries that it reads."""
     found = list(filter(is_noticed, walk.nodes(relation)))
     for node in walk.nodes(relation) if context.acting else ():
         if isinstance(node, tree.CteScan):
@@ -52,27 +55,31 @@ def effects_in(context: PlanContext, relation: Relation) -> list[Any]:
 
 
 def _may_see(item: Input, changes: Effects) -> bool:
-    """Whether its rows may depend on these changes. What a WITH query reads is not known here."""
+    """Whether an input's rows may depend on these changes.
+
+    A WITH query is assumed to, since its body is unknown here.
+    """
     return bool(changes) and (sees(item.relation, changes) or walk.has(item.relation, tree.CteScan))
 
 
 def _has_one_row(context: PlanContext, item: Input) -> bool:
-    """Whether PostgreSQL probably expects one row of it. Of a transition table it knows the number.
+    """Whether PostgreSQL probably estimates one row for an input. For a transition table it knows the exact count.
 
-    Estimates are not asked, because a side effect would then come and go with the table's next sample.
+    This does not use our own estimates, because a new sample of the table could then change whether a side effect
+    occurs.
     """
     return not walk.has(item.relation, tree.Scan) or is_single(context.build(item.relation, ALL))
 
 
 def _put_behind(graph: Graph, later: int, earlier: int) -> None:
-    """Have one input wait for another, unless it has to come before that one."""
+    """Require input `later` to follow input `earlier`, unless it already has to precede it."""
     if later != graph.first and later not in _needed(graph, earlier):
         item = graph.inputs[later]
         graph.inputs[later] = replace(item, needs=item.needs | {earlier}, waits=True)
 
 
 def _needed(graph: Graph, number: int) -> set[int]:
-    """The inputs that must come before one, directly or by way of others."""
+    """Return the inputs that must precede an input, directly or transitively."""
     found: set[int] = set()
     coming = [number]
     while coming:

@@ -1,4 +1,4 @@
-"""A tree of joins as inputs, which may be joined in any order that gives each input what it needs."""
+"""Flattens a join tree into a graph of inputs, which may be joined in any order that respects their dependencies."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from shardforge.sql.plan.uniqueness import has_one_partner
 
 @dataclass(frozen=True, slots=True)
 class Input:
-    """One input. Unless its `kind` is "inner", it is the right side of such a join with conditions of its `own`."""
+    """One join input. Unless `kind` is "inner", it is the right side of a join of that kind on the conditions `own`."""
 
     relation: Relation
     columns: frozenset[ColumnId]
@@ -27,7 +27,7 @@ class Input:
     needs: frozenset[int] = frozenset()
     """The inputs that must come before it."""
     waits: bool = False
-    """Whether it is read only after those before it have given a row (`effects`)."""
+    """Whether it is read only after the preceding inputs have produced a row (see `effects`)."""
 
     @property
     def may_lead(self) -> bool:
@@ -36,7 +36,7 @@ class Input:
 
 
 class Condition(NamedTuple):
-    """A condition of an inner join, or one above the joins. It is checked once the inputs that it `needs` are there."""
+    """A condition of an inner join or above the joins. It is evaluated once all inputs in `needs` are joined."""
 
     expression: Expression
     needs: frozenset[int]
@@ -52,13 +52,13 @@ class Graph:
     """The input with which every plan begins, if there is one."""
 
     def needed_by(self, columns: set[ColumnId] | frozenset[ColumnId]) -> frozenset[int]:
-        """The inputs that make these columns."""
+        """Return the inputs that produce these columns."""
         makers = (n for n, item in enumerate(self.inputs) if item.kind not in ("semi", "anti"))
         return frozenset(n for n in makers if not self.inputs[n].columns.isdisjoint(columns))
 
 
 def graph_of(join: tree.Join, *, reorders: bool) -> Graph:
-    """The graph of a join, with the joins below it if it `reorders`."""
+    """Build the graph of a join. If `reorders`, the joins below it are flattened too."""
     graph = Graph()
     _add_join(graph, join, reorders=reorders)
     if not reorders or not _is_free(join):
@@ -67,7 +67,7 @@ def graph_of(join: tree.Join, *, reorders: bool) -> Graph:
 
 
 def _is_free(join: tree.Join) -> bool:
-    """Whether nobody can tell for how many rows its condition, or its lateral side, is computed."""
+    """Whether it is unobservable for how many rows the join's condition or lateral side is evaluated."""
     return not walk.is_volatile(join.condition) and (not join.lateral or is_repeatable(join.right))
 
 
@@ -78,7 +78,7 @@ def _add(graph: Graph, relation: Relation, *, reorders: bool) -> None:
     if isinstance(relation, tree.Filter) and not walk.is_volatile(relation.condition):
         join, conditions = relation.input, walk.conjuncts(relation.condition)
     is_open = reorders and isinstance(join, tree.Join) and join.kind not in ("full", "right") and _is_free(join)
-    if is_open and all(map(walk.references, conditions)):  # a condition without a column is asked once, above
+    if is_open and all(map(walk.references, conditions)):  # a column-free condition is evaluated once, above
         _add_join(graph, join, reorders=True)
         graph.conditions += [Condition(part, graph.needed_by(walk.references(part))) for part in conditions]
     else:
@@ -106,9 +106,10 @@ def _add_join(graph: Graph, join: tree.Join, *, reorders: bool) -> None:
 
 
 def turned(context: PlanContext, graph: Graph) -> Iterator[Graph]:
-    """For each semi join that allows it, the graph that begins with its right side.
+    """For each semi join that allows it, yield a graph that starts with the join's right side.
 
-    One by equalities alone takes the distinct values of that side. Any other needs a side that is distinct already.
+    A semi join on equalities alone uses the distinct values of that side. Any other needs a side that is already
+    unique.
     """
     is_free = graph.first is None and not any(item.waits for item in graph.inputs)
     for number, item in enumerate(graph.inputs if is_free else ()):
@@ -132,7 +133,7 @@ def turned(context: PlanContext, graph: Graph) -> Iterator[Graph]:
 
 
 def _as_inner(graph: Graph, number: int) -> Iterator[Graph]:
-    """The graph that begins with the right side of a semi join, if that has one partner at most for each row."""
+    """Yield a graph that starts with a semi join's right side as an inner input, if each row has at most one match."""
     item = graph.inputs[number]
     is_copy = any(other is not item and not other.columns.isdisjoint(item.columns) for other in graph.inputs)
     if not is_copy and has_one_partner(item.relation, walk.conjunction(list(item.own))):
@@ -142,7 +143,7 @@ def _as_inner(graph: Graph, number: int) -> Iterator[Graph]:
 
 
 def _sides(condition: Expression, columns: frozenset[ColumnId]) -> tuple[tree.Call, Expression] | None:
-    """An equality between a value of the input with these columns and one of others, and the first of the two."""
+    """If a condition equates a value over `columns` with one over other inputs, return it and the former value."""
     comparison = as_comparison(condition)
     if comparison is None or comparison.strategy != EQUAL or not isinstance(condition, tree.Call):
         return None

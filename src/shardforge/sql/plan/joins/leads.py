@@ -1,7 +1,7 @@
-"""The plans that a join changes to when one of its inputs turns out to have few rows. See `nodes.Lead`.
+"""Builds rival join plans, to which execution switches if an input turns out to have few rows. See `nodes.Lead`.
 
-A shared plan cannot know whether `created > $1` leaves five rows or all. Its estimate is a tenth, for which it pays to
-read the other tables whole.
+A shared plan cannot know whether `created > $1` matches five rows or all of them. It assumes a tenth, and at that
+selectivity a full scan of the other tables is cheapest.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.terms import may_fail
 
 COST_MIN: Final = limits.declare(__name__, "COST_MIN", 2000, small=1)
-"""A cheaper join has too little to gain for the time that further plans take."""
+"""The minimum cost of a join that gets rivals. A cheaper one gains too little to justify the planning time."""
 FEW: Final = limits.declare(__name__, "FEW", 10, small=1)
-"""The rows of its first input for which a rival is planned."""
+"""The row count that a rival plan assumes for its first input."""
 RIVALS_MAX: Final = 2
 _OVER_THEIR_INPUT: Final = (
     nodes.Race,
@@ -41,18 +41,18 @@ _OVER_THEIR_INPUT: Final = (
 )
 
 type _Measure = tuple[nodes.TableScan, ...]
-"""Scans whose entries together are a bound on the work of a plan: one, or one for each partition."""
+"""Scans whose total entry count bounds the work of a plan: a single scan, or one per partition."""
 
 
 class Beginning(NamedTuple):
-    """The plan of an input that may come first, and the search for the join that begins with such a plan."""
+    """The plan of an input that may come first, and a function that finds the best join starting from such a plan."""
 
     node: Node
     join: Callable[[Node], Node | None]
 
 
 def with_rivals(context: PlanContext, best: Node, rows: float, beginnings: Iterable[Beginning]) -> Node:
-    """The best plan for so many rows, with a rival for each input that may have far fewer rows than its estimate."""
+    """Add to `best`, the plan for `rows` rows, a rival for each input that may be far smaller than estimated."""
     if best.cost < COST_MIN:
         return best
     own, cost = _measures(best), cost_of_first(best, rows)
@@ -60,7 +60,7 @@ def with_rivals(context: PlanContext, best: Node, rows: float, beginnings: Itera
     others.sort(key=lambda one: one.node.cost)
     if cost >= COST_MIN:
         return _with_counts(best, own, cost, others)
-    if others and not own:  # counting would cost more than a LIMIT takes, but that saves nothing if few rows pass
+    if others and not own:  # counting would cost more than the LIMIT, which saves nothing if few rows match
         plan = others[0].join(others[0].node)
         if plan is not None and _measures(plan) and cost_of_first(plan, rows) < COST_MIN:
             return plan
@@ -76,7 +76,7 @@ def _with_counts(best: Node, own: list[_Measure], cost: float, beginnings: list[
             plans.append(rival)
     if not counts:
         return best
-    # The first input of the best plan may have still fewer rows.
+    # The first input of the best plan may turn out to be smaller still.
     limited = ((measure, int(sum(scan.rows for scan in measure) * cost / best.cost / 2)) for measure in own)
     counts[:0] = [_count(measure, most, 0) for measure, most in limited if most >= FEW]
     columns = tuple(column for column in best.columns if all(column in plan.columns for plan in plans))
@@ -98,7 +98,7 @@ def _same(one: list[_Measure], other: list[_Measure]) -> bool:
 
 
 def _measures(node: Node) -> list[_Measure]:
-    """A join has those of its first input, if it only looks rows up for that one's."""
+    """Find the measures of a plan. A join that only does lookups for its first input has that input's measures."""
     if isinstance(node, nodes.IndexJoin) or (isinstance(node, nodes.NestedLoop) and node.lateral):
         return _measures(node.left)
     if isinstance(node, nodes.TableScan | nodes.Filter) and _has_gate(node):
@@ -113,12 +113,12 @@ def _measures(node: Node) -> list[_Measure]:
 
 
 def _has_gate(node: nodes.TableScan | nodes.Filter) -> bool:
-    """A condition without a column may keep the values of an access from being computed, and from failing."""
+    """Whether it has a column-free condition, which may guard the values of an access against errors."""
     return any(walk.references(part).isdisjoint(node.columns) for part in walk.conjuncts(node.condition))
 
 
 def _may_fail_for_a_row(value: Any) -> bool:
-    """Another input may have no rows for that outer row, and the join would then never compute the value."""
+    """Whether a value may fail for an outer row. The join might never compute it, if another input is empty."""
     return not isinstance(value, LazyColumn) and any(leaves(value)) and may_fail(value)
 
 
@@ -131,5 +131,5 @@ def _values(access: Access) -> Iterator[Expression]:
 
 
 def _is_guess(access: Access) -> bool:
-    """Whether statistics could not tell how many entries it has, because a value is no constant."""
+    """Whether an access has a non-constant value, so that statistics cannot predict its number of entries."""
     return not all(isinstance(value, tree.Const) for value in _values(access))

@@ -1,11 +1,11 @@
-"""The ways to join one more input to a plan, with their rows and costs.
+"""Builds the methods of joining one more input to a plan, with their row estimates and costs.
 
-    look-ups      an index of the input for each row; a hash join takes over if the rows turn out to be many
-    hash join     by equalities; either side may be kept
-    lateral       the input's own plan for each row, with the conditions inside it
-    nested loop   any condition
+    index join    an index lookup for each left row; switches to a hash join if there turn out to be many
+    hash join     on equalities; either side may be the build side
+    lateral       reruns the input's plan for each left row, with the join conditions pushed into it
+    nested loop   on any condition
 
-Only look-ups without that hash join, and lateral plans, keep the order of the rows: the others may go through files.
+Only lateral joins, and index joins without the hash fallback, preserve row order. The others may spill to disk.
 """
 
 from __future__ import annotations
@@ -35,20 +35,20 @@ from shardforge.sql.plan.rules.pushdown import push_into
 
 _ONE: Final = Want(rows=1.0)
 _RERUN_MAX: Final = 200.0
-"""An input that costs no more may be read whole for each left row."""
+"""An input up to this cost may be read in full for each left row."""
 _PASSING_MIN: Final = 0.001
-"""A sample does not show that a condition holds more seldom."""
+"""The lowest selectivity that a sample can establish for a condition."""
 _LOOKUPS_MIN: Final = 50
-"""So many rows are looked up in any case: the statistics of a small table may be old."""
+"""The minimum number of lookups before switching to a hash join. The statistics of a small table may be stale."""
 
 
 class Step:
-    """One input with the conditions by which it is joined. It plans each way once, for any left side."""
+    """One input with its join conditions. It plans the input once per method, and reuses that for any left side."""
 
     def __init__(
         self, context: PlanContext, item: Input, conditions: list[Expression], fixed: list[Expression]
     ) -> None:
-        """`fixed`: the columns of all inputs that their own conditions leave one value."""
+        """`fixed` are the columns of all inputs that the inputs' own conditions restrict to a single value."""
         self._context, self._item, self._conditions = context, item, conditions
         self._kind, self._first_only = item.kind, item.kind in ("semi", "anti")
         self._whole = context.build(item.relation, _ONE if item.lateral and self._first_only else ALL)
@@ -56,7 +56,7 @@ class Step:
         self._look_up = self._looked_up()
         open_ones = [c for c in conditions if not _is_settled(c, fixed)]
         self._partners = self._whole.rows * context.estimates.share(open_ones)
-        """The rows of the input for each left row."""
+        """The estimated number of matches per left row."""
         if self._look_up is not None:
             self._partners = min(self._partners, self._look_up.scan.rows)
         self._tests = costs.evaluation(conditions)
@@ -65,7 +65,7 @@ class Step:
         if self._table is None or self._kind == "full" or "join_lookups" in self._context.off:
             return None
         scan, own, barrier, late = self._table
-        # Under row security, only comparisons may see the rows that the policy has not yet passed.
+        # Under row security, only comparisons may be evaluated on rows that have not yet passed the policy.
         early = [c for c in self._conditions if barrier is None or (is_discreet(c) and not walk.has(c, LazyColumn))]
         keys = BarrierKeys([c for c in late if is_discreet(c) and not walk.has(c, LazyColumn)], own)
         found = look_up(self._context, scan, [*own, *keys.comparisons], early)
@@ -75,7 +75,7 @@ class Step:
         return LookUp(checked, [*found.rest, *late, *(c for c in self._conditions if c not in early)])
 
     def ways(self, left: Node, *, in_order: bool) -> Iterator[Node]:
-        """The joins of a plan with the input. `in_order`: they must keep the plan's order."""
+        """Yield the possible joins of `left` with the input. If `in_order`, only those that preserve its order."""
         if self._item.lateral:
             yield self._lateral(left, self._whole, self._item.relation, self._conditions)
             return
@@ -88,13 +88,13 @@ class Step:
             return
         if not pairs:
             yield self._nested_loop(left)
-        elif self._look_up is None or _is_certain(left):  # else the look-ups turn into this join when it pays
+        elif self._look_up is None or _is_certain(left):  # otherwise the index join switches to hashing itself
             yield self._hash_join(left, self._advised(left), pairs, rest)
             if self._kind == "inner" and left.rows < self._whole.rows and not self._item.waits:
                 yield self._hash_join(self._advised(left), left, [(b, a) for a, b in pairs], rest, self._rows(left))
 
     def again(self, left: Node, want: Want) -> Iterator[Node]:
-        """The join that runs the input's plan for each left row, with the conditions as its own."""
+        """Yield a join that reruns the input's plan for each left row, with the join conditions pushed into it."""
         relation = self._item.relation
         if self._kind == "full" or "join_lookups" in self._context.off or self._context.hurried:
             return
@@ -102,18 +102,18 @@ class Step:
             return
         sought = self._sought()
         right = self._context.build(sought, want)
-        # A condition on the left row alone is tested first, and spares the input where it fails.
+        # A condition on only the left row is evaluated first, and the input is skipped if it is false.
         gates = [c for c in self._conditions if not walk.references(c) & self._item.columns]
         passing = max(self._context.estimates.share(gates), _PASSING_MIN)
         if passing < 1:
             right = replace(right, startup=right.startup * passing, cost=right.cost * passing)
         if not steps.is_single(left) and right.cost > max(self._whole.cost / 2, _RERUN_MAX):
-            return  # no index helps: under a LIMIT that is reached late, all would be read for each left row
+            return  # no index helps, so a LIMIT that fills late would cause a full scan per left row
         joined = self._lateral(left, right, sought, [], want.order)
         yield replace(joined, order=right.order, startup=left.cost + right.startup) if want.order else joined
 
     def _sought(self) -> Relation:
-        """The input with the conditions inside. Each search gets the same object, whose plans are made only once."""
+        """Return the input with the conditions pushed in. All searches share the object, so it is planned only once."""
         parts = (self._item.relation, *self._conditions)
         key, known = tuple(map(id, parts)), self._context.sought
         if key not in known:
@@ -145,7 +145,8 @@ class Step:
         if pairs and not steps.is_single(left):
             right = self._whole_as(scan.columns)
             building = right.cost + right.rows * costs.KEEP
-            # Half of the hash table's cost goes into look-ups first, so no size costs more than thrice the better way.
+            # Spend half the hash table's cost on lookups first. The total is then at most three times the better
+            # method.
             after = max(round(building / each / 2), _LOOKUPS_MIN)
             pace = each / 2 / (costs.ENTRY + costs.FETCH + costs.KEEP)
             lefts, rights = zip(*pairs, strict=True)
@@ -166,7 +167,7 @@ class Step:
         )
 
     def _whole_as(self, columns: tuple[ColumnId, ...]) -> Node:
-        """All rows of the input, with the columns that its look-ups give."""
+        """Plan a read of the whole input, with the same columns that its lookups return."""
         whole = self._whole
         if not set(columns) <= set(whole.columns):
             assert self._table is not None, "only a table is looked up"
@@ -177,7 +178,7 @@ class Step:
         return steps.with_columns(whole, columns)
 
     def _advised(self, left: Node) -> Node:
-        """The input's plan, with the index that would make look-ups possible if they would pay."""
+        """Return the input's plan, with advice for an index that would allow lookups if they would be cheaper."""
         whole = self._whole
         if self._table is None or self._look_up is not None or not isinstance(whole, nodes.TableScan) or whole.advice:
             return whole
@@ -228,10 +229,10 @@ class Step:
         conditions: list[Expression],
         order: tuple[tree.SortKey, ...] = (),
     ) -> Node:
-        """`right`, the plan of `relation`, runs for each left row. Its `order` may name columns of that row."""
+        """Build a join that runs `right`, the plan of `relation`, for each left row. `order` may reference that row."""
         each = costs.RERUN + (cost_of_first(right, 1.0) if self._first_only else right.cost)
         free = free_columns(relation) | (walk.references(order) & frozenset(left.columns))
-        if not free:  # it runs again all the same, which a nested loop without an outer column would not
+        if not free:  # force a rerun, which a nested loop without outer columns would skip
             free = frozenset(left.columns[:1])
         return nodes.NestedLoop(
             order=left.order if free else 0,
@@ -245,18 +246,18 @@ class Step:
 
 
 def fixed_columns(inputs: Sequence[Input]) -> list[Expression]:
-    """The columns that the inputs' own conditions leave one value."""
+    """Return the columns that the inputs' own conditions restrict to a single value."""
     return [column for item in inputs for column, _, _ in equalities(item.relation)]
 
 
 def _is_settled(condition: Expression, fixed: list[Expression]) -> bool:
-    """Whether both sides of a comparison have been narrowed to one value, so that it drops no further row."""
+    """Whether both sides of a comparison are already restricted to one value, so that it filters no more rows."""
     comparison = as_comparison(condition)
     return comparison is not None and comparison.left in fixed and comparison.right in fixed
 
 
 class _Table(NamedTuple):
-    """A table and its `own` conditions. Under a security barrier, the `late` conditions come after that."""
+    """A table scan and its `own` conditions. The `late` conditions are evaluated above its security barrier."""
 
     scan: tree.Scan
     own: list[Expression]
@@ -278,7 +279,7 @@ def _as_table(relation: Relation) -> _Table | None:
 
 
 def _narrowed(node: Node) -> tuple[Access, ...]:
-    """The accesses by which a plan of one table may read far fewer rows than the mean of its parameters gives."""
+    """Return the accesses through which a single-table plan may read far fewer rows than its average estimate."""
     match node:
         case nodes.TableScan(access=access) if not access.whole:
             return (access,)
@@ -290,14 +291,14 @@ def _narrowed(node: Node) -> tuple[Access, ...]:
 
 
 def _whole_access(node: Node) -> Access | None:
-    """The access by which a plan of one table reads all its rows."""
+    """Return the access of a single-table plan if it is a full scan."""
     if isinstance(node, nodes.Project):
         return _whole_access(node.input)
     return node.access if isinstance(node, nodes.TableScan) and node.access.whole else None
 
 
 def _is_certain(node: Node) -> bool:
-    """Whether the estimate of a plan's rows rests on no condition."""
+    """Whether a plan's row estimate involves no selectivity guess."""
     match node:
         case nodes.TableScan(access=access, condition=condition):
             return access.whole and access.index.primary and condition is None

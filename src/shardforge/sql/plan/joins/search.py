@@ -1,7 +1,7 @@
-"""The search for a join order: one input at a time is added to each of the best plans so far.
+"""Searches for a join order by extending each of the best partial plans with one input at a time.
 
-Plans are left-deep. For each set of inputs only the best plan is kept, and of each size only the best few sets, so the
-search is complete for four inputs and takes polynomial time for many.
+Plans are left-deep. Only the best plan is kept for each set of inputs, and only the best few sets of each size. The
+search is therefore exhaustive for four inputs, and takes polynomial time for many.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.scans import may_give_order
 
 _STEPS_MAX: Final = 800
-"""About so many joins are tried for a graph, unless one plan alone takes more."""
+"""The approximate number of joins to try per graph, unless a single plan needs more."""
 
 
 class _Partial(NamedTuple):
@@ -35,11 +35,11 @@ class _Partial(NamedTuple):
     node: Node
     inputs: frozenset[int]
     in_order: bool = False
-    """Whether it is on its way to the wanted order: it has it, or it has one row and a later input may give it."""
+    """Whether it has the requested order, or has a single row so that a later input can still provide the order."""
 
 
 def plan_join(context: PlanContext, join: tree.Join, want: Want) -> Node:
-    """The best plan for a tree of joins."""
+    """Find the best plan for a join tree."""
     if join.kind == "right":
         join = replace(join, kind="left", left=join.right, right=join.left)
     if join.kind == "full":
@@ -66,7 +66,7 @@ def plan_join(context: PlanContext, join: tree.Join, want: Want) -> Node:
 
 
 class _Search:
-    """The search in one graph. `share`: the part of the rows that will be taken."""
+    """The search over one graph. `share` is the fraction of the result rows that will be read."""
 
     def __init__(self, context: PlanContext, graph: Graph, want: Want, share: float) -> None:
         self._context, self._graph, self._want, self._share = context, graph, want, share
@@ -78,7 +78,7 @@ class _Search:
                 self._conditions_of[needed].append(number)
 
     def plans(self) -> list[Node]:
-        """The plans for all inputs, in the wanted order if one is wanted."""
+        """Return the complete plans, in the requested order if there is one."""
         return self._completed(list(self._beginnings()))
 
     def beginnings(self) -> Iterator[leads.Beginning]:
@@ -103,7 +103,7 @@ class _Search:
         return [partial.node for partial in partials if partial.node.order or not self._want.order]
 
     def _rank(self, partial: _Partial, left: int) -> float:
-        """The cost of a plan for the rows that will be taken, and a guess at that of the joins that are `left`."""
+        """Return a partial plan's cost for the rows that will be read, plus a guess for the `left` remaining joins."""
         node = partial.node
         rows = node.rows * self._share
         return cost_of_first(node, rows) + rows * left * costs.FETCH
@@ -131,17 +131,17 @@ class _Search:
             want = Want(keys, rows)
             if may_give_order(context, item.relation, want) and (ordered := context.build(item.relation, want)).order:
                 yield ordered
-            elif self._want.few:  # sorted first, only its first rows are joined
+            elif self._want.few:  # sort it first, so that only its first rows are joined
                 yield steps.in_order(context.estimates, replace(whole, order=0), Want(keys))
 
     def _keys_over(self, columns: frozenset[ColumnId]) -> tuple[tree.SortKey, ...]:
-        """The first keys of the wanted order, as far as they are about these columns."""
+        """Return the longest prefix of the requested order that references only these columns."""
         keys = self._want.order
         count = next((n for n, key in enumerate(keys) if not walk.references(key) <= columns), len(keys))
         return keys[:count]
 
     def _larger(self, partial: _Partial) -> Iterator[_Partial]:
-        """The plan with one input more, in each way."""
+        """Yield every extension of a partial plan by one input."""
         graph, there = self._graph, partial.inputs
         ready = [n for n, item in enumerate(graph.inputs) if n not in there and item.needs <= there]
         due = {n: self._due(n, there) for n in ready}
@@ -163,13 +163,13 @@ class _Search:
         if not partial.in_order or left.order:
             yield from (node for node in step.ways(left, in_order=partial.in_order) if node.order == left.order)
             return
-        # The plan has one row so far. Either it stays so, or this input gives the order.
+        # The plan has a single row so far. Either that remains true, or this input provides the order.
         yield from filter(steps.is_single, step.ways(left, in_order=True))
         keys = self._keys_over(item.columns | frozenset(left.columns))
         if keys and item.kind == "inner" and not item.lateral:
             yield from (node for node in step.again(left, Want(keys, self._want.rows)) if node.order)
 
     def _due(self, number: int, there: frozenset[int]) -> tuple[int, ...]:
-        """The conditions that can be checked once an input has been added."""
+        """Return the conditions that can be evaluated once input `number` is added to the inputs `there`."""
         conditions = self._graph.conditions
         return tuple(n for n in self._conditions_of[number] if len(conditions[n].needs - there) == 1)

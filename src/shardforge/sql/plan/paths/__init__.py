@@ -1,8 +1,9 @@
-"""This package finds the ways to read one table, and chooses among them.
+"""Enumerates the access paths of a table, and chooses among them.
 
-`scans.read_table` is the entry point, and `scans.look_up` serves joins. `terms` turns conditions into statements about
-single columns, `implication` says which partial indexes have all rows, `indexes` makes a path of each index, and
-`order` says which order a path gives.
+`scans.read_table` is the entry point, and `scans.look_up` is the one for joins. `terms` turns conditions into
+constraints on single columns, `implication` decides which partial indexes contain all needed rows, `indexes` builds a
+path for each index, and `order` determines the sort order that a path provides.
 
-Invariant: a path reads at least the rows that pass the conditions. Only `Access.conditions` need no second look.
+Invariant: a path reads a superset of the rows that satisfy the conditions. All conditions except `Access.conditions`
+must be rechecked.
 """

@@ -1,4 +1,4 @@
-"""The index that would spare a scan most of its rows. EXPLAIN names it, in a statement that runs as it is pasted."""
+"""Suggests an index that would let a scan skip most of its rows. EXPLAIN prints it as a ready-to-run statement."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ _ROWS_MIN: Final = 2000.0
 _GAIN_MIN: Final = 20.0
 _FUNCTIONS: Final = {"lower": "lower", "upper": "upper", "btrim1": "btrim", "md5_text": "md5"}
 _OPERATORS: Final = {"jsonb_object_field": "->", "jsonb_object_field_text": "->>"}
-"""What an advised index may compute, by `prosrc`. These are immutable and fail for no row, so it can be built."""
+"""The functions and operators allowed in a suggested index, by `prosrc`. They are immutable and never fail."""
 
 
 def advice_for(
     context: PlanContext, places: Places, conditions: Sequence[Expression], want: Want, read: float, loops: float = 1.0
 ) -> tuple[str, ...]:
-    """The keys of an index with which far fewer than `read` rows would be read in so many `loops`, if there is one.
+    """Return the keys of an index that would read far fewer than `read` rows in `loops` scans, or () if there is none.
 
-    The table is not named, because a plan outlasts a change of its schema's name, and serves other tenants.
+    The result omits the table name, because a plan survives a schema rename and is shared with other tenants.
     """
     if read < _ROWS_MIN:
         return ()
@@ -65,14 +65,14 @@ def _keys_of(index: Index, places: Places) -> list[int]:
 
 
 def _computed_keys(places: Places, conditions: Sequence[Expression]) -> list[IndexColumn]:
-    """The expressions over the scan's columns that the conditions compare. Each is bound again, as an index's is."""
+    """Return the expressions over the scan's columns in equalities. Each is bound again like an index expression."""
     equalities = [one for one in map(as_comparison, conditions) if one is not None and one.strategy == EQUAL]
     sides = [side for one in equalities for side in (one.left, one.right) if isinstance(side, tree.Call)]
     return [IndexColumn(0, text, side.type) for side in sides if (text := _text_of(side, places.scan))]
 
 
 def _text_of(expression: Expression, scan: tree.Scan) -> str:
-    """An expression of one column as SQL; "" unless an advised index may compute it."""
+    """Format an expression on one column as SQL. Returns "" if it is not allowed in a suggested index."""
     match without_relabel(expression):
         case tree.ColumnRef(column=column):
             attnum = dict(scan.columns).get(column)
@@ -90,19 +90,19 @@ def _text_of(expression: Expression, scan: tree.Scan) -> str:
 
 
 def has_constants(keys: Sequence[str]) -> bool:
-    """Whether advised keys repeat a constant of the statement, which can only be a key of JSON."""
+    """Whether suggested keys contain a constant from the statement. Such a constant can only be a JSON key."""
     return any(key.startswith("(") and "'" in key for key in keys)
 
 
 def create_index(table: Table, keys: Sequence[str], catalog: CatalogSnapshot) -> str:
-    """The statement, in one line. It means the same table under any search path."""
+    """Format the CREATE INDEX statement on one line. It names the same table under any search path."""
     schema, name = catalog.qualified_name(table)
     relation = f"{'pg_temp' if schema.startswith(TEMPORARY_PREFIX) else _quoted(schema)}.{_quoted(name)}"
     return f"CREATE INDEX ON {relation} ({', '.join(keys)}); -- in database {_quoted(catalog.database.name)}"
 
 
 def _quoted(name: str) -> str:
-    """A line break would end the comment, and other control characters do not survive being pasted."""
+    """Quote a name, escaping control characters. A newline would end the comment, and others are lost when pasted."""
     if name.isprintable():
         return quote_identifier(name)
     escaped = "".join([one if one.isprintable() and one != "\\" else f"\\+{ord(one):06X}" for one in name])

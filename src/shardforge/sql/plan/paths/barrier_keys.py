@@ -1,7 +1,10 @@
 """Lets a value that is not leakproof, as in `id = f()` or `id = (SELECT ...)`, narrow a scan below a security barrier.
 
-Such a value reads no row, but its errors and effects would show that a hidden row has passed the comparisons before it.
-Invariant: below the barrier it is only the key or guard of a scan that starts whatever the hidden rows are.
+Such a value reads no row. If it were evaluated per row, however, its errors and side effects would reveal that a hidden
+row had passed the preceding comparisons.
+
+Invariant: below the barrier, the value occurs only in the key or guard of a scan that starts regardless of the hidden
+rows.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ _COMPARING_ROWS: Final = (nodes.Aggregate, nodes.Window, nodes.Distinct, nodes.S
 
 
 class BarrierKeys:
-    """Comparisons from above a barrier. Their values are recognized by identity, since a policy may have equal ones."""
+    """Comparisons pushed below a barrier. Their values are tracked by identity, since a policy may have equal ones."""
 
     def __init__(self, comparisons: list[Expression], below: object) -> None:
         own = set(map(id, walk.nodes(below))) if comparisons else set()
@@ -41,12 +44,12 @@ class BarrierKeys:
         return [self._owners[id(part)] for part in walk.nodes(value) if id(part) in self._owners]
 
     def only_as_keys(self, look_up: nodes.TableScan) -> nodes.TableScan:
-        """The scan of a join's look-up without the comparisons in its condition. The join tests them."""
+        """Remove the comparisons from the filter of a join's lookup scan. The join evaluates them instead."""
         rest = [part for part in walk.conjuncts(look_up.condition) if not self.used_in(part)]
         return replace(look_up, condition=walk.conjunction(rest))
 
     def without_filters(self, plan: Node) -> Node:
-        """The plan without the comparisons that it would test row by row, as far as it does not rely on them."""
+        """Remove the comparisons that a plan would evaluate per row, except those that its order relies on."""
         is_ordered = any(node.order or isinstance(node, _COMPARING_ROWS) for node in nodes.all_below(plan))
 
         def kept(condition: Expression | None) -> Expression | None:
@@ -76,7 +79,10 @@ class BarrierKeys:
         return walk.transformed(plan, change)
 
     def _scan(self, scan: nodes.TableScan, condition: Expression | None) -> Node:
-        """The scan with another condition. Unless its keys exclude a partition cheaply, a guard skips that."""
+        """Replace a scan's filter.
+
+        Unless its keys already exclude a partition cheaply, add a guard that skips the scan.
+        """
         if self.used_in(scan.access):
             return replace(scan, condition=condition, access=replace(scan.access, once=True))
         tests = [part for part in walk.conjuncts(scan.condition) if _is_partition_test(part) and self.used_in(part)]
@@ -91,7 +97,7 @@ class BarrierKeys:
         return nodes.Branch(guard=guard, then=scan, otherwise=nothing, **common, **steps.streaming(scan))
 
     def run_by_rows(self, barrier: tree.AllowedRows, plan: Node) -> list[Expression]:
-        """The comparisons for which a hidden row could decide whether their values are computed, or how often."""
+        """Return the comparisons for which a hidden row could affect whether or how often their values are computed."""
         is_one_table = _compares_one_table(barrier)
 
         def evaluated(node: Node, *, is_first: bool) -> Iterator[Any]:
@@ -113,7 +119,7 @@ class BarrierKeys:
 
 
 def _expressions_in(field: Any) -> Iterator[Any]:
-    """The parts of a node's field that are not plans. `Hashed.counted` repeats the accesses of its plan."""
+    """Yield the parts of a field that are not plans. Skips `Hashed.counted`, which repeats its plan's accesses."""
     if isinstance(field, nodes.Hashed):
         yield field.left_keys, field.right_keys, field.condition
     elif isinstance(field, tuple):
@@ -124,17 +130,17 @@ def _expressions_in(field: Any) -> Iterator[Any]:
 
 
 def _is_partition_test(condition: object) -> bool:
-    """Whether it only spares the scan of a partition, and drops no row that the other conditions pass."""
+    """Whether a condition only prunes a partition, and rejects no row that the other conditions accept."""
     return isinstance(condition, MayHold)
 
 
 def _may_fix_column(condition: Expression) -> bool:
-    """Whether a plan may rely on it to leave a column one value, and so omit that column from an order."""
+    """Whether a plan may rely on a condition to fix a column's value, and so omit that column from an order."""
     comparison = as_comparison(condition)
     return not isinstance(condition, tree.RowCompare | MayHold) and (comparison is None or comparison.strategy == EQUAL)
 
 
 def _compares_one_table(barrier: tree.AllowedRows) -> bool:
-    """Whether the conditions from above have reached only one side of each join, so that no guess filters the other."""
+    """Whether the pushed conditions reach only one side of each join, so that no inferred one filters the other."""
     joins = (node for node in walk.nodes(barrier.input) if isinstance(node, tree.Join))
     return not any(barrier.compared & defined(join.left) and barrier.compared & defined(join.right) for join in joins)

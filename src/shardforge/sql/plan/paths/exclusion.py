@@ -1,7 +1,8 @@
-"""Tables of a family (INHERITS) whose CHECKs leave no row that a query asks for.
+"""Constraint exclusion: skips inheritance children whose CHECK constraints contradict a query's conditions.
 
-Partitions made by hand have a CHECK that says what is in them: `CHECK (at >= '2024-01-01' AND at < '2024-02-01')`. What
-such comparisons leave of a column is a range, as a declared partition has one.
+A manually created partition has a CHECK that describes its contents: `CHECK (at >= '2024-01-01' AND at <
+'2024-02-01')`. Such comparisons restrict a column to a range, which is treated like the bounds of a declared partition.
+
 Source: PostgreSQL 15, src/backend/optimizer/util/plancat.c (relation_excluded_by_constraints).
 """
 
@@ -37,7 +38,7 @@ _BELOW_ALL: Final = b""
 
 
 class _Same:
-    """What a result does not depend on beside the other arguments: equal to any other with the same letters."""
+    """Passes the catalog and table to a cached function. Only the table's `letters` count in the cache key."""
 
     def __init__(self, catalog: CatalogSnapshot, table: Table) -> None:
         self.catalog = catalog
@@ -51,7 +52,7 @@ class _Same:
 
 
 def ranges_of(catalog: CatalogSnapshot, table: Table) -> tuple[tree.Within, ...]:
-    """What of its columns a table can hold, by its CHECKs."""
+    """Return the ranges to which a table's CHECK constraints restrict its columns."""
     checks = tuple(check for check in table.checks if check.validated)
     return _ranges(checks, table.columns, table.text_order, _Same(catalog, table)) if checks else ()
 

@@ -1,7 +1,7 @@
-"""Whether a partial index has every row that a query wants, and whether an optional filter is on.
+"""Decides whether a query's conditions imply a partial index's predicate, and whether an optional filter is active.
 
-The answer is a condition itself, a *guard*. With constants it is true or false now. With parameters it is computed in
-each execution: `state = $1` implies `state IN ('ready', 'retry')` when `$1 IN ('ready', 'retry')`.
+The answer is itself a condition, called a *guard*. With constants, it is resolved during planning. With parameters, it
+is evaluated on each execution: `state = $1` implies `state IN ('ready', 'retry')` when `$1 IN ('ready', 'retry')`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _UNKNOWN: Final = object()
 
 
 def guard_for(places: Places, predicate: Expression, conditions: Sequence[Expression]) -> Expression:
-    """The condition under which `conditions` imply `predicate`: TRUE, FALSE, or an expression without a row."""
+    """Return the guard under which `conditions` imply `predicate`: TRUE, FALSE, or a row-independent expression."""
     yield_point()
     if predicate in conditions:
         return TRUE
@@ -61,7 +61,7 @@ def _ways(places: Places, predicate: Expression, conditions: Sequence[Expression
 
 
 def _by_values(places: Places, predicate: Expression, conditions: Sequence[Expression]) -> Iterator[Expression]:
-    """The predicate about one column, with the values that the conditions leave for that column in its place."""
+    """Yield guards for a single-column predicate, by substituting the values that the conditions allow."""
     columns = walk.references(predicate)
     attnums = dict(places.scan.columns)
     if len(columns) != 1 or not columns <= attnums.keys() or not _only_compares(predicate):
@@ -78,7 +78,7 @@ def _by_values(places: Places, predicate: Expression, conditions: Sequence[Expre
 
 
 def _is_bound(predicate: Expression, order: str, *, lower: bool) -> bool:
-    """Whether all values above, or below, one that passes the predicate pass it too."""
+    """Whether a predicate that holds for a value also holds for all greater values (if `lower`) or all smaller ones."""
     comparison = as_comparison(predicate)
     if comparison is not None and not walk.references(comparison.left):
         comparison = comparison.flipped()
@@ -90,7 +90,7 @@ def _is_bound(predicate: Expression, order: str, *, lower: bool) -> bool:
 
 
 def _only_compares(predicate: Expression) -> bool:
-    """Whether it cannot fail, and cannot tell equal values apart, such as 1.0 and 1.00."""
+    """Whether a predicate cannot fail, and cannot distinguish equal values such as 1.0 and 1.00."""
     for node in walk.nodes(predicate):
         if isinstance(node, tree.Call | tree.ScalarArrayOp):
             allowed = strategy_of(node.proc) is not None or is_inequality(node.proc)
@@ -107,7 +107,7 @@ _PLAIN: Final = (tree.ColumnRef, tree.Const, tree.BoolOp, tree.NullTest, tree.Bo
 
 
 def joined(op: str, guards: Iterable[Expression]) -> Expression:
-    """The AND or the OR of guards, without those that are known."""
+    """Combine guards with AND or OR, simplifying away TRUE and FALSE."""
     deciding, idle = (FALSE, TRUE) if op == "and" else (TRUE, FALSE)
     left: list[Expression] = []
     for guard in guards:
@@ -119,7 +119,7 @@ def joined(op: str, guards: Iterable[Expression]) -> Expression:
 
 
 def decided(guard: Expression) -> Expression:
-    """TRUE or FALSE where a guard compares nothing but constants; else the guard."""
+    """Fold a guard to TRUE or FALSE if it compares only constants. Otherwise return it unchanged."""
     value = _value(guard)
     return guard if value is _UNKNOWN else TRUE if value else FALSE
 
@@ -165,7 +165,7 @@ def _compared(proc: int, left: Expression, right: Expression) -> Any:
 
 
 def as_optional(condition: Expression, own: Set[ColumnId]) -> tuple[Expression, list[Expression]]:
-    """`$1 IS NULL OR a = $1` as a guard, that no arm without an `own` column is true, and the conditions under it."""
+    """Split `$1 IS NULL OR a = $1` into a guard (no arm without an `own` column is true) and the guarded conditions."""
     arms = arms_of(condition)
     known = (arm for arm in arms if len(arms) > 1 and own.isdisjoint(walk.references(arm)))
     fixed = [arm for arm in known if not walk.is_volatile(arm) and may_run_early(arm)]

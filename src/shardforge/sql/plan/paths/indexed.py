@@ -1,7 +1,7 @@
-"""Expressions and conditions of indexes, as they stand in a query.
+"""Binds index expressions and predicates so that they can be matched against a query's expressions.
 
-Index expressions are stored as text over the table's columns. A query's expression means the same when it is the same
-tree over the same columns.
+Index expressions are stored as text over the table's columns. A query's expression matches one if it is the same tree
+over the same columns.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from shardforge.sql.stored.staleness import as_recorded
 
 _Shape = tuple[tuple[int, str, int, int, str], ...]
 _OF_ANOTHER_TABLE = -1_000_000
-"""No column has this number. The id of another table's column could be taken for a number in this one."""
+"""An attnum that no column has. It replaces the ids of other tables' columns, which could be mistaken for attnums."""
 
 
 class _Table:
-    """A table that equals any other with the same letters: the cache key has its columns beside it."""
+    """Wraps a table in a cache key, comparing only its `letters`. The key lists the columns separately."""
 
     __slots__ = ("table",)
 
@@ -45,7 +45,7 @@ class _Table:
 def _bind(text: str, table: Table, catalog: Any) -> Expression | None:
     try:
         bound = bind_table_expression(text, table, BindEnvironment(catalog=catalog, search_path=()))
-    except DatabaseError:  # queries do not find such an index
+    except DatabaseError:  # queries cannot use such an index
         return None
     calls = (part for part in walk.nodes(bound) if isinstance(part, tree.Call) and part.proc >= FIRST_USER_OID)
     return bound if all(call.volatile == "i" for call in calls) else None
@@ -57,7 +57,7 @@ def _bound_alone(text: str, shape: _Shape, order: str | None, known: _Table) -> 
 
 
 def _bound_in(catalog: CatalogSnapshot, table: Table, text: str) -> Expression | None:
-    """A plan does not depend on what this reads: the index is rebuilt if its expression gets another meaning."""
+    """Bind without recording catalog dependencies. The index is rebuilt if its expression changes meaning."""
     catalog = catalog.unrecorded()
     inputs = (catalog.routines, catalog.user_types, catalog.relations_by_id)
     known = catalog.derived.get(_bound_in)
@@ -70,7 +70,7 @@ def _bound_in(catalog: CatalogSnapshot, table: Table, text: str) -> Expression |
 
 
 def stored(table: Table, text: str, catalog: CatalogSnapshot | None) -> Expression | None:
-    """A stored expression over the table's column numbers. Users' functions, rows and domains need the catalog."""
+    """Bind a stored expression over attnums. User-defined functions, row types and domains require the catalog."""
     if needs_catalog(text):
         bound = (
             None if catalog is None else _bound_in(catalog, catalog.unrecorded().table_by_id(table.id) or table, text)
@@ -83,12 +83,12 @@ def stored(table: Table, text: str, catalog: CatalogSnapshot | None) -> Expressi
 
 
 def by_number(scan: tree.Scan, expression: Expression) -> Expression:
-    """The expression with the scan's columns named by their numbers in the table."""
+    """Replace the scan's column ids in an expression by their attnums."""
     return numbered(scan.columns, expression)
 
 
 def numbered(columns: Sequence[tuple[ColumnId, int]], expression: Expression) -> Expression:
-    """The same for columns of which these are the numbers."""
+    """Replace column ids in an expression by their attnums, given as (id, attnum) pairs."""
     numbers = dict(columns)
 
     def change(part: Any) -> Any:
@@ -100,7 +100,7 @@ def numbered(columns: Sequence[tuple[ColumnId, int]], expression: Expression) ->
 
 
 def over_scan(scan: tree.Scan, text: str, catalog: CatalogSnapshot | None) -> Expression | None:
-    """Stored text over a scan's columns. One that the scan does not read gets a negative id."""
+    """Bind stored text over a scan's column ids. A column that the scan does not read gets a negative id."""
     expression = stored(scan.table, text, catalog)
     if expression is None:
         return None
@@ -115,7 +115,7 @@ def texts_of(table: Table) -> list[str]:
 
 
 def needed_literals(bound: tree.BoundStatement, catalog: CatalogSnapshot) -> set[int]:
-    """The parameters where an index has a constant: with their values in the text, the statement can use the index."""
+    """Find the parameters that occur where an index has a constant. Keeping them literal lets the index be used."""
     found: set[int] = set()
     parts = list(walk.nodes(bound))
     for scan in parts:
@@ -131,17 +131,17 @@ def needed_literals(bound: tree.BoundStatement, catalog: CatalogSnapshot) -> set
 
 
 def _is_no_range(condition: Expression) -> bool:
-    """A limit such as `n > 100` is hardly ever repeated by queries; each of theirs would have a plan of its own."""
+    """Exclude bounds such as `n > 100`. Queries rarely repeat them, and each value would get its own plan."""
     return not isinstance(condition, tree.Call) or strategy_of(condition.proc) in (None, EQUAL)
 
 
 def _assumed(given: Any, wanted: Any) -> set[int] | None:
-    """The parameters in `given` that must be constants for it to be `wanted`; None when nothing makes it so."""
+    """Return the parameters that must be constants for `given` to match `wanted`, or None if it cannot match."""
     if isinstance(given, tree.Param) and isinstance(wanted, tree.Const) and given.type == wanted.type:
         return {given.index}
     if isinstance(given, tree.ArrayExpr) and isinstance(wanted, tree.ArrayExpr):
         missing = len(given.elements) - len(wanted.elements)
-        if 0 < missing < len(wanted.elements):  # a template repeats the last value of a list
+        if 0 < missing < len(wanted.elements):  # a template pads a list by repeating its last value
             return _assumed(given.elements, wanted.elements + wanted.elements[-1:] * missing)
     if isinstance(given, tuple) and isinstance(wanted, tuple) and len(given) == len(wanted):
         pairs = list(zip(given, wanted, strict=True))

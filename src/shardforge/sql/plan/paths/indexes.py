@@ -1,6 +1,7 @@
-"""The path through each index: equalities on its first columns, then a range or a region of the next one. Also unions.
+"""Builds the access path for each index, and index unions for OR conditions.
 
-The entries of an index that is not unique end with the primary key, so the range may also be on a column of that.
+A path has equalities on the index's leading columns, then a range or a region on the next one. The entries of a
+non-unique index end with the primary key, so the range may also be on a primary key column.
 """
 
 from __future__ import annotations
@@ -35,20 +36,23 @@ from shardforge.sql.stored.staleness import is_stale
 from shardforge.sql.types.collation.orders import recorded
 
 _ROWS_MIN: Final = 200.0
-"""Reading a whole table costs at least so many rows: it may have grown since it was sampled, and a serializable
-transaction that reads all of it conflicts with every writer."""
+"""The minimum row count charged for a full scan.
+
+The table may have grown since it was sampled, and a serializable transaction that reads all of it conflicts with every
+writer.
+"""
 _WIDE_SHARE: Final = 0.3
-"""The share of entries in a region that is open at one end."""
+"""The selectivity of a region that is unbounded at one end."""
 _REGIONS_MAX: Final = 4
 _ARMS_MAX: Final = 2000
 _UNIONS_MAX: Final = 4
 _BESIDE_ARMS_MAX: Final = 16
-"""So many ORs are tried, with so many other conditions beside each arm: the time goes by their product."""
+"""Limits on the ORs tried and the other conditions combined with each arm. Planning time grows with their product."""
 
 
 @tree_node
 class Path:
-    """An access, with the entries that it is expected to read and the spans or keys that it seeks."""
+    """An access, with the estimated number of entries that it reads and of spans or keys that it seeks."""
 
     access: Access
     entries: float
@@ -56,12 +60,12 @@ class Path:
     used: frozenset[int] = frozenset()
     """The conditions that narrow it, by their id()."""
     guard: Expression = TRUE
-    """It has all rows only in executions in which this is true."""
+    """The path finds all rows only in executions in which this is true."""
     present: float = 0.0
-    """The entries for values that the index has. `entries` is a mean over those that it lacks too."""
+    """The estimated entries for a value that is in the index. `entries` also averages over absent values."""
 
     def cost(self, *, fetches: bool = True) -> float:
-        """The cost of reading all of it. `fetches`: the rows behind the entries are read too."""
+        """Return the cost of reading the whole path. If `fetches`, that includes fetching the row of each entry."""
         access = self.access
         if access.point:
             return self.seeks * costs.FETCH * (1 if access.index.primary or not fetches else 2)
@@ -73,10 +77,10 @@ class Path:
 
 
 class KnownPaths:
-    """The paths of one statement's scans. Each wanted order and each join order asks for the same ones again.
+    """Caches the paths of a statement's scans, which are requested again for each sort order and join order.
 
-    Conditions are known by their id(), and scans by that of their table and columns, whichever of these they pass on.
-    All are held, so that nothing else gets that id.
+    Conditions are keyed by id(). Scans are keyed by the id() of their table and column list, regardless of which
+    columns they output. The cache keeps these objects alive so that their ids cannot be reused.
     """
 
     def __init__(self) -> None:
@@ -84,7 +88,7 @@ class KnownPaths:
         self._paths: dict[tuple[int, ...], tuple[Sequence[Path], float, tuple[Expression, ...]]] = {}
 
     def places(self, scan: tree.Scan, catalog: CatalogSnapshot) -> Places:
-        """The places of a scan."""
+        """Return the cached `Places` of a scan."""
         key = id(scan.table), id(scan.columns)
         known = self._places.get(key)
         if known is None:
@@ -94,7 +98,7 @@ class KnownPaths:
     def of(
         self, context: PlanContext, scan: tree.Scan, conditions: Sequence[Expression]
     ) -> tuple[Sequence[Path], float]:
-        """The paths to the rows of a scan that pass the conditions, and the estimated number of those rows."""
+        """Return the paths to the rows that satisfy the conditions, and the estimated number of those rows."""
         places = self.places(scan, context.catalog)
         key = id(places), *map(id, conditions)
         known = self._paths.get(key)
@@ -107,9 +111,9 @@ class KnownPaths:
 
 
 def _paths_of(context: PlanContext, places: Places, conditions: Sequence[Expression]) -> list[Path]:
-    """Every way to read the rows for which the conditions hold. The first one reads the whole table.
+    """Enumerate all paths to the rows that satisfy the conditions. The first is the full table scan.
 
-    An index that no condition narrows is among them too, for its order.
+    An index that no condition narrows is included too, because it may provide an order.
     """
     table = places.scan.table
     spans = BUCKETS if table.sharding.kind == "hash" else 1
@@ -124,9 +128,9 @@ def _paths_of(context: PlanContext, places: Places, conditions: Sequence[Express
 
 
 def _within_row_keys(paths: list[Path]) -> list[Path]:
-    """The paths, with the spans of the primary index for those that gather row keys first.
+    """Restrict the paths that gather row keys first to the spans that the conditions select in the primary index.
 
-    A tenant that leads the primary key thus narrows an inverted index that does not have the tenant.
+    A tenant column that leads the primary key thus narrows an inverted index that lacks that column.
     """
     spanned = (path for path in paths if path.used and path.guard is TRUE and not path.access.gathers)
     own = next((path for path in spanned if path.access.index.primary and not path.access.point), None)
@@ -169,7 +173,7 @@ def _index_paths(context: PlanContext, places: Places, conditions: Sequence[Expr
 
 
 class _IndexPaths:
-    """Makes the paths through one index that has all wanted rows, if `guard` is true."""
+    """Builds the paths through one index, which contains all needed rows if `guard` is true."""
 
     def __init__(
         self,
@@ -186,7 +190,7 @@ class _IndexPaths:
         self._statistics = context.estimates.of_index(self._table, index)
         self._rows = context.estimates.table_rows(self._table)
         self._implied: list[Expression] = []
-        """The conditions that every entry passes."""
+        """The conditions that every entry satisfies."""
         self._narrowing: list[Expression] = []
         if predicate is not TRUE:
             parts, columns = walk.conjuncts(predicate), walk.references(predicate)
@@ -207,7 +211,7 @@ class _IndexPaths:
         shard = _shard_terms(space, terms)
         if space.kind == "colocated" and shard is None:
             return
-        terms = [*(shard or ()), *terms]  # a key has one value of a column: any other term on it stays a condition
+        terms = [*(shard or ()), *terms]  # a key uses one value per column, so other terms on it remain filters
         equal, low, high = _matched(self._numbers, self._parts, len(index.columns), terms)
         keys = space.regions[len(equal)] if len(equal) < len(space.regions) else None
         if keys is not None:
@@ -219,12 +223,12 @@ class _IndexPaths:
             yield self._without_nulls(self._between(equal, None, None, shard), test)
         elif equal or low or high or shard or (not index.primary and (self._narrowing or self._implied)):
             yield self._between(equal, low, high, shard)
-        elif not index.primary:  # it can only give an order
+        elif not index.primary:  # useful only for its order
             spans = BUCKETS if space.kind == "hash" else 1
             yield Path(Access(index, spans=spans), max(self._rows, 1.0), spans, guard=self._guard)
 
     def _not_null(self, at: int) -> Expression | None:
-        """The condition IS NOT NULL of the index's column in this place, if the index may have NULLs there."""
+        """Find an IS NOT NULL condition on the index column at position `at`, if that column can be NULL."""
         index = self._index
         if at >= len(index.columns) or index.method != "btree" or self._numbers[at] in self._places.never_null:
             return None
@@ -236,13 +240,13 @@ class _IndexPaths:
         return None
 
     def _without_nulls(self, path: Path, test: Expression) -> Path:
-        """A path of equalities, narrowed to the values of the next column."""
+        """Narrow an equality path to the non-NULL values of the next column."""
         access = replace(path.access, not_null=True, asked=(*path.access.asked, test))
         share = 1.0 if id(test) in path.used else self._estimates.share((test,))
         return replace(path, access=access, entries=max(path.entries * share, 1.0), used=path.used | {id(test)})
 
     def _within(self, path: Path, region: Region, keys: RegionKeys) -> Path:
-        """A path of equalities, narrowed to a region of the next column."""
+        """Narrow an equality path to a region of the next column."""
         space, access = self._space, path.access
         placed, spread = keys.count(region.relation)
         if len(access.equal) + 1 < space.placing:
@@ -259,7 +263,7 @@ class _IndexPaths:
         )
 
     def _between(self, equal: Sequence[Term], low: Term | None, high: Term | None, shard: list[Term] | None) -> Path:
-        """The path of equalities and bounds."""
+        """Build the path for these equalities and bounds."""
         index, own, space = self._index, len(self._index.columns), self._space
         complete = len(equal) >= own
         point = complete and index.unique and not any(term.null for term in equal)
@@ -286,12 +290,12 @@ class _IndexPaths:
         return Path(access, max(entries, 1.0), seeks, used, guard, present)
 
     def _entries(self, equal: Sequence[Term], others: Sequence[Term], keys: float) -> tuple[float, float]:
-        """`Path.entries` and `Path.present`."""
+        """Estimate `Path.entries` and `Path.present`."""
         estimates, mean = self._estimates, 0.0
-        # A list that follows from an OR lets more pass than the OR.
+        # A list that was derived from an OR is less selective than the OR itself.
         lists = math.prod(list_size(term.value) / DEFAULT_DISTINCT for term in equal if not term.exact)
         share = lists * math.prod(estimates.share((term.condition,)) for term in equal if term.exact)
-        if equal and self._statistics is not None:  # the index knows how its columns go together
+        if equal and self._statistics is not None:  # index statistics reflect column correlation
             mean = keys / max(self._statistics.distinct[len(equal) - 1], 1.0)
             is_unknown = any(term.place < 0 or not term.exact for term in equal)
             share = mean if is_unknown else max(share, mean) if len(equal) > 1 else share
@@ -310,7 +314,7 @@ class _IndexPaths:
         for (place, value, order), number, part in following:
             if place != number or part.descending != parts[at].descending or recorded(order) != part.recorded_order:
                 break
-            if is_shape(part.type_oid) or part.grouped:  # their keys may begin with a class of widths
+            if is_shape(part.type_oid) or part.grouped:  # their keys may begin with a width class
                 break
             more.append(value)
         of_right = isinstance(term.value, Edge) and term.value.of_right
@@ -320,9 +324,10 @@ class _IndexPaths:
 def _matched(
     numbers: Sequence[int], parts: Sequence[IndexColumn], own: int, terms: Sequence[Term]
 ) -> tuple[list[Term], Term | None, Term | None]:
-    """The equalities of the first places, and the lower and upper bound of the next one.
+    """Match equalities to the leading key columns, and a lower and an upper bound to the next one.
 
-    The places behind the index's `own` are the primary key's. They are taken only where single values lead to a bound.
+    The columns after the index's first `own` belong to the primary key. They are used only if single-value equalities
+    lead up to a bound.
     """
     equal: list[Term] = []
     for number, part in zip(numbers, parts, strict=True):
@@ -340,14 +345,14 @@ def _matched(
 
 
 def _shard_terms(space: IndexSpace, terms: Sequence[Term]) -> list[Term] | None:
-    """The values of the shard key, when the conditions give one for each of its columns."""
+    """Return the terms that fix the shard key, if each of its columns has a single value."""
     single = {t.place: t for t in reversed(terms) if t.strategy == EQUAL and not t.many and not t.null}
     known = bool(space.shard_key) and all(attnum in single for attnum in space.shard_key)
     return [single[attnum] for attnum in space.shard_key] if known else None
 
 
 def _unions(context: PlanContext, places: Places, conditions: Sequence[Expression]) -> Iterator[Path]:
-    """For each OR of which an index answers every arm: the rows that any of these indexes has."""
+    """Yield an index union for each OR whose arms can all use an index."""
     plain = [condition for condition in conditions if len(arms_of(condition)) == 1][:_BESIDE_ARMS_MAX]
     for condition in [one for one in conditions if 1 < len(arms_of(one)) <= _ARMS_MAX][:_UNIONS_MAX]:
         arms = arms_of(condition)
@@ -368,7 +373,7 @@ def _unions(context: PlanContext, places: Places, conditions: Sequence[Expressio
 
 
 def _as_arm(path: Path, parts: Sequence[Expression]) -> Path:
-    """The path, with what guards its keys among the parts of its arm."""
+    """Turn a path into a union arm, guarded by the arm's conjuncts that protect its key values from errors."""
     computing = [part for part in parts if id(part) in path.used and may_fail(part)]
     only_if = guard_before(parts, computing[-1]) if computing else None
     if only_if is None:
@@ -378,13 +383,13 @@ def _as_arm(path: Path, parts: Sequence[Expression]) -> Path:
 
 
 def readable(catalog: CatalogSnapshot, table: Table, index: Index) -> bool:
-    """Whether any query may read the index: it is complete, and every row of the table is in it."""
+    """Whether any query may read the index, because it is fully built and contains every row of the table."""
     is_whole = index.state == "public" and index.predicate is None
     return is_whole and index.is_usable and not is_stale(catalog, table, index)
 
 
 def is_covered(places: Places, access: Access, attnums: Sequence[int]) -> bool:
-    """Whether the entries of an access tell these columns, so that no row has to be fetched."""
+    """Whether these columns can be decoded from the index entries, so that no row has to be fetched."""
     if access.index.primary or access.searches:
         return False
     return places.keys_of(access.index).space.tells(attnums)

@@ -1,4 +1,4 @@
-"""GIN indexes as access paths: which conditions ask for terms that an index has."""
+"""Builds access paths for GIN indexes, by finding the conditions that search for indexed terms."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.terms import Places
 
 SEEKS: Final = 3
-"""The seeks that a question takes."""
+"""The assumed number of seeks per search condition."""
 _BOUNDS: Final = {LESS: "<", LESS_EQUAL: "<=", GREATER_EQUAL: ">=", GREATER: ">"}
 _SIGNS: Final = {EQUAL: "=", **_BOUNDS}
 
 
 def inverted_accesses(places: Places, index: Index, conditions: Sequence[Expression]) -> Iterator[Access]:
-    """The access by the terms that the conditions ask for, and one by the bounds of each column.
+    """Yield one access for all term searches, and one for the bounds on each column.
 
-    Bounds may let most rows pass. Beside another question, all their entries would be read for little gain.
+    Bounds may match most rows. Combined with another search, all their entries would be read for little gain.
     """
     scan = places.scan
     by_terms: list[Search] = []
@@ -52,7 +52,7 @@ def inverted_accesses(places: Places, index: Index, conditions: Sequence[Express
 
 
 def is_bound(search: Search) -> bool:
-    """Whether it asks for all values above or below one."""
+    """Whether a search is for all values above or below a bound."""
     return search.function in _BOUNDS.values()
 
 
@@ -88,7 +88,7 @@ def _searches(
 
 
 def _sign(proc: int, types: Sequence[int], type_oid: int) -> str:
-    """The sign of a comparison, where the values compare as their keys do."""
+    """Return a comparison's operator symbol if the values compare as their keys do, otherwise ""."""
     strategy = strategy_of(proc)
     return _SIGNS[strategy] if strategy and all(same_key(type_oid, oid) for oid in types) else ""
 

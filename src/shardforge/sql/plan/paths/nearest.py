@@ -1,4 +1,4 @@
-"""`ORDER BY place <-> point '(1,2)' LIMIT 5`, and the same for texts: an index spares most of the table."""
+"""Plans nearest-neighbor index scans for points and texts, as in `ORDER BY location <-> point '(1,2)' LIMIT 5`."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ from shardforge.sql.types import oids
 
 _FEW_POINTS: Final = 1000
 _FEW_TEXTS: Final = 100
-"""A table with fewer rows is read as a whole. The distance of texts costs far more."""
+"""Tables with fewer rows than these are scanned in full. A text distance costs far more than a point distance."""
 _OF_TRIGRAMS: Final = (*TRIGRAM_CLASSES, FORMER_TRIGRAMS)
 _OF_TEXTS: Final = {"<->": (0, 1), "<->>": (0,), "<->>>": (0,), "<<->": (1,), "<<<->": (1,)}
-"""The distances of pg_trgm, and the operands in which they look for the other one's trigrams."""
+"""The distance operators of pg_trgm, with the operands in which they search for the other operand's trigrams."""
 
 
 @cache
 def _distances() -> dict[int, tuple[int, ...]]:
-    """The functions of distances between a point and a shape, or between texts, with the sides that an index serves."""
+    """Map the point-to-shape and text distance functions to the operand positions that an index can serve."""
     of_points = {
         row.oprcode: (0, 1)
         for row in pgdata.operators()
@@ -49,7 +49,7 @@ def _distances() -> dict[int, tuple[int, ...]]:
 def with_nearest(
     catalog: CatalogSnapshot, node: Node, key: tree.SortKey, top: tuple[Expression | None, Expression | None]
 ) -> Node:
-    """`node`, below a sort of which only the first rows are wanted, with its table read by distance if it can be."""
+    """Rewrite `node`, the input of a top-N sort, to read its table in distance order if that is possible."""
     if key.descending or key.nulls_first:
         return node
     return _below(catalog, node, key.expression, top)
@@ -73,7 +73,7 @@ def _below(
         )
     if not isinstance(node, nodes.TableScan) or not node.access.whole:
         return node
-    if node.access.conditions or not node.access.index.primary:  # another index would not check these
+    if node.access.conditions or not node.access.index.primary:  # another index would not enforce these
         return node
     if not isinstance(key, tree.Call) or key.proc not in _distances():
         return node
@@ -97,7 +97,7 @@ def _below(
 
 
 def _places_of(catalog: CatalogSnapshot, scan: nodes.TableScan, operand: Expression) -> Iterator[tuple[Index, int]]:
-    """The indexes that begin with this point or have the trigrams of this text, each with that column's place."""
+    """Yield (index, column position) for indexes that start with this point or hold the trigrams of this text."""
     wanted = without_relabel(numbered(tuple(zip(scan.columns, scan.attnums, strict=True)), operand))
     for index in scan.table.indexes:
         if index.inverted and operand.type != oids.POINT:

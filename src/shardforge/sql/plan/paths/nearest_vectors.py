@@ -1,8 +1,10 @@
-"""`ORDER BY embedding <-> $1 LIMIT 10`: distances are computed by the batch, and a vector index proposes the rows.
+"""Plans vector searches such as `ORDER BY embedding <-> $1 LIMIT 10`.
+
+Distances are computed in batches, and a vector index, if there is one, supplies the candidate rows.
 
     Sort over Project over Filter over Seq Scan   ->   Sort over Project over NearestVectors over Filter over VectorScan
 
-NearestVectors stands above all that may drop rows, so it knows when enough have passed.
+NearestVectors is above all nodes that may drop rows, so it knows when enough rows have passed them.
 """
 
 from __future__ import annotations
@@ -27,9 +29,9 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.contrib.vector_classes import DISTANCES, distance_of_class
 
 _SEARCH_COST: Final = 1000.0
-"""Of a search and its rows, in the unit of `costs`."""
+"""The cost of one index search, including fetching its rows, in the unit of `costs`."""
 _PASSED_ROWS: Final = 100.0
-"""About so many rows are left for the sort."""
+"""The estimated number of rows that are passed to the sort."""
 _DISTANCE: Final = tree.ColumnRef(nodes.DISTANCE, oids.FLOAT8)
 _SLOPES: Final = {
     "float8lt": (-1, 1),
@@ -40,7 +42,7 @@ _SLOPES: Final = {
     "float8mi": (1, -1),
     "float8um": (-1,),
 }
-"""Whether a function's value rises or falls with each argument; true is above false."""
+"""Whether a function's result increases (1) or decreases (-1) with each argument. True counts as greater than false."""
 
 
 def _function(expression: Any) -> str:
@@ -50,20 +52,20 @@ def _function(expression: Any) -> str:
 
 
 def is_vector_distance(key: Expression) -> bool:
-    """Whether an expression is one of the distances of extension vector."""
+    """Whether an expression calls one of the distance functions of the `vector` extension."""
     return _function(key) in DISTANCES.values()
 
 
 def is_leakproof_distance(call: tree.Call) -> bool:
-    """Whether it is a distance that fails for all rows or for none, because their vectors have declared dimensions."""
+    """Whether a call is a distance that fails for all rows or for none, because the dimensions are declared."""
     return is_vector_distance(call) and all(
         arg.typmod > 0 if isinstance(arg, tree.ColumnRef) else not walk.references(arg) for arg in call.args
     )
 
 
 def with_nearest_vectors(catalog: CatalogSnapshot, node: Node, distance: Expression, top: Top) -> Node:
-    """The rows of `node` that may be the first ones by a distance, with its columns in any order."""
-    assert isinstance(distance, tree.Call), "`is_vector_distance` has said so"
+    """Reduce `node` to a superset of its first `top` rows by distance. The order of its columns may change."""
+    assert isinstance(distance, tree.Call), "the caller has checked `is_vector_distance`"
     if walk.is_volatile(distance):
         return node
     for vector, around in (distance.args, distance.args[::-1]):
@@ -82,14 +84,14 @@ def with_nearest_vectors(catalog: CatalogSnapshot, node: Node, distance: Express
 
 
 def searches_first(plan: Node) -> bool:
-    """Whether a plan sorts the rows of one search by a vector index."""
+    """Whether a plan sorts the result of a single vector index search."""
     while isinstance(plan, nodes.Sort | nodes.Project):
         plan = plan.input
     return isinstance(plan, nodes.NearestVectors) and plan.indexed is not None
 
 
 def _subquery_first(apply: nodes.Apply, nearest: Node) -> Node:
-    """`ORDER BY embedding <-> (SELECT ...)`: the subquery runs before the rows that need its value."""
+    """For `ORDER BY embedding <-> (SELECT ...)`, run the subquery before the scan that needs its value."""
     column = apply.columns[-1:]
     value = replace(apply, columns=column, rows=1.0, input=nodes.ValuesScan(columns=(), rows=1.0, lists=((),)))
     return nodes.NestedLoop(
@@ -108,7 +110,7 @@ def _nearest(
 ) -> Node:
     if isinstance(node, nodes.TableScan) and node.access.point:
         return node
-    if isinstance(node, nodes.Append):  # the first rows of all partitions are among the first of each
+    if isinstance(node, nodes.Append):  # the overall top rows are among the top rows of each partition
         inputs = []
         for one in node.inputs:
             outputs = tuple(tree.ColumnRef(column, 0) for column in one.columns)
@@ -146,19 +148,19 @@ def _nearest(
 
 
 class _IndexSearch:
-    """Looks for the scan that a vector comes from, through nodes that treat each of its rows alone."""
+    """Finds the scan that a vector comes from, descending through nodes that process each row independently."""
 
     def __init__(self, catalog: CatalogSnapshot, distance: tree.Call) -> None:
         self._catalog = catalog
         self._distance = distance
         self.conditions: list[Expression] = []
-        """What all rows on the way have passed."""
+        """The conditions of the nodes that were traversed."""
         self.scan: nodes.VectorScan | None = None
         self.guard: Expression = TRUE
-        """The condition under which the scan's index has all wanted rows."""
+        """The condition under which the scan's index contains all needed rows."""
 
     def below(self, node: Node, vector: Expression) -> Node | None:
-        """The node with a VectorScan in it; None: no index fits."""
+        """Return the node with its scan replaced by a VectorScan, or None if no index applies."""
         name = "input"
         match node:
             case nodes.TableScan():
@@ -169,11 +171,11 @@ class _IndexSearch:
                 node.rows * costs.FETCH > _SEARCH_COST and walk.references(vector) <= set(node.scan.columns)
             ):
                 return self.below(_hash_join(node, hashed), vector)
-            case nodes.Materialize(input=inner):  # it would give the first proposal's rows again
+            case nodes.Materialize(input=inner):  # it would replay the first batch of candidates
                 return self.below(inner, vector)
-            case nodes.Lead(plans=(inner, *_)):  # the index proposes the rows, however few another input has
+            case nodes.Lead(plans=(inner, *_)):  # the index drives the join, however small another input is
                 return self.below(inner, vector)
-            case nodes.Sort(input=inner, top=None):  # the sort above needs no order from it
+            case nodes.Sort(input=inner, top=None):  # the sort above does not need this order
                 return self.below(inner, vector)
             case nodes.Filter(condition=condition):
                 self.conditions += walk.conjuncts(condition)
@@ -198,7 +200,7 @@ class _IndexSearch:
             return None
         columns = tuple(zip(scan.columns, scan.attnums, strict=True))
         wanted, distance = numbered(columns, vector), _function(self._distance)
-        known = [*conditions, tree.NullTest(vector, negated=True)]  # no index has the other rows
+        known = [*conditions, tree.NullTest(vector, negated=True)]  # NULL vectors are never indexed
         fitting = [
             (index, guard)
             for index in scan.table.indexes
@@ -228,7 +230,7 @@ class _IndexSearch:
 
 
 def _hash_join(join: nodes.IndexJoin, hashed: nodes.Hashed) -> nodes.HashJoin:
-    """The same join without look-ups, so that a vector index can propose the rows of its right side."""
+    """Convert an index join to a hash join, so that a vector index can supply the rows of its right side."""
     return nodes.HashJoin(
         columns=join.columns,
         kind=join.kind,
@@ -242,7 +244,7 @@ def _hash_join(join: nodes.IndexJoin, hashed: nodes.Hashed) -> nodes.HashJoin:
 
 
 def _over_input(project: nodes.Project, expression: Expression) -> Expression:
-    """An expression over a projection's columns as one over those of its input."""
+    """Rewrite an expression over a projection's outputs into one over its input."""
     outputs = dict(zip(project.columns, project.outputs, strict=True))
 
     def change(part: Any) -> Any:
@@ -267,7 +269,7 @@ def _is_over(catalog: CatalogSnapshot, scan: nodes.TableScan, index: Index, vect
 def _guard(
     catalog: CatalogSnapshot, scan: nodes.TableScan, index: Index, conditions: Sequence[Expression]
 ) -> Expression:
-    """The condition under which an index has all rows that pass: TRUE, FALSE, or an expression without a row."""
+    """Return the guard under which an index has all matching rows: TRUE, FALSE, or a row-independent expression."""
     if index.predicate is None:
         return TRUE
     columns = tuple(zip(scan.columns, scan.attnums, strict=True))
@@ -279,9 +281,10 @@ def _guard(
 def _bounds(
     conditions: Sequence[Expression], distance: tree.Call, vector: Expression, around: Expression, node: Node
 ) -> Iterator[Expression]:
-    """Conditions such as `1 - (embedding <=> $2) > $3`, which only fail more as the distance grows.
+    """Yield conditions such as `1 - (embedding <=> $2) > $3`, which stay false as the distance grows.
 
-    Drivers send a vector that stands twice as two parameters, so each bound holds only if these turn out equal.
+    Drivers send a vector that occurs twice as two parameters, so each bound applies only if the two are equal at run
+    time.
     """
     rows = {column for below in nodes.all_below(node) for column in below.columns}
     measured = pgdata.proc_by_oid(distance.proc)
@@ -298,7 +301,7 @@ def _bounds(
 
 
 def _slope(expression: Expression) -> int:
-    """1 where an expression rises with DISTANCE, -1 where it falls, and 0 where that is not known."""
+    """Return 1 if an expression increases with DISTANCE, -1 if it decreases, and 0 if that is unknown."""
     if expression == _DISTANCE:
         return 1
     if not isinstance(expression, tree.Call):

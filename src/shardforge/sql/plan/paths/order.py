@@ -1,4 +1,4 @@
-"""The order in which a path gives its rows: that of the index's columns, and among equal ones the primary key's."""
+"""Determines the sort order that a path provides: by the index's columns, and then by the primary key."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from shardforge.sql.types.collation.orders import recorded
 
 
 def ordered(places: Places, access: Access, terms: Sequence[Term], keys: Sequence[tree.SortKey]) -> tuple[Access, int]:
-    """The access, read forwards or backwards, and how many of the first keys its rows then come by."""
+    """Choose the scan direction. Returns the access and the number of leading `keys` by which its rows are sorted."""
     if access.single:
         return access, len(keys)
     table, index = places.scan.table, access.index

@@ -1,7 +1,7 @@
-"""Partitions that cannot have a row that is asked for are not read.
+"""Partition pruning: skips the partitions that cannot contain a matching row.
 
-What the conditions compare a partition key with may be known only when the statement runs: then the partition's scan
-gets a condition of its own, `MayHold`, which is the same for all rows and so asked once.
+The value that a partition key is compared with may be known only at run time. The partition's scan then gets an extra
+condition, `MayHold`, which does not depend on the row and is therefore evaluated once.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from shardforge.sql.types.values import Array
 
 @dataclass(frozen=True, slots=True)
 class MayHold:
-    """Whether the partition `name` may have rows that pass the tests, each with its value in `args`."""
+    """Tests whether partition `name` may contain rows that satisfy `tests`, whose comparison values are `args`."""
 
     map: PartitionMap
     name: int
@@ -36,20 +36,20 @@ class MayHold:
     typmod: int = -1
 
     def answer(self, values: Sequence[Any]) -> bool:
-        """The answer for these values of `args`."""
+        """Evaluate the test for these values of `args`."""
         given = [listed(test, value) for test, value in zip(self.tests, values, strict=True)]
         return self.map.may_hold(self.name, self.tests, given)
 
 
 def listed(test: Test, value: Any) -> Any:
-    """The value of a test as a `PartitionMap` takes it."""
+    """Convert a test's value to the form that `PartitionMap` expects."""
     return list(value.elements) if test.many and isinstance(value, Array) else value
 
 
 def key_terms(
     scan: tree.Scan, conditions: list[Expression], known: Sequence[Term], level: PartitionMap, attnums: Sequence[int]
 ) -> list[tuple[Test, Expression]]:
-    """What the conditions compare a partition key with. `known` are their `column_terms`, `attnums` the key's."""
+    """Find the comparisons on the partition key `attnums`. `known` are the `column_terms` of the conditions."""
     found: list[tuple[Test, Expression]] = []
     for place, attnum in enumerate(attnums):
         if not attnum:
@@ -63,7 +63,7 @@ def key_terms(
 
 
 def narrowed(scan: tree.Scan, conditions: list[Expression], catalog: CatalogSnapshot) -> list[Expression] | None:
-    """The conditions of a scan, with what tells whether a partition has to be read at all; None: it has not."""
+    """Return a scan's conditions with run-time pruning tests added, or None if the partition is pruned already."""
     if not scan.part:
         return conditions
     known = column_terms(scan, conditions)
@@ -82,7 +82,7 @@ def narrowed(scan: tree.Scan, conditions: list[Expression], catalog: CatalogSnap
 
 
 def is_empty(node: Node) -> bool:
-    """Whether a part of a plan yields no row, as nothing has to be read."""
+    """Whether a subplan is known to be empty, as after pruning."""
     while isinstance(node, nodes.Project):
         node = node.input
     return isinstance(node, nodes.ValuesScan) and not node.lists
@@ -103,7 +103,7 @@ def _are_partitions(relation: Relation) -> bool:
 
 
 def first_of_each(sort: tree.Sort, top: tuple[Expression | None, Expression | None]) -> Relation:
-    """What is sorted below a LIMIT: of a partitioned table only the first rows of each partition."""
+    """Return the input of a top-N sort. For a partitioned table, each partition is first limited to its top rows."""
     limit, offset = top
     project, source, keys = None, sort.input, sort.keys
     if isinstance(source, tree.Project):

@@ -1,4 +1,4 @@
-"""The range of texts that a pattern can match: those that begin as it does."""
+"""Derives an index range from the literal prefix of a LIKE pattern, a regular expression or a starts_with argument."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.collation.weights import weights
 
 _PREFIX_MAX: Final = 256
-"""The characters of a pattern that are looked at. More would hardly narrow the range."""
+"""The number of pattern characters that are examined. More would hardly narrow the range."""
 _LITERAL: Final = re.compile(r"(?:[^%_\\]|\\.)*", re.DOTALL)
 _REGEX_LITERAL: Final = re.compile(r"(?:(?:[^\\.\[\](){}^$*+?]|\\[ -/:-@\[-`{-~])(?![*?{]|\(\?#))*")
-"""Characters that stand for themselves and cannot be left out. A comment may hide a quantifier behind it."""
+"""Matches literal characters that are not optional. A regex comment is excluded, since a quantifier may follow it."""
 _REGEX_START: Final = re.compile(r"\^\((?:\?:)?(?=[^()]*\)\$\Z)|\^|\\A")
-"""An anchor, perhaps with a group around all the rest, as SIMILAR TO and psql write it."""
+"""Matches a start anchor, optionally with a group around the rest, as SIMILAR TO and psql generate."""
 _CONTROLS: Final = "".join(map(chr, range(ord(" ") + 1)))
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _SURROGATES: Final = range(0xD800, 0xE000)
@@ -32,7 +32,7 @@ _SYNTAXES: Final[dict[str, Syntax]] = {"text_starts_with": "plain", "textlike": 
 
 
 def _prefix_of(pattern: str, syntax: Syntax) -> str:
-    """The text with which all matches of a pattern begin."""
+    """Return the prefix with which all matches of a pattern begin."""
     if syntax == "plain":
         return pattern[:_PREFIX_MAX]
     if syntax == "like":
@@ -48,7 +48,7 @@ def _prefix_of(pattern: str, syntax: Syntax) -> str:
 
 
 def _is_valid(regex: str) -> bool:
-    """An invalid expression must not narrow the scan, which raises its error at the first row."""
+    """An invalid regex must not narrow the scan, so that the first row still raises its error."""
     try:
         compile_regex(regex)
     except QueryError:
@@ -58,27 +58,27 @@ def _is_valid(regex: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class PrefixBound:
-    """The lower or upper end of that range; NULL for a pattern without a prefix."""
+    """The lower or upper bound of a pattern's prefix range. It is NULL for a pattern without a prefix."""
 
     arg: Expression
     syntax: Syntax
     upper: bool
     weighed: bool
-    """Whether keys have the order of the table of weights. Both ends are then the letters of the prefix."""
+    """Whether keys are ordered by the collation weight table. Both bounds are then the letters of the prefix."""
     padded: bool
-    """Whether the texts are of type char(n), whose keys lack the blanks at their end."""
+    """Whether the texts are of type char(n), whose keys omit trailing blanks."""
     type: int = oids.TEXT
     typmod: int = -1
 
     def of(self, pattern: str) -> str | Beginning | None:
-        """The bound for one pattern."""
+        """Compute the bound for one pattern."""
         prefix = _prefix_of(pattern, self.syntax)
         if self.padded:
             prefix = prefix.rstrip(_CONTROLS)  # so that neither bound ends with a blank
         if self.weighed:
             letters = weights().beginning(prefix)
             return Beginning(letters) if letters else None
-        prefix = prefix.rstrip(chr(sys.maxunicode))  # nothing comes behind that character
+        prefix = prefix.rstrip(chr(sys.maxunicode))  # the highest code point has no successor
         if not prefix or not self.upper:
             return prefix or None
         following = ord(prefix[-1]) + 1
@@ -86,9 +86,9 @@ class PrefixBound:
 
 
 def prefix_bounds(condition: tree.Call, *, weighed: bool) -> tuple[Expression, Expression] | None:
-    """The bounds of the texts for which LIKE, `~` or starts_with can be true. They are constants where they can be."""
+    """Return bounds on the texts that can match LIKE, `~` or starts_with. They are folded to constants if possible."""
     row, pattern = pgdata.proc_by_oid(pgdata.without_ctype(condition.proc)), condition.args[1]
-    if row is None or row.prosrc not in _SYNTAXES or pgdata.extension_of(row.oid):  # citext has its own
+    if row is None or row.prosrc not in _SYNTAXES or pgdata.extension_of(row.oid):  # citext has its own functions
         return None
     padded = condition.args[0].type == oids.BPCHAR
     low, high = (PrefixBound(pattern, _SYNTAXES[row.prosrc], upper, weighed, padded) for upper in (False, True))

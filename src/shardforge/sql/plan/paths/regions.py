@@ -1,6 +1,6 @@
-"""Conditions that select a region of an index (`catalog.regions`): `net >> $1`, `during && $1`, `ctid = $1`.
+"""Finds conditions that select a region of an index (`catalog.regions`): `net >> $1`, `during && $1`, `ctid = $1`.
 
-The other operand may also be each element of an array, as in `address <<= ANY ($1)`.
+The other operand may also be an array of alternatives, as in `address <<= ANY ($1)`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.paths.terms import Places
 
 _Sides = tuple[Relation | None, Relation | None]
-"""What a function says of its first argument, and what of its second."""
+"""The relation that a function asserts for its first argument, and the one for its second."""
 
 _OF_RANGES: Final[dict[str, _Sides]] = {
     "overlaps": ("overlaps", "overlaps"),
@@ -58,7 +58,7 @@ def _sides_of(proc: int) -> _Sides:
 
 
 def _regions(places: Places, conditions: Sequence[Expression]) -> Iterator[tuple[Expression, Region]]:
-    """Each operand that a condition confines to a region, with that region."""
+    """Yield each operand that a condition restricts to a region, with that region."""
     for condition in conditions:
         match condition:
             case tree.Call(proc=proc, args=(left, right)):
@@ -71,24 +71,24 @@ def _regions(places: Places, conditions: Sequence[Expression]) -> Iterator[tuple
 
 
 def regions_of(places: Places, number: int, conditions: Sequence[Expression]) -> Iterator[Region]:
-    """The regions to which the conditions confine one place."""
+    """Yield the regions to which the conditions restrict the key column `number`."""
     for own, region in _regions(places, conditions):
         if (place := places.of(own)) is not None and place.number == number:
             yield region
 
 
 def ctid_regions(places: Places, conditions: Sequence[Expression], estimates: Estimates) -> Iterator[Region]:
-    """The regions of the primary index that the conditions name by the ctids of their rows."""
+    """Yield the regions of the primary index that conditions on ctid select."""
     scan = places.scan
     ctid = next((column for column, attnum in scan.columns if attnum in CTID_COLUMNS), None)
     if ctid is None:
         return
     number = ctid_column(scan.table)
-    if number is not None and not set(scan.table.sharding.shard_key) <= {number}:  # a number does not tell the tenant
+    if number is not None and not set(scan.table.sharding.shard_key) <= {number}:  # the number lacks the tenant key
         return
     for own, region in _regions(places, conditions):
         if isinstance(own, tree.ColumnRef) and own.column == ctid:
-            # A digest from a client may take a scan of the table, which a join must not repeat for each row.
+            # Resolving a client-supplied ctid digest may need a table scan, which a join must not repeat per row.
             is_repeated = not region.many and walk.references(region.value) and not estimates.is_ctid(region.value)
             if number == ROWID_COLUMN or not is_repeated:
                 yield region

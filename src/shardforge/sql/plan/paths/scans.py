@@ -1,8 +1,8 @@
-"""The plan that reads one table: the cheapest path, and what an execution may change to.
+"""Plans the scan of one table: the cheapest path, and the alternatives that execution may switch to.
 
-Estimates are means over the values of parameters, and one tenant may have a thousand times the rows of another. So the
-plan keeps *rivals*: paths that other conditions narrow. See `nodes.Race`. A path that has all rows only for some values
-of the parameters is one side of a `nodes.Branch`.
+Estimates are averages over parameter values, but one tenant may have a thousand times as many rows as another. The plan
+therefore includes *rivals*: paths that other conditions narrow (see `nodes.Race`). A path that is valid only for some
+parameter values becomes one side of a `nodes.Branch`.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ from shardforge.sql.plan.paths.terms import Places, terms_of
 
 RIVALS_MAX: Final = 2
 _PACE: Final = 2.0
-"""A rival takes over when it would cost so many times what the scan has cost so far."""
+"""A rival takes over when its cost is at most this multiple of the scan's cost so far."""
 _OPTIONAL_MAX: Final = 8
-"""So many optional filters are tried: each takes the planning of the whole scan."""
+"""The maximum number of optional filters to try. Each one requires replanning the whole scan."""
 _BRANCHES_MAX: Final = 4
 _ROW_KEY: Final = 0
 
 
 def read_table(context: PlanContext, scan: tree.Scan, conditions: list[Expression], want: Want) -> Node:
-    """The plan for the rows of a table that pass the conditions."""
+    """Plan a scan for the rows of a table that satisfy the conditions."""
     known = narrowed(scan, conditions, context.catalog)
     if known is None:
         return nodes.ValuesScan(columns=tuple(column for column, _ in scan.columns), rows=0.0, lists=())
@@ -59,7 +59,7 @@ def read_table(context: PlanContext, scan: tree.Scan, conditions: list[Expressio
     whole, asked = finished(plan), _asked_by(plan)
 
     def is_gain(node: Node) -> bool:
-        # The estimate of `whole` is a mean over all values. Under a guard, a walk may have to go much further.
+        # The estimate for `whole` is an average over all values. Under a guard, an ordered scan may read far more.
         return cost_of_first(finished(node), taken) < cost_of_first(whole, taken) or not _asked_by(node) <= asked
 
     sides = [(guard, finished(node)) for guard, node in guarded if is_gain(node)]
@@ -74,7 +74,7 @@ def _asked_by(node: Node) -> set[int]:
 
 
 def may_give_order(context: PlanContext, relation: Relation, want: Want) -> bool:
-    """False for a table of which no path gives any of the wanted order: planning it for that order is in vain."""
+    """Return False for a table if no path provides any of the order, so that planning for it would be wasted."""
     scan, conditions = relation, []
     if isinstance(relation, tree.Filter):
         scan, conditions = relation.input, walk.conjuncts(relation.condition)
@@ -82,12 +82,12 @@ def may_give_order(context: PlanContext, relation: Relation, want: Want) -> bool
     if known is None:
         return True
     reader = _Reader(context, scan, known)
-    has_optional = any(as_optional(one, reader.places.own)[1] for one in known)  # which has paths of its own
+    has_optional = any(as_optional(one, reader.places.own)[1] for one in known)  # these get paths of their own
     return has_optional or any(reader.walks(reader.paths, want))
 
 
 def _guarded(context: PlanContext, reader: _Reader, want: Want) -> Iterator[tuple[Expression, Node]]:
-    """The plans that are right only for some values of the parameters, each with its guard."""
+    """Yield the plans that are valid only for some parameter values, each with its guard."""
     guards: list[Expression] = []
     for path in reader.paths:
         if path.guard is not TRUE and path.guard not in guards:
@@ -101,34 +101,34 @@ def _guarded(context: PlanContext, reader: _Reader, want: Want) -> Iterator[tupl
 
 
 def _is_indexed(places: Places, conditions: Sequence[Expression]) -> bool:
-    """Whether an index has a column that the conditions name, or computes anything."""
+    """Whether some index has an expression, or a column that the conditions reference."""
     used = walk.references(tuple(conditions))
     attnums = {0, *(attnum for column, attnum in places.scan.columns if column in used)}
     return any(part.column_id in attnums for index in places.scan.table.indexes for part in index.columns)
 
 
 class LookUp(NamedTuple):
-    """The scan for one outer row, and the conditions of the join that it leaves to be checked."""
+    """The scan that runs for one outer row, and the join conditions that remain to be checked."""
 
     scan: nodes.TableScan
     rest: list[Expression]
 
 
 def look_up(context: PlanContext, scan: tree.Scan, own: list[Expression], joining: list[Expression]) -> LookUp | None:
-    """The cheapest way to find the partners of an outer row; None where no condition of the join narrows an index."""
+    """Find the cheapest index lookup for an outer row. Returns None if no join condition narrows an index."""
     reader, narrowing = _Reader(context, scan, [*joining, *own]), set(map(id, joining))
     paths = [path for path in reader.paths if path.guard is TRUE and path.used & narrowing]
     paths = [path for path in paths if not (path.access.whole or path.access.arms)]
     if not paths:
         return None
-    # An outer row without partners is cheap by any index, so the cost of one with partners decides.
+    # A lookup without matches is cheap in any index, so compare the costs of lookups that have matches.
     scans = [(reader.scan_by(path, checked=own), max(path.present / path.entries, 1.0)) for path in paths]
     best, _ = min(scans, key=lambda pair: pair[0].cost * pair[1])
     return LookUp(best, [condition for condition in joining if condition not in best.access.conditions])
 
 
 class _Reader:
-    """The paths for one table and its conditions."""
+    """Builds scan plans from the paths for one table and its conditions."""
 
     def __init__(self, context: PlanContext, scan: tree.Scan, conditions: list[Expression]) -> None:
         self._context, self.scan, self.conditions = context, scan, conditions
@@ -139,17 +139,17 @@ class _Reader:
         """The columns that are used above the scan, or by these conditions."""
         passed = self.scan.passed
         if any(index.method in NEAREST for index in self.scan.table.indexes):
-            conditions = self.conditions  # a VectorScan may take the scan's place, and checks them all
+            conditions = self.conditions  # a VectorScan may replace the scan, and checks them all
         needed = None if passed is None else passed | walk.references(tuple(conditions))
         return tuple([column for column, _ in self.scan.columns if needed is None or column in needed])
 
     def scan_by(self, path: Path, order: int = 0, checked: Sequence[Expression] | None = None) -> nodes.TableScan:
-        """The scan of one path. It checks the conditions that the path leaves, or only those among `checked`."""
+        """Build the scan for a path. Its filter is the conditions (or `checked`) that the path does not enforce."""
         scan, access = self.scan, path.access
         rest = _left_by(access, self.conditions if checked is None else checked)
         columns, attnums = self.columns(rest), dict(scan.columns)
         numbers = tuple([attnums[column] for column in columns])
-        # A change takes all columns, and reads its rows again by their keys.
+        # A data-modifying statement needs all columns, and rereads its rows by key.
         may_cover = scan.passed is not None and "index_only_scans" not in self._context.off
         index_only = may_cover and is_covered(self.places, access, numbers)
         return nodes.TableScan(
@@ -168,7 +168,7 @@ class _Reader:
         )
 
     def plan(self, guard: Expression, want: Want) -> Node:
-        """The plan for the executions in which a guard is true."""
+        """Build the plan for the executions in which `guard` is true."""
         paths = [path for path in self.paths if path.guard is TRUE or path.guard == guard]
         narrow = [path for path in paths if path.used]
         scans = [(path, self.scan_by(path)) for path in (*narrow, paths[0])]
@@ -185,7 +185,7 @@ class _Reader:
             return best
         rivals = _rivals(path, narrow)
         if taken < ALL.rows and any(map(is_bound, path.access.searches)):
-            # Wide bounds would gather most of an inverted index for a few rows, so its entries are counted first.
+            # Wide bounds would read most of an inverted index to return a few rows, so count its entries first.
             return self._race(paths[0], self.scan_by(paths[0]), [path, *rivals], want)
         return self._race(path, best, rivals, want) if rivals else best
 
@@ -194,7 +194,7 @@ class _Reader:
         return cost_of_first(steps.in_order(estimates, node, want) if node.order else node, want.rows)
 
     def walks(self, paths: Sequence[Path], want: Want) -> Iterator[tuple[Path, int]]:
-        """The paths that give some of the wanted order, each with the number of keys that it gives."""
+        """Yield the paths that provide a prefix of the requested order, each with the length of that prefix."""
         terms = terms_of(self.places, self.conditions)
         for path in paths if "index_order" not in self._context.off else ():
             access, given = ordered(self.places, path.access, terms, want.order)
@@ -202,7 +202,7 @@ class _Reader:
                 yield replace(path, access=access), given
 
     def _race(self, path: Path, chosen: nodes.TableScan, rivals: Sequence[Path], want: Want) -> Node:
-        """The chosen scan, with the rivals that an execution may change to. All yield the same columns."""
+        """Combine the chosen scan with the rivals that execution may switch to. All yield the same columns."""
         context, scan = self._context, self.scan
         key = next((column for column, attnum in scan.columns if attnum == _ROW_KEY), None)
         if key is None:
@@ -216,7 +216,7 @@ class _Reader:
         first = replace(reader.scan_by(path, chosen.order), advice=chosen.advice)
         plans = [steps.in_order(context.estimates, reader.scan_by(rival), Want(keys)) for rival in rivals]
         taken = steps.rows_to_read(context.estimates, first, want)
-        each = max(first.cost / path.entries, costs.ROW)  # for a row of the scan
+        each = max(first.cost / path.entries, costs.ROW)  # cost per row of the scan
         each = min(each, costs.ENTRY + costs.FETCH + costs.evaluation(self.conditions))
         rival_leads = cost_of_first(plans[0], taken) < cost_of_first(first, taken)
         return nodes.Race(
@@ -234,13 +234,13 @@ class _Reader:
 
 
 def _left_by(access: Access, conditions: Sequence[Expression]) -> list[Expression]:
-    """The conditions that an access does not take care of."""
+    """Return the conditions that an access does not enforce."""
     taken = set(map(id, access.conditions))
     return [condition for condition in conditions if id(condition) not in taken]
 
 
 def _rivals(chosen: Path, paths: Sequence[Path]) -> list[Path]:
-    """The cheapest paths that may have fewer entries than the chosen one: a further condition narrows each."""
+    """Select the cheapest paths that use an additional condition, and so may have fewer entries than `chosen`."""
     found: list[Path] = []
     for path in sorted(paths, key=Path.cost):
         is_known = all(match.null for match in path.access.equal) and not _has_values(path.access)

@@ -1,7 +1,7 @@
-"""What conditions such as `position <@ box '(0,0),(1,1)'` say about the edges of shapes.
+"""Derives bounds on the edges of geometric shapes from conditions such as `position <@ box '(0,0),(1,1)'`.
 
-GiST, SP-GiST and BRIN indexes keep shapes by their widths and left edges (`keys`), so such a condition is a range of an
-index. More rows than those for which it holds lie in there, and it is asked again of each.
+GiST, SP-GiST and BRIN indexes order shapes by width and left edge (see `keys`), so such a condition becomes an index
+range. The range is lossy, so the condition is rechecked on each row.
 """
 
 from __future__ import annotations
@@ -23,10 +23,9 @@ LEFT, RIGHT = 0, 1
 
 
 class _Limits(NamedTuple):
-    """For `shape operator value`: what the value's edges say about where the shape is.
+    """For `shape operator value`, the edges of the value (LEFT or RIGHT) that bound the shape.
 
-    The shape's left edge, or its right one where `of_right` says so, does not lie before `low`; its left edge does not
-    lie behind `high`.
+    The shape's left edge, or its right edge if `of_right`, is at least `low`. Its left edge is at most `high`.
     """
 
     low: int | None
@@ -49,7 +48,7 @@ _FLIPPED: Final = {"<@": "@>", "@>": "<@", "~=": "~=", "&&": "&&", "<<": ">>", "
 
 @dataclass(frozen=True, slots=True)
 class Edge:
-    """The left or right edge of a shape, as a limit for those of others; `of_right`: for their right edges."""
+    """The left or right edge of a shape, used as a bound on other shapes' left edges, or right edges if `of_right`."""
 
     arg: Expression
     side: int
@@ -70,7 +69,7 @@ def _operators() -> dict[int, str]:
 
 
 def edge_limits(condition: Expression, place_of: Callable[[Expression], int | None]) -> Iterator[tuple[int, int, Edge]]:
-    """(place, btree strategy, limit) of the side that has a place: a column, or an expression of an index."""
+    """Yield (key column, btree strategy, bound) for the operand that is a column or an index expression."""
     if not isinstance(condition, tree.Call) or condition.proc not in _operators():
         return
     name = _operators()[condition.proc]

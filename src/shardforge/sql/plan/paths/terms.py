@@ -1,15 +1,15 @@
-"""Conditions as terms: statements about one column, or one expression of an index, that keys can answer.
+"""Turns conditions into *terms*: constraints on one column or index expression that an index can evaluate on its keys.
 
-A term compares its place with a value that is known before a row is read: a constant, a parameter, or a column of an
-outer row. The value's type has the same keys as the place's.
+The constrained column or index expression is called a *place*. A term compares it with a value that is known before any
+row is read: a constant, a parameter, or a column of an outer row. Both must have the same key encoding.
 
-    a = 1, a < 1, a IN (1, 2), a IS NULL, flag, NOT flag      as they stand
+    a = 1, a < 1, a IN (1, 2), a IS NULL, flag, NOT flag      unchanged
     a = 1 OR a = 2                                            a IN (1, 2)
-    a < 1 OR (a = 2 AND b < 3)                                a <= GREATEST(1, 2), and the condition is checked again
+    a < 1 OR (a = 2 AND b < 3)                                a <= GREATEST(1, 2), and the condition is rechecked
     (a, b) < (1, 2)                                           a bound over two columns
     a LIKE 'abc%', a ~ '^abc'                                 a >= 'abc' AND a < 'abd'
 
-A bound on texts holds in one order, and only keys in that order can answer it. An equality holds in all.
+A bound on text holds in one collation, so only keys in that collation can be used for it. An equality holds in all.
 """
 
 from __future__ import annotations
@@ -61,9 +61,9 @@ _ROW_STRATEGIES: Final = {"<": LESS_EQUAL, "<=": LESS_EQUAL, ">": GREATER_EQUAL,
 
 @tree_node
 class Term:
-    """`strategy` compares the `place` with `value`, or with each element of that array (`many`).
+    """A comparison of `place` with `value` by a btree `strategy`, or with each element of that array if `many`.
 
-    A term that is not `exact` lets more rows pass than its `condition`, which is then checked again.
+    A term that is not `exact` matches more rows than its `condition`, which must then be rechecked.
     """
 
     place: int
@@ -73,28 +73,28 @@ class Term:
     many: bool = False
     exact: bool = True
     null: bool = False
-    """Whether it says IS NULL."""
+    """Whether the term is IS NULL."""
     more: tuple[tuple[int, Expression, str], ...] = ()
-    """The further places, values and orders of a row comparison."""
+    """The remaining (place, value, collation) entries of a row comparison."""
     guard: Expression | None = None
     """The term holds only in executions in which this is true."""
     order: str = ""
-    """The order of texts in which a bound holds."""
+    """The collation in which a bound holds."""
 
     def fits(self, order: str) -> bool:
-        """Whether keys in a recorded order can answer it."""
+        """Whether keys in the recorded collation `order` can be used for the term."""
         return is_available(order) if self.strategy == EQUAL else recorded(self.order) == order
 
 
 class Place(NamedTuple):
-    """A column by its attnum, or what an index computes by a negative number; with the type of its keys."""
+    """A column (by attnum) or an index expression (by a negative number), with the type of its keys."""
 
     number: int
     type: int
 
 
 class IndexKeys(NamedTuple):
-    """An index's keys, the columns that can bound a span of them, and the place of each."""
+    """An index's key space, the key columns that can bound a span, and the `Place.number` of each."""
 
     space: IndexSpace
     parts: tuple[IndexColumn, ...]
@@ -102,10 +102,10 @@ class IndexKeys(NamedTuple):
 
 
 class Places:
-    """The places of one scan. It keeps the terms of the conditions, and the keys of the indexes, once they are made."""
+    """Numbers the columns and index expressions of one scan, and caches the terms of conditions and the index keys."""
 
     def __init__(self, scan: tree.Scan, catalog: CatalogSnapshot | None = None) -> None:
-        """Whoever asks only for the terms of columns needs no catalog."""
+        """`catalog` may be omitted if only terms on plain columns are needed."""
         self.scan, self.catalog = scan, catalog
         self.own = frozenset(column for column, _ in scan.columns)
         self.never_null = {column.id for column in scan.table.columns if column.never_stores_null}
@@ -114,7 +114,7 @@ class Places:
         self._computed: dict[IndexColumn, Place] = {}
         self._expressions: list[tuple[Expression, Place]] = []
         self._terms: dict[int, tuple[Expression, list[Term]]] = {}
-        """By the id() of their condition, which is held so that no other gets that id."""
+        """Keyed by the id() of the condition, which the entry keeps alive so that the id cannot be reused."""
         self._keys: dict[int, IndexKeys] = {}
         for index in scan.table.indexes:
             for part in () if index.inverted else index.columns:
@@ -122,11 +122,11 @@ class Places:
                     self.add(part)
 
     def add(self, part: IndexColumn) -> Place:
-        """Give a place to what a column of an index computes."""
+        """Register the value that an index column computes, and return its `Place`."""
         expression = None if part.expression is None else over_scan(self.scan, part.expression, self.catalog)
         if part.sort_keys:
             column = next((column for column, attnum in self.scan.columns if attnum == part.column_id), None)
-            order = part.recorded_sort_keys  # a query names only an older library (`sharing.libraries.older_orders`)
+            order = part.recorded_sort_keys  # queries name only older libraries (`sharing.libraries.older_orders`)
             named = unrecorded(order) if is_current(order) else order
             expression = tree.CollationKey(tree.ColumnRef(column, 0), named) if column else None
         new = self._same_column(expression) if isinstance(expression, tree.Relabel) else None
@@ -137,11 +137,11 @@ class Places:
         return place
 
     def of_index(self, index: Index) -> list[int]:
-        """The place of each column of an index."""
+        """Return the `Place.number` of each column of an index."""
         return self._of_parts(index.columns)
 
     def keys_of(self, index: Index) -> IndexKeys:
-        """What the keys of one of the table's indexes are made of."""
+        """Return the key structure of one of the table's indexes."""
         known = self._keys.get(id(index))
         if known is None:
             space = space_of(self.scan.table, index)
@@ -150,7 +150,7 @@ class Places:
         return known
 
     def terms(self, condition: Expression) -> Sequence[Term]:
-        """All that one condition says about single places."""
+        """Return all terms that one condition implies."""
         yield_point()
         known = self._terms.get(id(condition))
         if known is None:
@@ -161,7 +161,7 @@ class Places:
         return [self._computed[part].number if part in self._computed else part.column_id for part in parts]
 
     def of(self, expression: Expression) -> Place | None:
-        """The place that an expression stands for."""
+        """Return the column or index expression that an expression matches, if any."""
         if (own := self._same_column(expression)) is not None:
             return own
         plain = without_relabel(expression)
@@ -172,18 +172,18 @@ class Places:
         return next((place for indexed, place in self._expressions if indexed in (expression, plain)), own)
 
     def _same_column(self, expression: Expression) -> Place | None:
-        """The column that an expression is, unless a cast gives it other keys, as that of citext to text does."""
+        """Return the column that an expression is, unless a cast changes its keys, as that from citext to text does."""
         plain = without_relabel(expression)
         own = self._columns.get(plain.column) if isinstance(plain, tree.ColumnRef) else None
         return own if own is not None and (plain is expression or same_key(own.type, expression.type)) else None
 
     def keyed(self, expression: Expression) -> Place | None:
-        """The same, where the expression's type orders and compares as the place's keys do."""
+        """Like `of`, but only if the expression's type sorts and compares as the keys do."""
         place = self.of(expression)
         return place if place is not None and same_key(place.type, expression.type) else None
 
     def ordered(self, expression: Expression) -> tuple[Place | None, str]:
-        """The same for what may be a sort key, with the order in which it compares the place."""
+        """Like `keyed`, but unwraps a collation key and also returns its collation."""
         value, order = without_key(expression)
         return self.keyed(value), order
 
@@ -193,7 +193,7 @@ class Places:
 
 
 def terms_of(places: Places, conditions: Sequence[Expression]) -> list[Term]:
-    """All that the conditions say about single places, the exact terms first."""
+    """Return all terms that the conditions imply, the exact ones first."""
     found = [term for condition in conditions for term in places.terms(condition)]
     return sorted(found, key=lambda term: (not term.exact, term.many))
 
@@ -205,7 +205,10 @@ def column_terms(scan: tree.Scan, conditions: Sequence[Expression]) -> list[Term
 
 
 def sort_key_terms(scan: tree.Scan, conditions: Sequence[Expression], attnum: int, order: str) -> list[Term]:
-    """The same for the keys of one column in a recorded nondeterministic order. Their values are such keys."""
+    """Like `column_terms`, for one column's sort keys in a recorded nondeterministic collation.
+
+    Values are sort keys.
+    """
     sort_keys, digest = without_digest(order)
     places = Places(scan)
     place = places.add(IndexColumn(attnum, sort_keys=sort_keys, digest=digest))
@@ -214,12 +217,12 @@ def sort_key_terms(scan: tree.Scan, conditions: Sequence[Expression], attnum: in
 
 
 def _has_value(term: Term) -> bool:
-    """Whether a term's value is one of its place's type, and no part of a key."""
+    """Whether a term's value has the column's type, rather than being a partial key."""
     return not isinstance(term.value, Edge | PrefixBound)
 
 
 def keys_are_ordered(type_oid: int) -> bool:
-    """Whether keys sort as the type's values do. Those of vectors and of text search only show equality."""
+    """Whether keys sort as the type's values do. Keys of vectors and text search types support only equality."""
     return (element_of(type_oid) or type_oid) not in (oids.VECTOR, oids.HALFVEC, oids.TSQUERY, oids.TSVECTOR)
 
 
@@ -262,7 +265,7 @@ def _from_comparison(places: Places, comparison: Comparison, condition: Expressi
     (place, order), (value, _) = places.ordered(left), without_key(right)
     if place is None or not places.is_known(value):
         return
-    if is_shape(place.type) and strategy != EQUAL:  # the index has another order
+    if is_shape(place.type) and strategy != EQUAL:  # the index orders shapes differently
         return
     if same_key(place.type, value.type):
         yield Term(place.number, strategy, value, condition, order=order)
@@ -290,7 +293,7 @@ def _from_list(places: Places, condition: tree.ScalarArrayOp) -> Iterator[Term]:
 
 
 def _from_arms(places: Places, condition: Expression) -> Iterator[Term]:
-    """The terms that hold whichever arm of an OR is true."""
+    """Yield the terms that hold regardless of which arm of an OR is true."""
     arms, found = arms_of(condition), []
     for arm in arms:
         parts = walk.conjuncts(arm)
@@ -309,15 +312,15 @@ def _from_arms(places: Places, condition: Expression) -> Iterator[Term]:
             bounds = _of_each(found, place, (strict, strategy, EQUAL))
             order, *others = {term.order for term in bounds if term.strategy != EQUAL} or {""}
             if bounds and not others and not is_shape(oid := bounds[0].value.type):
-                # GREATEST leaves out NULL, and an arm that compares with NULL has no rows.
+                # GREATEST ignores NULL, and an arm that compares with NULL matches no rows.
                 widest = tree.MinMax(strategy == LESS_EQUAL, tuple(term.value for term in bounds), oid, order=order)
                 yield Term(place, strategy, widest, condition, exact=False, order=order)
 
 
 def guard_before(parts: Sequence[Expression], condition: Expression) -> Expression | None:
-    """The parts of an AND that stand before a condition and name no column, as in `$1 <> '' AND a = $1::int`.
+    """Return the column-free conjuncts that precede a condition, as in `$1 <> '' AND a = $1::int`.
 
-    Behind the test of a column only those count that cannot fail: no row may come to them.
+    After a conjunct on a column, only those that cannot fail are included, because no row might reach them.
     """
     guard, is_reached = [], True
     for part in takewhile(lambda part: part is not condition, parts):
@@ -334,13 +337,13 @@ def may_fail(condition: Expression) -> bool:
 
 
 def _guarded(term: Term, parts: Sequence[Expression]) -> Term:
-    """A term of an arm, whose value is NULL where the arm would not have come to compute it."""
+    """Make the value of an arm's term NULL whenever the arm would have short-circuited before computing it."""
     guard = guard_before(parts, term.condition) if is_computed(term.value) else None
     return term if guard is None else replace(term, value=tree.Case(((guard, term.value),), None, term.value.type))
 
 
 def _of_each(arms: Sequence[Sequence[Term]], place: int, strategies: tuple[int, ...]) -> list[Term]:
-    """One such term of each arm; none at all unless each arm has one."""
+    """Return one matching term from each arm, or an empty list unless every arm has one."""
     found = [next((t for t in terms if t.place == place and t.strategy in strategies), None) for terms in arms]
     return [] if None in found else cast("list[Term]", found)
 

@@ -1,7 +1,7 @@
-"""The rewriting rules: functions from tree to tree that keep the meaning. `RULES` has them in their order.
+"""The rewrite rules: tree transformations that preserve a statement's meaning. `RULES` lists them in order.
 
-`tests/golden/plans` has a file for each rule, with plans before and after it. A session can switch off each rule that
-is not `needed`, and its answers stay the same.
+`tests/golden/plans` has a file for each rule, with plans before and after it. A session can disable any rule that is
+not `needed` without changing its results.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from shardforge.sql.plan.rules.unused import without_unused_columns, without_unu
 
 
 class Scope(NamedTuple):
-    """The statement of which a relation is a part."""
+    """The context in which rules run: the enclosing statement, its column ids and the catalog."""
 
     statement: tree.BoundStatement
     ids: ColumnIds
@@ -41,7 +41,7 @@ class Scope(NamedTuple):
 
 
 class Rule(NamedTuple):
-    """A rewriting rule."""
+    """A rewrite rule."""
 
     name: str
     reason: str
@@ -52,100 +52,100 @@ class Rule(NamedTuple):
 
 _SIMPLIFY: Final = Rule(
     "simplify",
-    "Conditions lose the COALESCE, CASE and booleans that hide a comparison, so that an index can answer it.",
+    "Simplifies the COALESCE, CASE and boolean tests around a comparison, so that an index can be used for it.",
     lambda relation, scope: simplify_conditions(relation, scope.catalog),
 )
 
 RULES: Final = (
     Rule(
         "inline_with",
-        "A WITH query that is read once becomes a subquery, so that conditions reach its tables.",
+        "Inlines a WITH query that is referenced once, so that conditions can be pushed down to its tables.",
         lambda relation, scope: inline_with(relation, scope.statement),
     ),
     Rule(
         "outputs_where_used",
-        "An output of a view or subquery is computed where it is used, so that a CASE or LIMIT there guards it.",
+        "Computes an output of a view or subquery where it is used, so that a CASE or LIMIT there guards it.",
         lambda relation, _: compute_outputs_where_used(relation),
         needed=True,
     ),
     _SIMPLIFY,
     Rule(
         "effects_in_turn",
-        "A condition with side effects follows the subqueries that guard it in PostgreSQL.",
+        "Evaluates a condition with side effects after the subqueries that guard it in PostgreSQL.",
         lambda relation, scope: effects_in_turn(relation, scope.catalog),
         needed=True,
     ),
     Rule(
         "subqueries_as_joins",
-        "EXISTS and IN become semi and anti joins, so that either side can drive the other.",
+        "Converts EXISTS and IN to semi and anti joins, so that either side can drive the other.",
         lambda relation, scope: subqueries_as_joins(relation, scope.ids, nested="nested_subqueries" not in scope.off),
     ),
     Rule(
         "subqueries_as_columns",
-        "Any other subquery becomes a column, so that it can read ahead for a batch of rows.",
+        "Converts any other subquery to a column, so that it can prefetch for a batch of rows.",
         lambda relation, scope: subqueries_as_columns(relation, scope.ids),
         needed=True,
     ),
     Rule(
         "subqueries_as_parameters",
-        "A subquery in a condition that no row decides is a parameter, so that an index can be asked for its value.",
+        "Converts an uncorrelated subquery in a condition to a parameter, so that an index can look up its value.",
         lambda relation, _: subqueries_as_parameters(relation),
     ),
     Rule(
         "routines_first",
-        "Functions of users and volatile ones are computed below aggregates and windows, once for each row.",
+        "Computes user-defined and volatile functions below aggregates and windows, once for each row.",
         lambda relation, scope: compute_routines_first(relation, scope.ids),
         needed=True,
     ),
     Rule(
         "factor_or",
-        "What all arms of an OR have in common is a condition of its own, so that it can join or narrow an index.",
+        "Factors out what all arms of an OR have in common, so that it can be a join or index condition.",
         lambda relation, _: factor_or(relation),
     ),
     Rule(
         "push_conditions",
-        "Conditions go down to the tables, and an outer join whose NULL rows they reject becomes an inner join.",
+        "Pushes conditions down to the tables. An outer join whose NULL rows they reject becomes an inner join.",
         lambda relation, _: push_down_conditions(relation),
     ),
-    _SIMPLIFY,  # again, because the conditions now have the expressions of views in them
+    _SIMPLIFY,  # again, because pushdown has substituted view expressions into the conditions
     Rule(
         "lift_projections",
-        "The select lists of views and subqueries go above joins, so that all tables take part in one join order.",
+        "Pulls the select lists of views and subqueries above joins, so that all tables take part in one join order.",
         lambda relation, _: lift_projections(relation),
     ),
     Rule(
         "split_or",
-        "What the arms of an OR over several tables ask of one table is a condition of its own, for its indexes.",
+        "Derives single-table conditions from an OR over several tables, so that their indexes can be used.",
         lambda relation, _: split_or(relation),
     ),
     Rule(
         "pass_equalities",
-        "A value that one side of a join equals is passed to the other, even into a grouping.",
+        "Propagates an equality with a fixed value to the other side of a join, even into a grouping.",
         lambda relation, _: pass_on_equalities(relation),
     ),
     Rule(
         "drop_joins",
-        "A left join whose rows nobody looks at goes if it adds one at most, or is an anti join if it must add none.",
+        "Removes an unused left join with at most one match, or makes it an anti join if it must have no match.",
         lambda relation, _: without_unused_joins(relation),
     ),
     Rule(
         "limit_before_joins",
-        "A LIMIT goes below left joins that do not decide the order, so that only its rows are joined.",
+        "Pushes a LIMIT below left joins that do not affect the order, so that only its rows are joined.",
         lambda relation, _: limits_before_outer_joins(relation),
     ),
     Rule(
         "limit_before_subqueries",
-        "The select list and its subqueries are computed only for the rows that a LIMIT leaves.",
+        "Computes the select list and its subqueries only for the rows that a LIMIT returns.",
         lambda relation, _: limits_before_subqueries(relation),
     ),
     Rule(
         "drop_columns",
-        "Columns and subqueries that nobody looks at are not read, so that an index alone may answer.",
+        "Removes unused columns and subqueries, which may allow an index-only scan.",
         lambda relation, _: without_unused_columns(relation),
     ),
     Rule(
         "cheap_first",
-        "Cheap conditions are tested before costly ones, so that they guard them as in PostgreSQL.",
+        "Evaluates cheap conditions before expensive ones, so that they guard them as in PostgreSQL.",
         lambda relation, scope: cheap_conditions_first(relation, scope.catalog),
         needed=True,
     ),
@@ -153,7 +153,7 @@ RULES: Final = (
 
 
 def apply_rules(relation: Relation, scope: Scope) -> Relation:
-    """`relation` after every rule that is not switched off."""
+    """Apply every enabled rule to `relation`."""
     for rule in RULES:
         if rule.needed or rule.name not in scope.off:
             relation = rule.apply(relation, scope)

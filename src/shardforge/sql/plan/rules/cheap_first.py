@@ -1,9 +1,10 @@
-"""The conditions of one node are tested from the cheapest to the costliest; those of equal cost stay in their order.
+"""Orders the conditions of a node from cheapest to most expensive. Conditions of equal cost keep their order.
 
     WHERE cents(val) > 10 AND kind = 'num'   ->   WHERE kind = 'num' AND cents(val) > 10
 
-The costs are PostgreSQL's, not those of `plan.costs`, because programs rely on which condition guards which there. The
-policies of row security are a node of their own, so no condition passes them.
+The costs are PostgreSQL's, not those of `plan.costs`, because applications rely on which condition guards which in
+PostgreSQL. Row security policies are a separate node, so no condition is moved ahead of them.
+
 Source: PostgreSQL 15, order_qual_clauses (createplan.c) and cost_qual_eval_walker (costsize.c).
 """
 
@@ -26,14 +27,14 @@ from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array
 
 _PARSING: Final = 100.0
-"""The cost of the functions that parse a text for a search. That of an operator is 1."""
+"""The cost of the text search parsing functions. An operator costs 1."""
 _UNKNOWN_ELEMENTS: Final = 10
 _HASHED_MIN: Final = 9
-"""PostgreSQL looks a value up in a list of so many constants by hashing, which costs two operators."""
+"""PostgreSQL hashes a list of at least this many constants. A lookup then costs as much as two operators."""
 
 
 def cheap_conditions_first(relation: Relation, catalog: CatalogSnapshot) -> Relation:
-    """The rule."""
+    """Sort the conditions of every filter and join by cost."""
     relation = with_inputs(relation, lambda inner: cheap_conditions_first(inner, catalog))
     conditions = walk.conjuncts(relation.condition) if isinstance(relation, tree.Filter | tree.Join) else []
     if len(conditions) < 2:
@@ -45,7 +46,7 @@ def cheap_conditions_first(relation: Relation, catalog: CatalogSnapshot) -> Rela
 
 
 def evaluation_cost(condition: tree.Expression | tree.Query, catalog: CatalogSnapshot) -> float:
-    """The cost for one row. What is constant costs nothing, because PostgreSQL computes it while it plans."""
+    """Return the cost per row. Constant subexpressions are free, because PostgreSQL folds them during planning."""
     cost = 0.0
     constants: set[int] = set()
     for node in each(list(walk.nodes(condition))[::-1]):  # arguments come before their calls
@@ -96,7 +97,7 @@ def _own_cost(node: Any, catalog: CatalogSnapshot) -> float:
 
 
 def _of_routine(routine: Routine, catalog: CatalogSnapshot) -> float:
-    """The declared cost; or about that of its body, where PostgreSQL puts this in the place of the call."""
+    """Return the declared cost, or the approximate cost of the body if PostgreSQL would inline it."""
     parts = list(_parse_nodes(_only_expression(routine)))
     if not parts or any(kind == "SubLink" for kind, _ in parts):
         return routine.cost
@@ -107,12 +108,12 @@ def _of_routine(routine: Routine, catalog: CatalogSnapshot) -> float:
 
 
 def _only_expression(routine: Routine) -> Any:
-    """The parse tree of the expression that is the whole body of a function in SQL; None for any other body."""
+    """Return the parse tree of a SQL function whose body is a single expression, or None for any other body."""
     if routine.language != "sql" or routine.security_definer or routine.settings:
         return None
     try:
         statements = [statement.node for statement in parse(routine.source)]
-    except QueryError:  # it was made without check_function_bodies, and its call tells what is wrong
+    except QueryError:  # created without check_function_bodies, so the call will report the error
         return None
     match statements:
         case [{"SelectStmt": query}] if query.keys() <= {"targetList", "limitOption", "op"}:
@@ -121,7 +122,7 @@ def _only_expression(routine: Routine) -> Any:
 
 
 def _parse_nodes(value: Any) -> Iterator[tuple[str, Any]]:
-    """Each key of a parse tree, with what it holds."""
+    """Yield every (key, value) pair in a parse tree."""
     if isinstance(value, dict):
         yield from value.items()
         value = list(value.values())

@@ -1,4 +1,4 @@
-"""What all arms of an OR have in common is taken out of it.
+"""Factors out the conditions that all arms of an OR have in common.
 
 (a.id = b.id AND a.x = 1) OR (a.id = b.id AND a.y = 2)   ->   a.id = b.id AND (a.x = 1 OR a.y = 2)
 """
@@ -14,7 +14,7 @@ from shardforge.sql.plan.logical import Relation, with_inputs
 
 
 def factor_or(relation: Relation) -> Relation:
-    """The rule."""
+    """Factor the ORs in every filter and join condition."""
     relation = with_inputs(relation, factor_or)
     if not isinstance(relation, tree.Filter | tree.Join):
         return relation
@@ -26,7 +26,7 @@ def factor_or(relation: Relation) -> Relation:
 
 def _factored(condition: Expression) -> list[Expression]:
     first, *others = arms = [walk.conjuncts(arm) for arm in arms_of(condition)]
-    # Only comparisons move: another part of its arm may keep a function from failing.
+    # Only comparisons are moved, because a function may rely on another part of its arm to avoid an error.
     common = [part for part in first if others and all(part in arm for arm in others) and is_discreet(part)]
     if not common:
         return [condition]

@@ -1,9 +1,9 @@
-"""LIMIT before outer joins.
+"""Pushes a LIMIT below left joins.
 
     SELECT ... FROM post LEFT JOIN LATERAL (...) last ON true ORDER BY post.created DESC LIMIT 20
 
-A left join keeps every row of its left side. So its first rows by columns of that side come of the side's first rows,
-and only these need be joined.
+A left join preserves every row of its left side. If the sort keys come from that side, the join's first rows therefore
+derive from that side's first rows, and only those need to be joined.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from shardforge.sql.types import oids
 
 
 def rows_needed(limit: Expression, offset: Expression | None) -> Expression:
-    """How many rows a LIMIT reads, those that it skips included; NULL, which is all, where that is no bigint."""
+    """Return an expression for LIMIT + OFFSET. It is NULL, meaning all rows, if the sum could overflow a bigint."""
     if offset is None:
         return limit
     match limit, offset:
@@ -30,13 +30,13 @@ def rows_needed(limit: Expression, offset: Expression | None) -> Expression:
 
 
 def limits_before_outer_joins(relation: Relation) -> Relation:
-    """The rule."""
+    """Apply the rule to every LIMIT in a relation."""
     relation = with_inputs(relation, limits_before_outer_joins)
     return _limit(relation) if isinstance(relation, tree.Limit) else relation
 
 
 def _limit(limit: tree.Limit) -> tree.Limit:
-    """The same, with the LIMIT and its order also below the left joins whose right sides do not decide the order."""
+    """Copy a LIMIT and its sort below the left joins whose right sides do not affect the order."""
     above, sort = (limit.input, limit.input.input) if isinstance(limit.input, tree.Project) else (None, limit.input)
     if limit.limit is None or limit.with_ties or not isinstance(sort, tree.Sort):
         return limit

@@ -1,4 +1,4 @@
-"""A value that one side of a join equals is passed to the other side.
+"""Propagates an equality with a fixed value from one side of a join to the other.
 
 post p LEFT JOIN (SELECT post_id, count(*) FROM comment GROUP BY 1) n ON n.post_id = p.id WHERE p.id = 7
 ->   ... FROM comment WHERE post_id = 7 GROUP BY 1 ...
@@ -22,7 +22,7 @@ _INTEGERS: Final = frozenset((oids.INT2, oids.INT4, oids.INT8))
 
 
 def pass_on_equalities(relation: Relation) -> Relation:
-    """The rule."""
+    """Propagate equalities across every join in a relation."""
     relation = with_inputs(relation, pass_on_equalities)
     return _join(relation) if isinstance(relation, tree.Join) else relation
 
@@ -36,7 +36,7 @@ def _join(join: tree.Join) -> Relation:
 
 
 def _given(join: tree.Join, source: Relation, target: Relation) -> Relation:
-    """`target` with what follows for it from the equalities of `source`."""
+    """Add to `target` the conditions that follow from the equalities of `source`."""
     facts = list(equalities(source))
     if not facts:
         return target
@@ -54,7 +54,7 @@ def _given(join: tree.Join, source: Relation, target: Relation) -> Relation:
 
 
 def equalities(relation: Relation) -> Iterator[tuple[Expression, Expression, int]]:
-    """(column, value, function) of each equality with a value that all rows of a relation pass."""
+    """Yield (column, value, function) for each equality with a fixed value that all rows of a relation satisfy."""
     match relation:
         case tree.Filter(input=inner, condition=condition):
             own: set[ColumnId] = set(columns_of(inner))
@@ -80,7 +80,7 @@ def _equal_sides(condition: Expression) -> Iterator[tuple[Expression, Expression
 
 
 def _equality(column: Expression, value: Expression, procs: tuple[int, int], ours: Expression) -> Expression | None:
-    """`column = value`, where the two equalities that lead to it are of one kind."""
+    """Build `column = value`, if the two equalities that imply it are compatible."""
     if procs[0] == procs[1] and column.type == value.type == ours.type:
         return tree.Call(procs[0], (column, value), oids.BOOL)
     if not {column.type, value.type, ours.type} <= _INTEGERS:

@@ -1,8 +1,9 @@
-"""An OR over several tables narrows each table of which all its arms ask something.
+"""Derives single-table filters from an OR over several tables, for each table that all arms restrict.
 
     a JOIN b ON ... AND (a.x = 1 AND b.y = 2 OR a.x = 3 AND b.y = 4)   ->   the same, with a.x = 1 OR a.x = 3 on a
 
-Only comparisons are copied, because anything else may fail without the conditions that have guarded it.
+Only comparisons are copied, because anything else might fail without the conditions that guarded it.
+
 Source: PostgreSQL 15, extract_restriction_or_clauses (src/backend/optimizer/util/orclauses.c).
 """
 
@@ -22,12 +23,12 @@ from shardforge.sql.plan.rules.pushdown import push_into
 
 
 def split_or(relation: Relation) -> Relation:
-    """The rule."""
+    """Add the single-table filters that a relation's ORs imply."""
     return _split(relation) if any(map(_ors, walk.nodes(relation))) else relation
 
 
 def _ors(node: object) -> list[Expression]:
-    """The ORs among the conditions of a join, or of a filter over one or over a subquery's value."""
+    """Return the ORs among the conditions of a join, or of a filter above a join or an `Apply`."""
     if type(node) is tree.Join or (type(node) is tree.Filter and type(node.input) in (tree.Join, Apply)):
         return [part for part in walk.conjuncts(node.condition) if type(part) is tree.BoolOp and part.op == "or"]
     return []
@@ -40,14 +41,14 @@ def _split(relation: Relation) -> Relation:
         return relation
     if isinstance(relation, tree.Filter):
         return replace(relation, input=_narrowed(relation.input, ors))
-    # An outer or anti join needs the rows that have no partner too.
+    # An outer or anti join also needs the rows that have no match.
     left = _narrowed(relation.left, ors) if relation.kind in ("inner", "semi") else relation.left
     right = relation.right if relation.kind in ("full", "right") else _narrowed(relation.right, ors)
     return replace(relation, left=left, right=right)
 
 
 def _narrowed(side: Relation, ors: list[Expression]) -> Relation:
-    """Some tables with the conditions on single ones that follow from the ORs."""
+    """Push into `side` the single-table conditions that the ORs imply."""
     implied: list[Expression] = []
     for columns, condition in product(_tables(side), ors):
         asked = [_about(arm, columns) for arm in each(arms_of(condition))]
@@ -57,14 +58,14 @@ def _narrowed(side: Relation, ors: list[Expression]) -> Relation:
 
 
 def _about(arm: Expression, columns: set[ColumnId]) -> Expression | None:
-    """What an arm asks of these columns. Its conditions on parameters alone come along, as they may be guards."""
+    """Return an arm's comparisons on these columns. Those on parameters alone are included, as they may be guards."""
     own = [part for part in walk.conjuncts(arm) if walk.references(part) <= columns and is_discreet(part)]
     own = [part for part in own if not walk.has(part, LazyColumn)]
     return walk.conjunction(own) if walk.references(own) else None
 
 
 def _tables(side: Relation) -> Iterator[set[ColumnId]]:
-    """The columns of each input of some joins: a table, or a subquery that is planned as a whole."""
+    """Yield the columns of each join input: a table, or a subquery that is planned as a unit."""
     if isinstance(side, tree.Filter | Apply):
         yield from _tables(side.input)
     elif isinstance(side, tree.Join):

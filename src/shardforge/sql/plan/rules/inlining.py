@@ -1,11 +1,14 @@
-"""A WITH query that is read once is put in the place of its name, as PostgreSQL does.
+"""Inlines a WITH query that is referenced once, as PostgreSQL does.
 
     WITH w AS (SELECT * FROM t) SELECT * FROM w WHERE id = 7   ->   SELECT * FROM (SELECT * FROM t) w WHERE id = 7
 
-It stays when it is MATERIALIZED or recursive, and when it locks, writes or is volatile.
-It also stays when it reads the working table of a recursion: its WITH makes subqueries forget the round before.
-One that groups or limits the rows of a function that returns a set stays if its reader runs many times.
-No plan keeps the rows of such a call, and the reader's conditions seldom reach its tables.
+A WITH query is not inlined in these cases:
+
+- It is MATERIALIZED or recursive, or it locks, writes or is volatile.
+- It reads the working table of a recursion. Its WITH node is what invalidates the results that subqueries cached in the
+  previous iteration.
+- It groups or limits the rows of a set-returning function, and its reader runs many times. No plan caches the rows of
+  such a call, and the reader's conditions can seldom be pushed down to its tables.
 """
 
 from __future__ import annotations
@@ -20,14 +23,14 @@ from shardforge.sql.plan.logical import Relation, is_declared_pure, is_repeatabl
 
 
 def inline_with(relation: Relation, statement: tree.BoundStatement) -> Relation:
-    """The rule. RETURNING and the other parts of the `statement` may read a WITH query of `relation` too."""
+    """Apply the rule. References from other parts of `statement`, such as RETURNING, are counted too."""
     if not walk.has(relation, tree.With):
         return relation
     everywhere, here = _readers(statement), _readers(relation)
     inlined: dict[int, Relation] = {}
 
     def change(node: Any) -> Any:
-        if isinstance(node, tree.Change):  # it is planned as a statement of its own
+        if isinstance(node, tree.Change):  # it is planned as a separate statement
             return node
         if isinstance(node, tree.CteScan) and node.name in inlined:
             return tree.Project(inlined[node.name], tuple((own, tree.ColumnRef(c, 0)) for own, c in node.columns))
@@ -55,7 +58,7 @@ def _readers(value: Any) -> Counter[int]:
 
 
 def _over_working_tables(relation: Relation) -> set[int]:
-    """The WITH queries inside a recursive one that read it."""
+    """Return the WITH queries that are nested in a recursive query and read it."""
     recursions = (node for node in walk.nodes(relation) if isinstance(node, tree.Cte) and node.recursive is not None)
     return {
         inner.name
@@ -66,7 +69,7 @@ def _over_working_tables(relation: Relation) -> set[int]:
 
 
 def _repeated_parts(relation: Relation) -> Iterator[Any]:
-    """The queries that run for each row of another, or in each round of a recursion."""
+    """Yield the queries that run once per outer row, or once per iteration of a recursion."""
     for node in walk.nodes(relation):
         if isinstance(node, tree.Subquery) and node.outer:
             yield node.query

@@ -1,9 +1,11 @@
-"""A select list and its subqueries are computed for the rows that a LIMIT leaves.
+"""Moves a select list and its subqueries above a LIMIT, so that they are computed only for the returned rows.
 
     SELECT id, (SELECT ... WHERE x = a.id) AS s FROM a ORDER BY y LIMIT 20
 
-`s` is of no use to the sort. So it goes above the LIMIT, with the subquery's `Apply`. What is not pure stays, because
-the rows that OFFSET skips have their side effects: `plan.postponing` puts it behind the sort.
+The sort does not need `s`, so it moves above the LIMIT together with the subquery's `Apply`. An impure expression stays
+below, because its side effects must also occur for the rows that OFFSET skips. `plan.postponing` moves it after the
+sort.
+
 Source: PostgreSQL 15, make_sort_input_target (src/backend/optimizer/plan/planner.c).
 """
 
@@ -29,7 +31,7 @@ from shardforge.sql.plan.logical import (
 
 @dataclass(frozen=True, slots=True)
 class _Late:
-    """The part of a select list that is left for later."""
+    """The postponed part of a select list."""
 
     applies: tuple[Apply, ...]
     """From the lowest to the highest."""
@@ -37,7 +39,7 @@ class _Late:
 
 
 def _postponed(relation: Relation, used: set[ColumnId]) -> tuple[Relation, _Late] | None:
-    """A select list without what can wait, as it is not `used` to sort or lock; None when it has no such part."""
+    """Split off the outputs that are not `used` for sorting or locking. Returns None if nothing can be postponed."""
     if not isinstance(relation, tree.Project):
         return None
     relation = _flat(relation)
@@ -75,7 +77,7 @@ def _postponed(relation: Relation, used: set[ColumnId]) -> tuple[Relation, _Late
 
 
 def _may_wait(relation: Relation) -> bool:
-    """Whether it makes one row of each row, and leaves no trace."""
+    """Whether a node maps each row to exactly one row, without side effects."""
     if isinstance(relation, Apply):
         return relation.lazy or is_pure(relation.subquery)
     return isinstance(relation, tree.Project) and is_pure(relation.outputs)
@@ -88,13 +90,13 @@ def _with_late(relation: Relation, late: _Late, columns: tuple[ColumnId, ...]) -
 
 
 def limits_before_subqueries(relation: Relation) -> Relation:
-    """The rule."""
+    """Apply the rule to every LIMIT in a relation."""
     relation = with_inputs(relation, limits_before_subqueries)
     return _limit(relation) if isinstance(relation, tree.Limit) else relation
 
 
 def _limit(limit: tree.Limit) -> Relation:
-    """The first rows, and then what can be computed for these alone."""
+    """Move everything that can be postponed above one LIMIT."""
     inner: Relation = limit.input
     if _may_wait(inner):
         lower = replace(limit, input=inner.input)
@@ -119,7 +121,7 @@ def _limit(limit: tree.Limit) -> Relation:
 
 
 def _flat(project: tree.Project) -> tree.Project:
-    """A select list over another one as one, where nothing is computed twice for that."""
+    """Merge stacked projections, as long as nothing would be computed twice."""
     while isinstance(project.input, tree.Project) and isinstance(project.input.input, tree.Project | Apply):
         inner = dict(project.input.outputs)
         used = [node.column for node in walk.nodes(project.outputs) if isinstance(node, tree.ColumnRef)]

@@ -1,4 +1,4 @@
-"""NOT, pushed inwards as far as an index can gain by it.
+"""Pushes NOT inwards, as far as that can enable an index.
 
     NOT (a < 1 OR b IS NOT NULL)   ->   a >= 1 AND b IS NULL
 
@@ -18,7 +18,7 @@ from shardforge.sql.plan.comparisons import strategy_of
 
 
 def negated(condition: Expression) -> Expression:
-    """NOT `condition`. It is NULL where the condition is, and evaluates the same parts in the same order."""
+    """Negate a condition. The result is NULL where the condition is, and evaluates the same parts in the same order."""
     yield_point()
     match condition:
         case tree.Const(value=value):
@@ -26,7 +26,7 @@ def negated(condition: Expression) -> Expression:
         case tree.BoolOp(op="not", args=(arg,)):
             return arg
         case tree.BoolOp(op=op, args=args):
-            # Without a gain the OR of a long NOT IN stays, which is answered by one look into a dictionary.
+            # If no index benefits, keep the OR of a long NOT IN, which is evaluated by one hash lookup.
             opposite = tree.BoolOp("or" if op == "and" else "and", tuple(map(negated, args)))
             if may_narrow(opposite):
                 return opposite
@@ -43,7 +43,7 @@ def negated(condition: Expression) -> Expression:
 
 
 def may_narrow(condition: Expression) -> bool:
-    """Whether an index or a join could answer a condition, as far as its form tells."""
+    """Whether a condition has a form that an index or a join could use."""
     match condition:
         case tree.BoolOp(op="not", args=(arg,)):
             return isinstance(arg, tree.ColumnRef) or (isinstance(arg, tree.Subquery) and arg.kind == "exists")
@@ -58,7 +58,7 @@ def may_narrow(condition: Expression) -> bool:
 
 @cache
 def _opposites() -> dict[int, pgdata.ProcRow]:
-    """The function of each btree operator's negator, and the reverse. Their orders are total, so each is exact."""
+    """Map each btree operator's function to its negator's, and back. The orders are total, so the negation is exact."""
     found: dict[int, pgdata.ProcRow] = {}
     for oid in {member.amopopr for member in pgdata.amops() if member.amname == "btree"}:
         operator = pgdata.operator_by_oid(oid)

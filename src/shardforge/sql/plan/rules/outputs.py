@@ -1,9 +1,10 @@
-"""An output of a view or a subquery in FROM is computed where it is used, so that what guards it there holds.
+"""Moves the outputs of a view or a FROM subquery to where they are used, so that the guards there apply to them.
 
     SELECT CASE WHEN kind = 'num' THEN n END FROM (SELECT kind, val::int AS n FROM t) q
     ->   SELECT CASE WHEN kind = 'num' THEN val::int END FROM (SELECT kind, val FROM t) q
 
-An output that a condition needs for every row stays: the condition goes down to it later.
+An output that a condition needs for every row is not moved. The condition is pushed down to it later.
+
 Source: PostgreSQL 15, pull_up_simple_subquery (src/backend/optimizer/prep/prepjointree.c).
 """
 
@@ -30,22 +31,22 @@ from shardforge.sql.plan.logical import (
 )
 
 type Outputs = dict[ColumnId, Expression]
-"""The outputs that have been taken out of a relation, as expressions over the columns that it has now."""
+"""The outputs that were pulled out of a relation, as expressions over its remaining columns."""
 
 _COPIED_MAX: Final = 2000
-"""The nodes of all copies of one output. Without a bound, views over views could double them at each level."""
+"""The maximum total nodes in all copies of one output. Nested views could otherwise double them at each level."""
 _COMPUTING: Final = (tree.Project, tree.ProjectSet, tree.Aggregate)
 
 
 def compute_outputs_where_used(relation: Relation) -> Relation:
-    """The rule."""
+    """Apply the rule throughout a relation."""
     if sum(isinstance(node, _COMPUTING) for node in walk.nodes(relation)) < 2:
         return relation
     return _Raising(relation).everywhere(relation)
 
 
 def source_without_outputs(change: tree.Update | tree.Delete) -> tuple[Relation, Outputs]:
-    """The source of a change after the rule, and the outputs of its FROM that SET has to compute itself."""
+    """Apply the rule to the source of an UPDATE or DELETE. Also returns the outputs that SET must now compute."""
     if not walk.has(change.source, tree.Project):
         return change.source, {}
     stored = change.old if isinstance(change, tree.Update) else change.row
@@ -60,7 +61,7 @@ def source_without_outputs(change: tree.Update | tree.Delete) -> tuple[Relation,
 
 
 def merge_without_outputs(merge: tree.Merge, ids: ColumnIds) -> tree.Merge:
-    """A MERGE whose clauses compute the outputs of its source, so that a row gets only those that its clause needs."""
+    """Move the outputs of a MERGE's source into its clauses, so that a row computes only what its clause needs."""
     query = merge.merged.query
     joined = query.body if isinstance(query, tree.With) else query
     assert isinstance(joined, tree.Project), "it passes the columns of both sides on, and chooses the clause"
@@ -92,7 +93,7 @@ def merge_without_outputs(merge: tree.Merge, ids: ColumnIds) -> tree.Merge:
 
 
 def _pairs_read(merge: tree.Merge) -> tuple[tuple[ColumnId, ColumnId], ...]:
-    """The columns of the merged rows, each behind the id by which the clauses know it."""
+    """Return (id used by the clauses, source id) for each column of the merged rows."""
     scans = (node for node in walk.nodes(merge.changes) if isinstance(node, tree.CteScan))
     return next((scan.columns for scan in scans if scan.name == merge.merged.name), ())
 
@@ -102,12 +103,12 @@ def _always_reached(expressions: tuple[Any, ...]) -> list[Any]:
 
 
 def _given_to_subqueries(expressions: tuple[Any, ...]) -> set[ColumnId]:
-    """The columns that unguarded subqueries use. These are computed before them, and not for each of their rows."""
+    """Return the columns that unguarded subqueries use. They are computed up front, not for each subquery row."""
     return walk.references([leaf for leaf in _always_reached(expressions) if isinstance(leaf, tree.Subquery)])
 
 
 def _filters_outputs(relation: Relation) -> bool:
-    """Whether it is a barrier whose conditions stand over a select list, as over that of a table's virtual columns."""
+    """Whether a relation is a barrier whose conditions filter a projection, such as that of virtual columns."""
     if not isinstance(relation, tree.AllowedRows) or not isinstance(relation.input, tree.Filter):
         return False
     while isinstance(relation, tree.AllowedRows | tree.Filter):
@@ -116,17 +117,17 @@ def _filters_outputs(relation: Relation) -> bool:
 
 
 class _Raising:
-    """Takes outputs from where they are made to where they are used, in one part of a statement."""
+    """Pulls outputs up from their definitions to their uses, within one part of a statement."""
 
     def __init__(self, whole: Any) -> None:
         self._uses = Counter(node.column for node in walk.nodes(whole) if isinstance(node, tree.ColumnRef))
         self.staying: set[ColumnId] = set()
 
     def everywhere(self, value: Any) -> Any:
-        """Any part of a tree after the rule. A relation keeps its columns."""
+        """Apply the rule to any part of a tree. A relation keeps its columns."""
 
         def change(node: Any) -> Any:
-            if isinstance(node, tree.Change):  # it is planned as a statement of its own
+            if isinstance(node, tree.Change):  # it is planned as a separate statement
                 return node
             if _filters_outputs(node):
                 return self._behind_barrier(node)
@@ -135,7 +136,7 @@ class _Raising:
         return walk.transformed(value, change)
 
     def taken(self, relation: Relation, *, nullable: bool) -> tuple[Relation, Outputs]:
-        """A relation without the outputs that can move. `nullable`: a join above may put NULLs in its place."""
+        """Pull the movable outputs out of a relation. `nullable` means that an outer join above may NULL-extend it."""
         yield_point()
         if isinstance(relation, tree.Filter | tree.Join):
             self.staying |= walk.references(_always_reached(tuple(walk.conjuncts(relation.condition))))
@@ -148,7 +149,7 @@ class _Raising:
             case tree.Filter() | tree.Window():
                 return self._over(relation, nullable=nullable)
             case tree.Join(kind=kind):
-                if relation.lateral:  # that side would compute an output again for each of its own rows
+                if relation.lateral:  # the lateral side would recompute an output for each of its rows
                     self.staying |= walk.references(relation.right) & set(columns_of(relation.left))
                 left, of_left = self.taken(relation.left, nullable=nullable or kind in ("right", "full"))
                 right, of_right = self.taken(relation.right, nullable=nullable or kind in ("left", "full"))
@@ -159,7 +160,7 @@ class _Raising:
         return self.everywhere(relation), {}
 
     def _behind_barrier(self, barrier: tree.AllowedRows) -> Relation:
-        """Virtual columns are computed after the barrier's conditions, because an error could quote a hidden row."""
+        """Compute virtual columns after the barrier's conditions, because an error could quote a hidden row."""
         above, self.staying = self.staying, set()
         self._uses.update(above - self._uses.keys())  # RETURNING is not counted among the uses
         inner, values = self.taken(barrier.input, nullable=False)
@@ -169,7 +170,7 @@ class _Raising:
         return tree.Project(allowed, (*passing_on(columns_of(inner)), *used)) if used else allowed
 
     def _over(self, relation: Any, *, nullable: bool) -> tuple[Any, Outputs]:
-        """A node that computes in its own expressions what has been taken out of its input."""
+        """Pull outputs out of a node's input, and substitute them into the node's own expressions."""
         inner, values = self.taken(relation.input, nullable=nullable)
         own = {name: getattr(relation, name) for name in walk.field_names(type(relation)) or () if name != "input"}
         if values and (given := _given_to_subqueries(tuple(own.values())) & values.keys()):

@@ -1,8 +1,8 @@
-"""A subquery in a condition that takes nothing from the rows becomes a parameter, for which an index can be asked.
+"""Turns an uncorrelated subquery in a condition into a parameter, so that an index can look up its value.
 
     SELECT * FROM t WHERE id = (SELECT max(id) FROM u)   ->   $0 = (SELECT ...); SELECT * FROM t WHERE id = $0
 
-It runs when its value is first used.
+The subquery runs when its value is first used.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ from shardforge.sql.plan.logical import (
 
 
 def subqueries_as_parameters(relation: Relation) -> Relation:
-    """The rule."""
+    """Apply the rule throughout a relation."""
     return _query(relation) if walk.has(relation, Apply) else relation
 
 
 def _query(root: Relation) -> Relation:
-    """A part that runs as a whole, perhaps again for each outer row, with the parameters for it above it."""
+    """Rewrite a part that runs as a unit, possibly once per outer row, and put its parameters above it."""
     found: list[Apply] = []
     own = defined(root)
 
     def visit(relation: Relation) -> Relation:
         match relation:
-            case tree.With(ctes=ctes, body=body):  # no subquery leaves the WITH queries that it may read
+            case tree.With(ctes=ctes, body=body):  # a subquery must stay below the WITH queries it may read
                 return replace(relation, ctes=tuple(with_query(cte, _query) for cte in ctes), body=_query(body))
             case tree.Join(left=left, right=right, lateral=True):
                 return replace(relation, left=visit(left), right=_query(right))
@@ -58,7 +58,7 @@ def _query(root: Relation) -> Relation:
 
 
 def _without(relation: Relation, used: set[ColumnId], own: set[ColumnId], taken: list[Apply]) -> Relation:
-    """The input of a condition without the subqueries that can be parameters; these are `taken`."""
+    """Remove the subqueries that can be parameters from a condition's input, and append them to `taken`."""
     if not isinstance(relation, Apply):
         return relation
     subquery = relation.subquery
@@ -73,7 +73,7 @@ def _without(relation: Relation, used: set[ColumnId], own: set[ColumnId], taken:
 
 
 def _lazily(condition: tree.Expression, subqueries: dict[ColumnId, tree.Subquery]) -> tree.Expression:
-    """The condition over parameters. One is not volatile, whatever it calls: all rows see the same value."""
+    """Make a condition read the parameters lazily. A parameter is never volatile, since all rows see one value."""
 
     def change(node: Any) -> Any:
         ref = node.ref if isinstance(node, LazyColumn) else node

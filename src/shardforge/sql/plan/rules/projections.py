@@ -1,9 +1,9 @@
-"""Select lists, and the subqueries in them, go above joins.
+"""Pulls select lists, and the subqueries in them, above joins.
 
     (SELECT id, a + 1 AS b FROM t JOIN u ...) v JOIN w ON w.b = v.b   ->   t JOIN u ... JOIN w ON w.b = t.a + 1
 
-A view is then no longer one input of the join: each of its tables can be looked up, and can come first. On the side of
-an outer join that may be NULL, only plain columns can move. A LATERAL that needs the left row for nothing but its
+A view is then no longer a single join input, so each of its tables can be looked up by index or can come first. On the
+nullable side of an outer join, only plain columns can move. A LATERAL join that uses the left row only in its
 conditions becomes a plain join.
 """
 
@@ -30,7 +30,7 @@ from shardforge.sql.plan.rules.pushdown import push_down_conditions
 
 
 def lift_projections(relation: Relation) -> Relation:
-    """The rule."""
+    """Apply the rule, and push conditions down again if anything changed."""
     lifted = _lifted(relation) if walk.has(relation, tree.Join) else relation
     return relation if lifted is relation else push_down_conditions(lifted)
 
@@ -88,7 +88,7 @@ def _is_costly(values: Mapping[ColumnId, Expression], users: object) -> bool:
 
 
 def _is_idle(apply: Apply, join: tree.Join) -> bool:
-    """Whether the join can do without a subquery."""
+    """Whether the join does not use a subquery's value, and the subquery may safely move above it."""
     used = walk.references((join.condition, join.right if join.lateral else None))
     return apply.column not in used and is_repeatable(apply.subquery)
 

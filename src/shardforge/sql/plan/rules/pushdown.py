@@ -1,9 +1,11 @@
-"""Conditions go as far down as they can: into joins, below projections and groupings, to the tables.
+"""Predicate pushdown: moves conditions as far down as possible, through joins, projections and groupings to the scans.
 
-A condition that is volatile stays where it is. An outer join is an inner join if a filter or a join above rejects
-its NULL-extended rows. Right joins are turned into left joins. A condition that tells equal values apart stays above
-whatever takes them as one: below it, it would take rows out of a group. Only a condition that takes out whole
-partitions passes a window or DISTINCT ON.
+- A volatile condition is not moved.
+- An outer join becomes an inner join if a filter or a join above rejects its NULL-extended rows.
+- Right joins become left joins.
+- A condition that can distinguish equal values stays above any node that groups them. Below, it would remove rows from
+  a group.
+- A condition moves below a window or DISTINCT ON only if it removes whole partitions.
 """
 
 from __future__ import annotations
@@ -36,16 +38,16 @@ from shardforge.sql.plan.logical import (
 
 Conditions = list[Expression]
 Push = Callable[[Relation, Conditions], Relation]
-"""Gives a relation with some conditions more, each at its lowest place."""
+"""Adds conditions to a relation, each pushed down as far as possible."""
 
 
 def push_down_conditions(relation: Relation) -> Relation:
-    """`relation` with every condition at its lowest place."""
+    """Push every condition in `relation` down as far as possible."""
     return _everywhere(relation, [])
 
 
 def push_into(relation: Relation, conditions: Conditions) -> Relation:
-    """A relation after the rule, with further conditions. The parts that these do not reach stay the same objects."""
+    """Push more conditions into an already rewritten relation. Subtrees that they do not reach are reused."""
     return _push(push_into, relation, conditions) if conditions else relation
 
 
@@ -96,7 +98,7 @@ def _push(push: Push, relation: Relation, conditions: Conditions) -> Relation:
             return _apply(push, replace(relation, input=push(inner, conditions)))
         case tree.Sort(input=inner) | tree.LockRows(input=inner) | tree.Distinct(input=inner, on=()):
             return replace(relation, input=push(inner, conditions))
-        case tree.SetOperation(orders=orders) if orders:  # a condition may tell apart what their keys take for equal
+        case tree.SetOperation(orders=orders) if orders:  # a condition may distinguish values that collate as equal
             return with_conditions(_set_operation(push, relation, []), conditions)
         case tree.SetOperation():
             return _set_operation(push, relation, conditions)
@@ -109,7 +111,7 @@ def _push(push: Push, relation: Relation, conditions: Conditions) -> Relation:
 
 
 def _compared(relation: Relation) -> Collection[ColumnId]:
-    """The columns by whose equality a node puts rows together."""
+    """Return the columns on whose equality a node groups or matches rows."""
     match relation:
         case tree.SetOperation(op="union", all=True):
             return ()
@@ -119,14 +121,14 @@ def _compared(relation: Relation) -> Collection[ColumnId]:
 
 
 def _spares_rows(condition: Expression, window: tree.Window) -> bool:
-    """Whether PostgreSQL may test a condition before a window's select list: it is about partitions or ranks."""
+    """Whether PostgreSQL may evaluate a condition before a window's select list, as it concerns partitions or ranks."""
     ranks = {column for column, call in window.calls if call.aggregate is None and call.name in RANKS}
     about_ranks = not ranks.isdisjoint(walk.references(condition))
     return about_ranks or _is_about_keys(condition, _partition_keys(window), set(columns_of(window)))
 
 
 def _partition_keys(window: tree.Window) -> tuple[Expression, ...]:
-    """A window's partition keys, also as the select list spells those that are computed below it."""
+    """Return a window's partition keys, plus the defining expressions of those that are computed below it."""
     keys, inner = window.partition_by, window.input
     used = {key.column for key in keys if isinstance(key, tree.ColumnRef)}
     while used and isinstance(inner, tree.Project):
@@ -137,7 +139,7 @@ def _partition_keys(window: tree.Window) -> tuple[Expression, ...]:
 
 
 def _is_about_keys(condition: Expression, keys: tuple[Expression, ...], own: set[ColumnId]) -> bool:
-    """Whether a condition has one answer for all rows whose `keys` are equal. These rows have the columns `own`."""
+    """Whether a condition has the same result for all rows with equal `keys`. `own` are the columns of these rows."""
     stand_ins = {ColumnId(-1 - place): key for place, key in enumerate(keys)}
 
     def change(node: Any) -> Any:
@@ -153,7 +155,7 @@ def _is_about_keys(condition: Expression, keys: tuple[Expression, ...], own: set
 
 
 def _parts(condition: Expression | None) -> Conditions:
-    """The parts of an AND, without `ON true`."""
+    """Return the conjuncts of a condition, without a constant TRUE as in `ON true`."""
     return [part for part in walk.conjuncts(condition) if not (isinstance(part, tree.Const) and part.value is True)]
 
 
@@ -176,13 +178,13 @@ def _parted(conditions: Conditions, goes_down: Callable[[Expression], bool]) -> 
 
 
 def comparisons_for(barrier: tree.AllowedRows, conditions: Conditions) -> Conditions:
-    """The conditions that would only compare columns below a barrier. Not all are leakproof: see `barrier_keys`."""
+    """Return the conditions that would only compare columns below a barrier. Not all are leakproof (`barrier_keys`)."""
     telling = _computed_indiscreetly(barrier.input) if conditions else set()
     return [part for part in conditions if is_discreet(part) and telling.isdisjoint(walk.references(part))]
 
 
 def push_below(barrier: tree.AllowedRows, comparisons: Conditions, push: Push = push_into) -> tree.AllowedRows:
-    """A barrier with comparisons from above in its input."""
+    """Push comparisons from above a barrier into its input."""
     compared = walk.references(comparisons)
     for node in walk.nodes(barrier.input) if compared else ():  # outputs come before their inputs
         if isinstance(node, tree.Project | tree.ProjectSet | tree.Aggregate):
@@ -195,7 +197,10 @@ def push_below(barrier: tree.AllowedRows, comparisons: Conditions, push: Push = 
 
 
 def _computed_indiscreetly(relation: Relation) -> set[tree.ColumnId]:
-    """The columns whose computation may tell of a row, as by an error. A condition on one would take it along."""
+    """Return the columns whose computation may leak a row, as through an error.
+
+    Pushdown would move that computation.
+    """
     found: set[tree.ColumnId] = set()
     for node in reversed(list(walk.nodes(relation))):  # inputs come first
         if isinstance(node, tree.Project | tree.ProjectSet | tree.Aggregate):
@@ -211,7 +216,7 @@ def _computed_indiscreetly(relation: Relation) -> set[tree.ColumnId]:
 def _through(
     conditions: Conditions, outputs: dict[ColumnId, Expression], own: set[ColumnId]
 ) -> tuple[Conditions, Conditions]:
-    """Conditions over a node's `own` columns, those that are about `outputs` alone rewritten to be computed below."""
+    """Split conditions on a node's `own` columns into (pushed, kept). Pushed ones have `outputs` substituted."""
     down: Conditions = []
     up: Conditions = []
     for condition in conditions:
@@ -249,7 +254,7 @@ def _join(push: Push, join: tree.Join, conditions: Conditions) -> Relation:
             return _join(push, replace(join, kind="right"), conditions)
     own = _parts(join.condition)
     if kind in ("inner", "cross"):
-        # What no row decides stays above: it is asked once, before either side is read.
+        # Row-independent conditions stay above, so that they are evaluated once, before either side is read.
         fixed: Conditions = []
         varying: Conditions = []
         for part in own + conditions:
@@ -266,7 +271,7 @@ def _join(push: Push, join: tree.Join, conditions: Conditions) -> Relation:
         if volatile:
             to_right, at_join = [], own
         if kind == "semi" and any(walk.references(part) & right_columns for part in at_join) and not volatile:
-            # With the comparisons of its left row alone out of the way, it may begin with its right side.
+            # Push down the comparisons on only the left row, so that the semi join may start with its right side.
             alone, at_join = _parted(at_join, lambda c: not walk.references(c) & right_columns and is_discreet(c))
             to_left += alone
         to_left += _not_padded(join.left, at_join) if kind == "semi" else ()
@@ -305,7 +310,7 @@ def _inner(push: Push, join: tree.Join, conditions: Conditions, left: set[Column
 
 
 def _not_padded(side: Relation, conditions: Conditions) -> Conditions:
-    """IS NOT NULL of the columns that an outer join fills with NULL, if the conditions of a join above reject that."""
+    """Derive IS NOT NULL for the NULL-extended columns of `side` whose NULLs the conditions of a join above reject."""
     padded = padded_columns(side) if conditions else set()
     if not padded or walk.is_volatile(tuple(conditions)):
         return []
@@ -322,7 +327,7 @@ def _not_padded(side: Relation, conditions: Conditions) -> Conditions:
 
 
 def for_sides(operation: tree.SetOperation, conditions: Conditions) -> tuple[Conditions, Conditions]:
-    """Conditions over a set operation, as conditions over its left side and over its right side."""
+    """Rewrite conditions on a set operation into conditions on its left input and on its right input."""
 
     def renamed(names: Iterable[ColumnId]) -> dict[ColumnId, Expression]:
         pairs = zip(operation.columns, names, strict=True)

@@ -1,10 +1,10 @@
-"""What is costly or has side effects is computed below aggregates and windows, once for each row that passes FILTER.
+"""Moves expensive or side-effecting expressions below aggregates and windows, to run once per row that passes FILTER.
 
     sum(f(a)) FILTER (WHERE p) over t   ->   sum(x) FILTER (WHERE p) over Project(CASE WHEN p THEN f(a) END as x) over t
 
-The operators themselves evaluate an expression as often, and in whatever order, as suits them.
-Only a window's arguments that change something stay in their call (`execute/operators/window_arguments.py`).
-A user's aggregate with side effects is folded right above its window, for every row and before any sort.
+This is needed because these operators may evaluate an expression any number of times and in any order. The exception is
+a window function's arguments that modify something, which stay in their call (`execute/operators/window_arguments.py`).
+A user-defined aggregate with side effects is folded directly above its window, for every row and before any sort.
 """
 
 from __future__ import annotations
@@ -22,12 +22,15 @@ from shardforge.sql.types import oids
 
 
 def compute_routines_first(relation: Relation, ids: ColumnIds) -> Relation:
-    """The rule."""
+    """Apply the rule throughout a relation."""
     return _rewritten(_folded_early(relation, ids), ids) if is_delicate(relation) else relation
 
 
 def _folded_early(relation: Relation, ids: ColumnIds) -> Relation:
-    """The binder folds where the value is used, so a LIMIT could skip a frame, and a spill could repeat its rows."""
+    """Move folds down to their windows.
+
+    Where the binder puts them, a LIMIT could skip a frame or a spill repeat rows.
+    """
     frames: set[ColumnId] = set()
     _add_frames(relation, frames)
     if not frames:
@@ -46,14 +49,14 @@ def _folded_early(relation: Relation, ids: ColumnIds) -> Relation:
 
 
 def _add_frames(relation: Relation, frames: set[ColumnId]) -> Relation:
-    """Collect the frames that `_with_folds` reaches. A WITH query that changes rows is planned on its own."""
+    """Collect the frames that `_with_folds` reaches. A data-modifying WITH query is planned separately."""
     if isinstance(relation, tree.Window):
         frames.update(column for column, call in relation.calls if call.type == oids.INTERNAL)
     return with_inputs(relation, lambda inner: _add_frames(inner, frames))
 
 
 def _with_folds(relation: Relation, folds: dict[ColumnId, tree.Call], ids: ColumnIds) -> Relation:
-    """Give the columns of frames the values of their folds. As in PostgreSQL, equal calls are computed once."""
+    """Replace each frame column by the value of its fold. As in PostgreSQL, equal calls are computed once."""
     relation = with_inputs(relation, lambda inner: _with_folds(inner, folds, ids))
     if not isinstance(relation, tree.Window) or not any(column in folds for column, _ in relation.calls):
         return relation
@@ -73,7 +76,7 @@ def _with_folds(relation: Relation, folds: dict[ColumnId, tree.Call], ids: Colum
             frame, value = ColumnRef(ids.take(), oids.INTERNAL), ColumnRef(ids.take(), fold.type, fold.typmod)
             calls.append((frame.column, call))
             known.append((whole, value))
-            # Declared volatile, it stays where it is.
+            # Mark it volatile so that no other rule moves it.
             computed[value.column] = replace(fold, args=(frame, *fold.args[1:]), volatile="v")
         shown[column] = value
     folded = tree.Project(replace(relation, calls=tuple(calls)), tuple(computed.items()))
@@ -98,14 +101,14 @@ def _rewritten(relation: Relation, ids: ColumnIds) -> Relation:
 
 
 def _is_late(call: tree.AggregateCall | tree.WindowCall) -> bool:
-    """Whether a window computes the arguments of a call itself. It needs the distance of `lag` beforehand."""
+    """Whether the window operator evaluates a call's arguments itself. It needs the offset of `lag` in advance."""
     if not isinstance(call, tree.WindowCall) or (call.aggregate is None and is_delicate(call.args[1:])):
         return False
     return bool(summary(call) & CHANGES) and not walk.has(call, LazyColumn)
 
 
 class _Below:
-    """The input of an aggregate or a window, with what is computed for it."""
+    """The input of an aggregate or a window, with the expressions that have been moved into it."""
 
     def __init__(self, relation: Relation, ids: ColumnIds) -> None:
         self._relation = relation
@@ -113,7 +116,7 @@ class _Below:
         self._computed: dict[ColumnId, Expression] = {}
 
     def relation(self) -> Relation:
-        """The input with all that has been moved so far."""
+        """Return the input with projections for all expressions moved so far."""
         if self._computed:
             types = {node.column: node for node in walk.nodes(self._relation) if isinstance(node, ColumnRef)}
             passed = tuple((column, types.get(column, ColumnRef(column, 0))) for column in columns_of(self._relation))
@@ -122,7 +125,10 @@ class _Below:
         return self._relation
 
     def moved(self, value: Expression, wanted: Expression | None = None) -> Expression:
-        """What stands for a value. It is computed only for the rows that are `wanted`."""
+        """Move a value below if needed, and return its replacement.
+
+        It is computed only for rows that satisfy `wanted`.
+        """
         if not is_delicate(value):
             return value
         if not self._computed.keys().isdisjoint(walk.references(wanted)):
@@ -132,7 +138,7 @@ class _Below:
         return ColumnRef(column, value.type, value.typmod)
 
     def call(self, call: tree.AggregateCall | tree.WindowCall) -> Any:
-        """An aggregate or a window function with its condition, arguments and order computed before."""
+        """Move the filter, arguments and sort keys of an aggregate or window call below."""
         if isinstance(call, tree.WindowCall):
             if call.aggregate is None:
                 return replace(call, args=tuple(map(self.moved, call.args)))

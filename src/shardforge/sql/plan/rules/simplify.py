@@ -1,13 +1,17 @@
-"""Conditions lose the COALESCE, CASE and booleans that hide a comparison from the indexes.
+"""Simplifies the COALESCE, CASE and boolean tests that prevent an index from being used for a comparison.
 
     (a = 1) = true, (a = 1) IS TRUE, NOT (a <> 1)   ->   a = 1
     a = coalesce(7, a)                              ->   a = 7
     a = coalesce($1, a)                             ->   a IS NOT NULL AND ($1 IS NULL OR a = $1)
     CASE WHEN $1 THEN a = 1 ELSE b = 2 END          ->   ($1 IS NOT TRUE OR a = 1) AND ($1 OR b = 2)
 
-PostgreSQL plans for the values of parameters. Here they become optional filters, for which a scan has a `Branch`. An OR
-is evaluated from the left, so a branch that is not taken still raises no error.
-Each result is true for the same rows, but may be NULL where the condition was false. So only conditions are rewritten.
+PostgreSQL plans for specific parameter values. Here, a choice that depends on parameters becomes optional filters, for
+which a scan gets a `Branch`. An OR is evaluated from left to right, so a branch that is not taken still raises no
+error.
+
+Each result is true for the same rows as the original, but may be NULL where that was false. The rule therefore rewrites
+only conditions.
+
 Source: PostgreSQL 15, eval_const_expressions_mutator (src/backend/optimizer/util/clauses.c).
 """
 
@@ -45,11 +49,11 @@ _TRUE: Final = tree.Const(True, oids.BOOL)
 _BOOLEQ: Final = 60
 _BOOLNE: Final = 84
 _ARMS_MAX: Final = 16
-"""A longer CASE or COALESCE stays, because each arm would take a level of recursion."""
+"""A longer CASE or COALESCE is left unchanged, because each arm would add a level of recursion."""
 _CHOICES_MAX: Final = 4
-"""Choices by parameters within one another. Each may double the conditions."""
+"""The maximum nesting depth of parameter-dependent choices. Each level may double the conditions."""
 _CHOOSING_ARMS_MAX: Final = 2
-"""Arms of one OR that make a choice. Each doubles the copies of the whole OR."""
+"""The maximum number of arms of one OR that contain a choice. Each doubles the copies of the whole OR."""
 _HIDING: Final = frozenset((tree.Case, tree.Coalesce, tree.BooleanTest))
 _LEAVES: Final = (tree.ColumnRef, tree.Const, tree.Param)
 
@@ -66,7 +70,7 @@ class _Choice(NamedTuple):
 
 
 def simplify_conditions(relation: Relation, catalog: CatalogSnapshot) -> Relation:
-    """The rule."""
+    """Simplify every filter and join condition in a relation."""
     if not any(map(_may_hide, walk.nodes(relation))):
         return relation
     indexed, changed = _Indexed(relation, catalog), {}
@@ -94,7 +98,7 @@ def _may_hide(node: Any) -> bool:
 
 
 def _simplified(condition: Expression, indexed: _Indexed) -> Expression:
-    """The condition itself, if none of its parts changes."""
+    """Simplify a condition. Returns the same object if nothing changes."""
     parts = walk.conjuncts(condition)
     made: list[Expression] = []
     is_changed = False
@@ -112,7 +116,7 @@ def _simplified(condition: Expression, indexed: _Indexed) -> Expression:
 
 
 def _plain(condition: Expression) -> Expression:
-    """A condition without what is superfluous for any values of the parameters; itself if it has nothing such."""
+    """Apply the simplifications that hold for all parameter values. Returns the same object if there are none."""
     yield_point()
     match condition:
         case tree.BoolOp(op="not", args=(arg,)):
@@ -120,7 +124,7 @@ def _plain(condition: Expression) -> Expression:
             return condition if opposite == condition else _plain(opposite)
         case tree.BoolOp(op=op, args=args):
             simple = tuple(map(_plain, args))
-            # Within an expression, AND goes on behind a NULL and stops at false.
+            # Within an expression, AND continues after a NULL but stops at false.
             if not any(map(is_not, args, simple)) or (op == "and" and not all(map(is_discreet, simple[1:]))):
                 return condition
             return replace(condition, args=simple)
@@ -141,7 +145,7 @@ def _plain(condition: Expression) -> Expression:
 
 
 def _branch(condition: Expression) -> Expression:
-    """One side of a choice. An optional filter that is off compares its column with itself."""
+    """Simplify one side of a choice. An inactive optional filter compares its column with itself."""
     comparison = as_comparison(condition)
     if comparison is not None and comparison.strategy not in (LESS, GREATER):
         left, right = (without_relabel(without_key(side)[0]) for side in (comparison.left, comparison.right))
@@ -151,7 +155,7 @@ def _branch(condition: Expression) -> Expression:
 
 
 def _without_boolean(condition: Expression) -> Expression:
-    """`x` for `x = true`, and NOT `x` for `x = false`. An index answers such a comparison of a column as it is."""
+    """Rewrite `x = true` to `x`, and `x = false` to NOT `x`. On a plain column, an index can use it unchanged."""
     sides = _with_boolean(condition)
     if sides is None or not isinstance(sides[1], tree.Const) or sides[1].value is None:
         return condition
@@ -160,7 +164,7 @@ def _without_boolean(condition: Expression) -> Expression:
 
 
 def _with_boolean(condition: Expression) -> tuple[Expression, Expression, bool] | None:
-    """A computed boolean, the given one that it is compared with, and whether the operator is `=`."""
+    """Match a computed boolean compared with a known one. Returns both, and whether the operator is `=`."""
     if type(condition) is tree.Call and condition.proc in (_BOOLEQ, _BOOLNE):
         for value, given in (condition.args, condition.args[::-1]):
             if is_computed(value) and _is_given(given) and not _is_given(value):
@@ -169,7 +173,7 @@ def _with_boolean(condition: Expression) -> tuple[Expression, Expression, bool] 
 
 
 def _unless_guarding(inner: Expression, whole: Expression) -> Expression:
-    """PostgreSQL does not take `whole` apart, so one part of an AND in it may keep another from failing."""
+    """Simplify unless it splits an AND. PostgreSQL keeps `whole` intact, so one conjunct may guard another."""
     simple = _plain(inner)
     parts = walk.conjuncts(simple)
     return simple if len(parts) == 1 or all(map(is_discreet, parts)) else whole
@@ -179,7 +183,7 @@ def _unless_guarding(inner: Expression, whole: Expression) -> Expression:
 
 
 def _choice(condition: Expression) -> _Choice | None:
-    """The choice that a condition makes, or that one of its operands does."""
+    """Find a choice in a condition itself, or in one of its operands."""
     if type(condition) is tree.Call:
         if condition.proc >= FIRST_USER_OID or condition.spread:
             return None
@@ -190,7 +194,7 @@ def _choice(condition: Expression) -> _Choice | None:
         return _own_choice(condition)
     for place, operand in enumerate(operands):
         found = _operand_choice(operand)
-        # An index takes a value that no row decides as it is. A subquery must not be copied.
+        # An index can use a row-independent value as it is. A subquery must not be duplicated.
         if found is not None and walk.references(operand) and not walk.has(condition, tree.Subquery):
             return found.within(partial(_with_operand, condition, place))
     return None
@@ -203,7 +207,7 @@ def _with_operand(condition: tree.Call | tree.ScalarArrayOp, place: int, value: 
 
 
 def _operand_choice(value: Expression) -> _Choice | None:
-    """The choice that a value makes, also under casts."""
+    """Find a choice in a value, including under casts."""
     match value:
         case tree.ColumnRef() | tree.Param() | tree.Const():
             return None
@@ -228,7 +232,7 @@ def _own_choice(value: Expression) -> _Choice | None:
 
 
 def _is_given(value: Expression) -> bool:
-    """Whether constants and parameters alone decide it."""
+    """Whether a value depends only on constants and parameters."""
     return not any(
         isinstance(node, tree.ColumnRef | tree.Subquery | tree.DomainCast | LazyColumn)
         or (isinstance(node, tree.Call) and node.volatile != "i")
@@ -238,7 +242,7 @@ def _is_given(value: Expression) -> bool:
 
 
 def _boolean_choice(condition: Expression) -> _Choice | None:
-    """`(a = 1) = $1` as a choice. It has that comparison twice, so nothing else may be in there."""
+    """Treat `(a = 1) = $1` as a choice. The operand is duplicated, so it must consist only of comparisons."""
     sides = _with_boolean(condition)
     if sides is None or not is_discreet(sides[0]) or walk.has(sides[0], tree.Subquery):
         return None
@@ -255,7 +259,7 @@ def _boolean_choice(condition: Expression) -> _Choice | None:
 def _optional(
     condition: Expression, unless: tuple[Expression, ...], before: list[Expression], depth: int = 0
 ) -> Iterator[Expression]:
-    """Conditions that are all true where this one is, or one of `unless`. `before` are the conditions to its left."""
+    """Yield conditions whose conjunction equals `condition` OR any of `unless`. `before` are those to its left."""
     parts, staying = walk.conjuncts(condition), []
     for part in parts:
         arms = arms_of(part)
@@ -264,7 +268,7 @@ def _optional(
         if choice is None or (not unless and _may_join(part)):
             staying.append(part)
             continue
-        # A scan evaluates the test before any condition. So it has to repeat those that would have spared it.
+        # A scan evaluates the test before any condition, so it must repeat the conditions that guarded the test.
         sparing = [_fails(one) for one in (*before, *staying) if _is_given(one)] if _may_fail(given, choice) else []
         yield from _either(unless, staying)
         before, staying = [*before, *staying], []
@@ -277,7 +281,7 @@ def _may_fail(given: list[Expression], choice: _Choice) -> bool:
 
 
 def _choice_among(arms: list[Expression]) -> _Choice | None:
-    """The choice that one arm of an OR makes, with the other arms on both of its sides."""
+    """Find a choice in one arm of an OR, and copy the other arms into both of its sides."""
     if len(arms) == 1:
         return _choice(arms[0]) or _boolean_choice(arms[0])
     if len(arms) > _ARMS_MAX or walk.has(tuple(arms), tree.Subquery) or walk.is_volatile(tuple(arms)):
@@ -286,7 +290,7 @@ def _choice_among(arms: list[Expression]) -> _Choice | None:
     if len(choices) > _CHOOSING_ARMS_MAX:
         return None
     for place, found in choices:
-        # The test would come before the arms to its left, which may have spared it.
+        # The test would be evaluated before the arms to its left, which might have short-circuited it.
         if not (place and _may_fail([], found)):
             return found.within(partial(_with_arm, arms, place))
     return None
@@ -297,7 +301,7 @@ def _with_arm(arms: list[Expression], place: int, arm: Expression) -> Expression
 
 
 def _may_join(condition: Expression) -> bool:
-    """Whether it compares some columns with others. A join can hash or look up those only outside an OR."""
+    """Whether a condition compares columns with other columns. A join can hash or look these up only outside an OR."""
     match condition:
         case tree.Call(args=(one, other)) | tree.ScalarArrayOp(left=one, array=other):
             ours, theirs = walk.references(one), walk.references(other)
@@ -311,7 +315,7 @@ def _sides(
     then, otherwise = _branch(choice.then), _branch(choice.otherwise)
     match otherwise:
         case tree.NullTest(arg=tree.ColumnRef(column=column), negated=True, row=False) if rejects_null(then, {column}):
-            yield from _either(unless, [otherwise])  # it holds on both sides, and so needs no plan of its own
+            yield from _either(unless, [otherwise])  # it holds on both sides, so it needs no separate plan
             otherwise = _TRUE
     yield from _optional(then, (*unless, _fails(choice.test)), before, depth)
     yield from _optional(otherwise, (*unless, choice.test), before, depth)
@@ -325,7 +329,7 @@ def _fails(test: Expression) -> Expression:
 
 
 def _either(unless: tuple[Expression, ...], conditions: list[Expression]) -> Iterator[Expression]:
-    """The conditions as one optional filter, so that an index can answer them together."""
+    """Combine the conditions into one optional filter, so that an index can use them together."""
     if not unless:
         yield from conditions
     elif (condition := walk.conjunction([one for one in conditions if not _is_true(one)])) is not None:
@@ -340,13 +344,13 @@ def _is_true(condition: Expression) -> bool:
 
 
 class _Indexed:
-    """The keys and predicates of a relation's indexes that the rule would change. They are found only as they are."""
+    """The index expressions and predicates that this rule would rewrite. They match only unchanged conditions."""
 
     def __init__(self, relation: Relation, catalog: CatalogSnapshot) -> None:
         self._relation, self._catalog = relation, catalog
 
     def has_part_of(self, condition: Expression) -> bool:
-        """Whether a part of a condition may be one of them."""
+        """Whether a part of a condition may match one of them."""
         return any(_form(node) in self._forms for node in walk.nodes(condition)) if self._forms else False
 
     @cached_property
@@ -365,6 +369,6 @@ class _Indexed:
 
 
 def _form(value: Any) -> tuple[object, ...]:
-    """An expression without its columns and values. A view renames the first, and a template takes out the second."""
+    """Return an expression's shape without columns, which views rename, and values, which templates parameterize."""
     nodes = (node for node in walk.nodes(value) if not isinstance(node, _LEAVES))
     return tuple((type(node), getattr(node, "proc", None), getattr(node, "op", None)) for node in nodes)

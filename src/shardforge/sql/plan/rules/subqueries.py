@@ -1,16 +1,17 @@
-"""Subqueries in expressions become part of the tree: semi and anti joins where that is exact, else an `Apply`.
+"""Converts subqueries in expressions into semi and anti joins where that is equivalent, and into an `Apply` otherwise.
 
     WHERE EXISTS (SELECT ... WHERE inner.x = outer.x AND p)   ->  semi join on inner.x = outer.x, p inside
     WHERE NOT EXISTS (...)                                    ->  anti join
-    WHERE a IN (SELECT b ...)                                 ->  semi join on a = b (a condition: NULL is false)
+    WHERE a IN (SELECT b ...)                                 ->  semi join on a = b (in a condition, NULL is false)
     WHERE (a, b) IN (SELECT c, d ...)                         ->  semi join on a = c AND b = d
-    anything else                                             ->  Apply below the node, and a column in its place
+    anything else                                             ->  Apply below the node, referenced as a column
 
-The innermost subquery comes first, so one that is a join by now does not hold up those around it (`plan.correlation`).
-NOT IN stays an Apply: a NULL among the values makes it NULL, which no join says.
+The innermost subquery is converted first, so that it does not prevent the conversion of the enclosing ones
+(`plan.correlation`). NOT IN remains an Apply, because a NULL among the values makes it NULL, which no join can express.
 
-A subquery runs when its expression gets to it, so its Apply is lazy. It is run beforehand only where nobody can tell:
-every row gets to it, and it neither has nor sees side effects whose number or order could show.
+A subquery runs only when the evaluation of its expression reaches it, so its Apply is lazy. It is run eagerly only if
+that is unobservable: every row reaches it, and it neither has nor sees side effects whose count or order could be
+detected.
 """
 
 from __future__ import annotations
@@ -42,26 +43,26 @@ from shardforge.sql.plan.logical import (
 
 
 def subqueries_as_joins(relation: Relation, ids: ColumnIds, *, nested: bool) -> Relation:
-    """`relation` without subqueries in expressions: joins where that is exact. See `lifted_from` for `nested`."""
+    """Extract all subqueries from expressions, as joins where possible. See `lifted_from` for `nested`."""
     if not walk.has(relation, tree.Subquery):
         return relation
     return _Extraction(ids, joins=True, nested=nested).relation(relation)
 
 
 def subqueries_as_columns(relation: Relation, ids: ColumnIds) -> Relation:
-    """`relation` with an `Apply` for each subquery that is still in an expression."""
+    """Add an `Apply` for each subquery that is still in an expression."""
     return _Extraction(ids, joins=False).relation(relation) if walk.has(relation, tree.Subquery) else relation
 
 
 def extract_from(values: Any, relation: Relation, ids: ColumnIds) -> tuple[Any, Relation]:
-    """Expressions over `relation`, and it, with what their subqueries need."""
+    """Extract the subqueries from expressions over `relation`. Returns the new expressions and the new relation."""
     return _Extraction(ids, joins=True).over(values, relation)
 
 
 def extract_from_assignments(update: tree.Update, ids: ColumnIds) -> tree.Update:
-    """An UPDATE whose source has what the subqueries of SET need.
+    """Move the subqueries of an UPDATE's SET into its source.
 
-    The source computes each lazy value that is pure, so that it reads ahead for it, and before any row has changed.
+    The source computes each pure lazy value, so that it can prefetch for it and reads before any row has changed.
     """
     assignments, source = extract_from(update.assignments, update.source, ids)
     early = {attnum: ids.take() for attnum, value in assignments if walk.has(value, LazyColumn) and is_pure(value)}
@@ -81,7 +82,7 @@ class _Extraction:
         self._joins = joins
         self._nested = nested
         self._roots: dict[int, tuple[Relation, Relation]] = {}
-        """By identity, queries of subqueries before and after: what is tried as a join may end as an `Apply`."""
+        """Subquery roots before and after rewriting, by id(). One that is tried as a join may end up as an `Apply`."""
 
     # ---- relations -------------------------------------------------------------------------------
 
@@ -114,7 +115,7 @@ class _Extraction:
         return relation
 
     def _over_fields(self, relation: Relation, *names: str) -> Relation:
-        """A node that computes: its subqueries go below it."""
+        """Move the subqueries in the named fields of a node below it."""
         values = tuple(getattr(relation, name) for name in names)
         inner = self.relation(relation.input)
         if not walk.has(values, tree.Subquery):
@@ -123,7 +124,10 @@ class _Extraction:
         return replace(relation, input=inner, **dict(zip(names, values, strict=True)))
 
     def _keeping_columns(self, relation: Relation, name: str) -> Relation:
-        """A node that passes its input's columns on: those of subqueries are dropped again above it."""
+        """Like `_over_fields`, for a node that passes its columns through.
+
+        Drops the subquery columns again above it.
+        """
         changed = self._over_fields(relation, name)
         before = columns_of(relation.input)
         if len(columns_of(changed.input)) == len(before):
@@ -147,7 +151,9 @@ class _Extraction:
         return tree.Project(result, tuple((made, tree.ColumnRef(c, 0)) for made, c in outputs))
 
     def _limit(self, limit: tree.Limit) -> Relation:
-        """Subqueries in LIMIT and OFFSET are run first, as one row beside which the limited rows are read."""
+        """Evaluate subqueries in LIMIT and OFFSET first, as a single row to which the limited rows are joined
+        laterally.
+        """
         limited = replace(limit, input=self.relation(limit.input))
         bounds = (limit.limit, limit.offset)
         if not walk.has(bounds, tree.Subquery):
@@ -183,7 +189,7 @@ class _Extraction:
             return self._filter(joined, nested)
         before = columns_of(left) + columns_of(right)
         if any(_is_about_both(part, left, right) for part in nested) and join.kind in ("left", "right"):
-            # The other side is read anew for each row of the one that keeps all its rows.
+            # Re-evaluate the nullable side for each row of the preserved side.
             kept, other = (left, right) if join.kind == "left" else (right, left)
             result = tree.Join("left", kept, self._filter(other, [*plain, *nested]), None, lateral=True)
         else:
@@ -199,12 +205,15 @@ class _Extraction:
         return tree.Project(result, tuple((column, tree.ColumnRef(column, 0)) for column in before))
 
     def _of_partners(self, part: Expression, kept: Relation, other: Relation) -> Relation | None:
-        """The side of an outer join that may be NULL, in a semi or anti join for a condition about it alone."""
+        """Apply a condition on only the nullable side of an outer join as a semi or anti join on that side."""
         is_its_own = self._joins and is_repeatable(part) and _outer_of(part).isdisjoint(columns_of(kept))
         return self._semi_join(other, part) if is_its_own else None
 
     def _beside(self, part: Expression, left: Relation, right: Relation) -> tuple[Expression, Relation, Relation]:
-        """An outer join's condition: its subqueries must be about one side alone. Only pairs of rows get to them."""
+        """Extract the subqueries of an outer join's condition.
+
+        They must use one side only, and run only for row pairs.
+        """
         used = _outer_of(part)
         if not used & set(columns_of(right)):
             condition, left = self.over(part, left, (UNTOLD,))
@@ -260,7 +269,7 @@ class _Extraction:
     # ---- expressions -----------------------------------------------------------------------------
 
     def over(self, values: Any, relation: Relation, guards: Guards = ()) -> tuple[Any, Relation]:
-        """`values` with columns for their subqueries, and `relation` yielding those."""
+        """Replace the subqueries in `values` by columns, and extend `relation` to produce those columns."""
         if not walk.has(values, tree.Subquery):
             return values, relation
         uses: dict[Hashable, list[tuple[tree.Subquery, Guards]]] = {}
@@ -298,28 +307,28 @@ class _Extraction:
 
 
 def _identity(subquery: tree.Subquery) -> Hashable:
-    """What the copies of one subquery have in common. `SET (a, b) = (SELECT ...)` has one for each column."""
+    """Return a key that all copies of a subquery share. `SET (a, b) = (SELECT ...)` has one copy per column."""
     made = [output.column for output in subquery.query.outputs] or sorted(defined(subquery.query))
     return tuple(made) or id(subquery)
 
 
 def _may_run_first(subquery: tree.Subquery, effects: list[Any], is_ordered: bool) -> bool:
-    """Whether a subquery that every row gets to may run before the expressions, which have these side effects.
+    """Whether a subquery that every row reaches may run before the expressions, whose side effects are `effects`.
 
-    `is_ordered`: some of the expressions can see what the effects do to the session.
+    `is_ordered` means that some of the expressions can observe those effects on the session.
     """
     own = len(effects_of(subquery))
     return not own or (own == len(effects) and not is_ordered and not free_columns(subquery))
 
 
 def _lazy_column(ref: tree.ColumnRef, subquery: tree.Subquery, tied: list[Any], *, shared: bool) -> LazyColumn:
-    """`tied`: the side effects that the subquery has, or can see."""
+    """`tied` are the side effects that the subquery has or can observe."""
     calls = (replace(node, args=(), retset=False) for node in tied if isinstance(node, tree.Call))
     return LazyColumn(ref, ref.type, ref.typmod, tuple(calls), is_repeatable(subquery), shared)
 
 
 def _plain(guards: Guards, relation: Relation) -> list[Expression]:
-    """The guards that can be tested once more on the rows of a relation, for next to nothing."""
+    """Return the guards that are cheap and safe to re-evaluate on the rows of a relation."""
     columns = set(columns_of(relation)) if guards else set()
     cheap = (guard for guard in guards if not is_delicate(guard) and not walk.has(guard, tree.Subquery))
     return [guard for guard in cheap if guard is not UNTOLD and walk.references(guard) <= columns]
@@ -345,7 +354,7 @@ def _is_about_both(condition: Expression, left: Relation, right: Relation) -> bo
 
 
 def _outer_of(value: Any) -> frozenset[ColumnId]:
-    """Columns that the subqueries under `value` take from outside, their tests included."""
+    """Return the outer columns that the subqueries under `value` reference, including in their tests."""
     found: set[ColumnId] = set()
     for node in walk.nodes(value):
         if isinstance(node, tree.Subquery):

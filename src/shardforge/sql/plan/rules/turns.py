@@ -1,13 +1,14 @@
-"""A condition with side effects takes its turn among those with subqueries and those of views, as in PostgreSQL.
+"""Orders conditions that have side effects relative to subquery conditions and view conditions, as PostgreSQL does.
 
     WHERE send(id) AND id NOT IN (SELECT ...)     the subquery is hashed, so it is cheap and comes first
     WHERE send(id) AND id IN (SELECT ...)         a semi join comes first, as in the plans that its subquery drives
     WHERE NOT EXISTS (SELECT ...) AND send(id)    an anti join comes last, as in all of PostgreSQL's plans
 
-Each such condition becomes a filter of its own. Without side effects, all subqueries follow the plain conditions.
+Each such condition becomes a separate filter. If there are no side effects, all subqueries follow the plain conditions.
 
-It also enters the branches of a UNION or INTERSECT, and goes below a select list that is volatile. PostgreSQL plans
-these as subqueries, and gives them all conditions but those that need a subplan.
+A condition with side effects is also pushed into the branches of a UNION or INTERSECT, and below a volatile select
+list. PostgreSQL plans these as subqueries, and pushes all conditions into them except those that need a subplan.
+
 Source: PostgreSQL 15, order_qual_clauses (createplan.c), cost_subplan (costsize.c), subplan_is_hashable (subselect.c),
 subquery_is_pushdown_safe and qual_is_pushdown_safe (allpaths.c), is_safe_append_member (prepjointree.c).
 """
@@ -39,11 +40,11 @@ from shardforge.sql.plan.rules.cheap_first import evaluation_cost
 from shardforge.sql.plan.rules.pushdown import for_sides
 
 _SCAN: Final = 3_000.0
-"""The cost of a subquery that reads a table for each row. That of an operator is 1, and that of a function 100."""
+"""The cost of a subquery that reads a table for each row. An operator costs 1, and a function 100."""
 
 
 def effects_in_turn[T](value: T, catalog: CatalogSnapshot) -> T:
-    """The rule, for a relation or for expressions."""
+    """Apply the rule to a relation or to expressions."""
     return (
         _Turns(catalog).everywhere(value) if walk.has(value, tree.Filter, tree.Join) and has_effects(value) else value
     )
@@ -76,7 +77,10 @@ class _Turns:
         return self._filtered(self.everywhere(inner), list(self.everywhere(tuple(staying))), own)
 
     def _entered(self, relation: Relation, conditions: list[Expression]) -> Relation | None:
-        """A relation that `_is_planned_apart`, after the rule and with the conditions. None if they stay above it."""
+        """Push conditions into a relation that `_is_planned_apart`, and rewrite it.
+
+        Returns None if they stay above it.
+        """
         if isinstance(relation, tree.Filter):
             return self._entered(relation.input, [*walk.conjuncts(relation.condition), *conditions])
         if isinstance(relation, tree.SetOperation):
@@ -95,7 +99,7 @@ class _Turns:
 
     def _in_branches(self, operation: tree.SetOperation, conditions: list[Expression]) -> Relation | None:
         subqueries = [node for node in walk.nodes(conditions) if isinstance(node, tree.Subquery)]
-        if operation.orders or not is_pure(subqueries):  # each branch would run a subquery anew
+        if operation.orders or not is_pure(subqueries):  # each branch would rerun the subquery
             return None
         down = conditions if _appends(operation) else [one for one in conditions if _may_enter(operation, one)]
         acting = [one for one in down if acts_on(one, operation)]
@@ -115,7 +119,7 @@ class _Turns:
         return self._above(with_conditions(branch, [one for one in conditions if one not in late]), late)
 
     def _above(self, relation: Relation, conditions: list[Expression]) -> Relation:
-        """A relation after the rule, under conditions that do not enter it."""
+        """Rewrite a relation, and put the conditions above it without pushing them in."""
         staying = list(self.everywhere(tuple(conditions)))
         return self._filtered(self.everywhere(relation), staying, set(columns_of(relation)))
 
@@ -130,13 +134,16 @@ class _Turns:
         return result
 
     def _is_guard(self, condition: Expression, inner: Relation, own: set[ColumnId]) -> bool:
-        """Whether a condition may come before the calls of a view or a join below it. Plain ones go there anyway."""
+        """Whether a condition may precede the calls in a view or join below it.
+
+        Plain conditions are pushed there anyway.
+        """
         if acts_on(condition, inner):  # below a join, it would act on other rows
             return not walk.has(inner, tree.Join)
         return walk.has(condition, tree.Subquery) and is_pure(condition) and self._cost(condition, own) < _SCAN
 
     def _cost(self, condition: Expression, own: set[ColumnId]) -> float:
-        """PostgreSQL's cost for a row with the columns `own`. A join has an infinite one, of either sign."""
+        """Return PostgreSQL's cost per row with the columns `own`: -inf for a semi join, and +inf for an anti join."""
         match condition:
             case tree.Subquery() if _is_joined(condition, own):
                 return -math.inf
@@ -163,7 +170,7 @@ def _appends(relation: Relation) -> bool:
 
 
 def _is_appended_scan(branch: Relation) -> bool:
-    """Whether PostgreSQL flattens a branch of UNION ALL, so that it tests all conditions in the branch's scans."""
+    """Whether PostgreSQL flattens a branch of UNION ALL, and so evaluates all conditions in the branch's scans."""
     while isinstance(branch, tree.Project) and is_declared_pure(branch.outputs):
         branch = branch.input
     return isinstance(branch, tree.Scan | tree.Values) or _appends(branch)
@@ -174,7 +181,7 @@ def _may_enter(subquery: Relation, condition: Expression) -> bool:
 
 
 def _admits(subquery: Relation, used: set[ColumnId]) -> bool:
-    """Whether PostgreSQL gives a subquery a volatile condition over some of its columns."""
+    """Whether PostgreSQL pushes a volatile condition on the `used` columns into a subquery."""
     if isinstance(subquery, tree.SetOperation):
         sides = (subquery.left, subquery.left_columns), (subquery.right, subquery.right_columns)
         return subquery.op != "except" and all(
@@ -191,13 +198,13 @@ def _admits(subquery: Relation, used: set[ColumnId]) -> bool:
 
 
 def _needs_subplan(condition: Expression, own: set[ColumnId]) -> bool:
-    """Whether it has a subquery whose value PostgreSQL does not compute once beforehand."""
+    """Whether a condition has a subquery that PostgreSQL does not evaluate just once in advance."""
     subqueries = (leaf for leaf, _ in leaves(condition) if isinstance(leaf, tree.Subquery))
     return any(one.kind in ("any", "all") or not own.isdisjoint(free_columns(one.query)) for one in subqueries)
 
 
 def _beside_effects(relation: Relation, guard: Expression) -> Relation | None:
-    """The relation with a guard beside its lowest condition that has side effects. None if it can reach none."""
+    """Add a guard next to a relation's lowest condition with side effects. Returns None if it can reach none."""
     match relation:
         case tree.Filter(input=inner, condition=condition):
             if (lower := _beside_effects(inner, guard)) is not None:
@@ -228,7 +235,7 @@ def _only_test(node: Any) -> Any:
 
 
 def _is_joined(subquery: tree.Subquery, own: set[ColumnId]) -> bool:
-    """Whether PostgreSQL makes a join of a subquery that is a whole condition."""
+    """Whether PostgreSQL converts a subquery that is an entire condition into a join."""
     is_correlated = not own.isdisjoint(free_columns(subquery.query))
     if subquery.kind == "exists":
         return is_correlated and is_pure(subquery)

@@ -1,10 +1,11 @@
-"""What nobody looks at is not computed: columns, subqueries, aggregates, windows, and left joins that add no row.
+"""Removes unused columns, subqueries, aggregates and windows, and unused left joins that add no rows.
 
     SELECT count(*) FROM (SELECT * FROM orders o LEFT JOIN account a ON a.id = o.account_id) q
     ->   SELECT count(*) FROM orders
 
-A left join that is there only to find the rows without a partner becomes an anti join, which stops at the first one.
-What is volatile stays, as in PostgreSQL.
+A left join that only serves to find rows without a match becomes an anti join, which stops at the first match. Volatile
+expressions are kept, as in PostgreSQL.
+
 Source: PostgreSQL 15, remove_unused_subquery_outputs (allpaths.c) and remove_useless_joins (analyzejoins.c).
 """
 
@@ -32,16 +33,16 @@ from shardforge.sql.plan.logical import (
 from shardforge.sql.plan.uniqueness import has_one_partner
 
 type Needed = AbstractSet[ColumnId] | None
-"""The columns that are used above; None: all of them."""
+"""The columns that are used above, or None for all of them."""
 
 
 def without_unused_columns(relation: Relation) -> Relation:
-    """The rule for columns. Each scan learns which of its columns are used above its conditions."""
+    """Remove unused columns, and record in each scan which of its columns are used above its conditions."""
     return _Pruner(joins=False).pruned(relation, None)
 
 
 def without_unused_joins(relation: Relation) -> Relation:
-    """The rule for joins. It removes the outputs that would keep a join, too."""
+    """Remove unused left joins, and the unused outputs that would otherwise keep them."""
     has_outer = any(isinstance(node, tree.Join) and node.kind == "left" for node in walk.nodes(relation))
     return _Pruner(joins=True).pruned(relation, None) if has_outer else relation
 
@@ -88,7 +89,7 @@ class _Pruner:
         return self._passing(relation, needed)
 
     def _passing(self, relation: Relation, needed: Needed) -> Relation:
-        """A node that passes its input's columns on."""
+        """Prune below a node that passes its input's columns through."""
         match relation:
             case tree.Filter(condition=used) | tree.Sort(keys=used):
                 return self._over(relation, _with(needed, used))
@@ -157,7 +158,7 @@ def _used[T](outputs: tuple[tuple[ColumnId, T], ...], needed: Needed) -> tuple[t
 
 
 def _adds_nothing(join: tree.Join, needed: AbstractSet[ColumnId]) -> bool:
-    """Whether a left join gives each left row once, with no column that is needed."""
+    """Whether a left join returns each left row exactly once, and adds no needed column."""
     own = set(columns_of(join.right))
     if not own.isdisjoint(needed) or not is_repeatable((join.right, join.condition)):
         return False
@@ -165,7 +166,7 @@ def _adds_nothing(join: tree.Join, needed: AbstractSet[ColumnId]) -> bool:
 
 
 def _as_anti_join(join: tree.Join, condition: Expression, needed: AbstractSet[ColumnId]) -> Relation | None:
-    """A left join under a condition that keeps only the rows without a partner; None if it is no such join."""
+    """Convert a left join to an anti join if the condition keeps only unmatched rows. Otherwise return None."""
     own, rest, asks_for_none = set(columns_of(join.right)), [], False
     for part in walk.conjuncts(condition):
         match part:
