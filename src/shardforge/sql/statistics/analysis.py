@@ -1,4 +1,4 @@
-"""The statistics of a table and its indexes, from a sample of its rows."""
+"""Computes the statistics of a table and its indexes from a sample of its rows."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from shardforge.sql.statistics.sampling import Sample
 from shardforge.sql.types.collation.orders import unrecorded
 
 TARGET: Final = 100
-"""The most common values of a column, and parts of its histogram."""
+"""The number of most common values, and of histogram buckets, per column."""
 _TARGETS_MAX: Final = 3000
-"""A table with many columns keeps fewer values of each, because every node has all statistics in memory."""
+"""The total target over all columns. A wide table keeps fewer values, as every node holds all statistics in memory."""
 
 
 def is_summarized(index: Index) -> bool:
@@ -29,9 +29,9 @@ def is_summarized(index: Index) -> bool:
 
 
 def implied_by_columns(statistics: TableStatistics, index: Index) -> IndexStatistics | None:
-    """The statistics of an index, if those of the table's columns say all that a sample would.
+    """Derive an index's statistics from the column statistics, if a sample could add nothing.
 
-    They do for one column, and for two that are unique together and have no NULLs.
+    That is the case for a single column, and for two columns that are unique together and have no NULLs.
     """
     if _is_computed(index):
         return None
@@ -48,13 +48,13 @@ def _is_computed(index: Index) -> bool:
 
 
 class Analysis:
-    """The statistics from one sample. Indexes with expressions or a predicate are added by who can evaluate them.
+    """Computes statistics from one sample. The caller adds expression and partial indexes, which need an evaluator.
 
-    Its rows are those of the blocks, then the row behind each block, then the table's ends.
+    The rows are stored in this order: those of the blocks, the row that follows each block, and the table's end rows.
     """
 
     def __init__(self, table: Table, sample: Sample, only: Collection[int] = ()) -> None:
-        """With `only`, it is about the indexes with these oids, and about no column."""
+        """If `only` is given, analyze only the indexes with these oids, and no columns."""
         self._table, self._sample = table, sample
         self._target = max(2, min(TARGET, _TARGETS_MAX // len(table.layouts[-1])))
         self._edges = list(pairwise(accumulate((len(block.rows) for block in sample.blocks), initial=0)))
@@ -68,7 +68,7 @@ class Analysis:
         self._rows = [decode(row) for row in each([*stored, *sample.ends])]
         self._types = {column.id: column.type_oid for column in table.columns if not column.dropped}
         self._tokens: dict[int, Sequence[Any]] = {}
-        """The tokens of the columns that indexes have."""
+        """The tokens (see `tokens_of`) of the indexed columns."""
         indexes = [index for index in table.indexes if is_summarized(index) and (not only or index.id in only)]
         indexed = {part.column_id for index in indexes for part in index.columns}
         columns = self._of_columns(indexed, summarized=not only)
@@ -95,7 +95,9 @@ class Analysis:
         return columns
 
     def add_index(self, index: Index, functions: Mapping[str, Callable[[Row], Any]]) -> None:
-        """Add an index, with a function of a row for the text of each of its expressions. Raises: what they raise."""
+        """Add an index. `functions` maps each of its expression texts to a function of a row, whose errors
+        propagate.
+        """
         held = None
         if index.predicate is not None:
             holds = functions[index.predicate]
@@ -123,7 +125,7 @@ class Analysis:
         self.statistics.indexes[index.id] = IndexStatistics(share, tuple(distinct[1:]), expressions)
 
     def _share(self, held: list[bool]) -> float:
-        """The share of the rows that a partial index holds. If the sample has none, the table may have a few."""
+        """Estimate the fraction of rows in a partial index. Even if the sample has none, the table may have a few."""
         weights = [(block.weight, *edges) for block, edges in zip(self._sample.blocks, self._edges, strict=True)]
         total = sum(weight * (end - start) for weight, start, end in weights)
         found = sum(weight * sum(held[start:end]) for weight, start, end in weights)
@@ -141,7 +143,7 @@ class Analysis:
         )
 
     def _blocks(self, tokens: Sequence[Any], held: list[bool] | None) -> list[Series]:
-        """A token for each row, cut into the sample's blocks. `held`: which rows count; None: all do."""
+        """Split per-row tokens into the sample's blocks. `held` selects the rows that count, or is None for all."""
         return [
             Series(
                 tokens[start:end] if held is None else [tokens[at] for at in range(start, end) if held[at]],

@@ -1,6 +1,6 @@
-"""How many rows of each table were changed, counted from the keys of commits at their shards' leaders.
+"""Counts the changed rows of each table, from the keys that are committed at the shard leaders.
 
-Statements cannot do the counting: some are rolled back, and a sample that is taken before their commit does not see
+Statements cannot do the counting, because some are rolled back, and a sample taken before their commit does not see
 their rows.
 """
 
@@ -13,7 +13,7 @@ from typing import Final
 from shardforge.ids import INFINITY, Timestamp
 
 _PRIMARY: Final = b"\0\0\0\1"
-"""The number of the index that holds the rows, as keys have it."""
+"""The number of the primary index, as it is encoded in keys."""
 _RANGE: Final = ord("r")
 _HASH: Final = ord("h")
 _COLOCATED: Final = ord("g")
@@ -21,7 +21,7 @@ _LANDMARKS_MAX: Final = 256
 
 
 class Tally:
-    """The committed changes of one table's storage, and its samples."""
+    """Counters of the committed changes and the samples of one table's storage."""
 
     __slots__ = ("alarm", "analyses", "autoanalyses", "autoanalyzed_us", "count", "landmarks", "sampled", "stride")
 
@@ -30,17 +30,17 @@ class Tally:
         self.sampled = 0
         """The count when the last sample began."""
         self.alarm: int = INFINITY
-        """The count that `ChangeCounts.on_alarm` is told of."""
+        """The count at which `ChangeCounts.on_alarm` is called."""
         self.landmarks: list[bytes] = []
-        """The key of one change in each `stride`. They show where rows are crowded that no file has yet."""
+        """The key of every `stride`-th change. These show where rows that are not yet in any file are dense."""
         self.stride = 16
         self.analyses = 0
         self.autoanalyses = 0
         self.autoanalyzed_us = 0
-        """When the background took its last sample, also one that it did not store."""
+        """The time of the last background sample, even if it was not stored."""
 
     def mark(self, key: bytes) -> None:
-        """Keep a landmark."""
+        """Record a landmark key."""
         self.landmarks.append(key)
         if len(self.landmarks) >= _LANDMARKS_MAX:
             del self.landmarks[::2]
@@ -48,19 +48,19 @@ class Tally:
 
 
 class ChangeCounts:
-    """A listener for commits with a tally for each table, by its number in keys."""
+    """A commit listener that keeps a tally for each table, indexed by the table number in its keys."""
 
     def __init__(self, on_alarm: Callable[[int], None]) -> None:
         self.on_alarm = on_alarm
         self.tallies: dict[int, Tally] = {}
         self.begun = asyncio.Event()
-        """Set when a tally is made."""
+        """Set when a tally is created."""
         self.commits = 0
         self.colocated: dict[int, Callable[[bytes], bool]] = {}
-        """For each colocated table: whether a key is one of its rows."""
+        """For each colocated table, a predicate that tests whether a key is one of its rows."""
 
     def of(self, number: int) -> Tally:
-        """The tally of a table."""
+        """Return the tally of a table, creating it if necessary."""
         found = self.tallies.get(number)
         if found is None:
             found = self.tallies[number] = Tally()
@@ -68,16 +68,16 @@ class ChangeCounts:
         return found
 
     def add_colocated(self, number: int, owns: Callable[[bytes], bool]) -> None:
-        """Count the keys of a colocated table. They have its number behind a shard key of any length."""
+        """Register a colocated table. In its keys, the table number follows a shard key of variable length."""
         self.colocated[number] = owns
 
     def forget(self, number: int) -> None:
-        """A table's storage has gone."""
+        """Drop the counters of a table storage that no longer exists."""
         self.tallies.pop(number, None)
         self.colocated.pop(number, None)
 
     def note(self, keys: Iterable[bytes], timestamp: Timestamp) -> None:
-        """The keys are committed."""
+        """Count committed keys."""
         self.commits += 1
         for key in keys:
             kind = key[0]
@@ -96,7 +96,7 @@ class ChangeCounts:
                 self.on_alarm(number)
 
     def add(self, number: int, count: int, landmarks: Sequence[bytes]) -> None:
-        """Count changes that another process has seen, among which these keys lie evenly."""
+        """Add changes that another process counted. `landmarks` are keys spread evenly among them."""
         tally = self.of(number)
         for place, key in enumerate(landmarks):
             before, after = (tally.count + count * edge // len(landmarks) for edge in (place, place + 1))
@@ -109,7 +109,7 @@ class ChangeCounts:
 
     def _colocated_number(self, key: bytes) -> int:
         at = key.find(_PRIMARY, 4)
-        while at >= 0:  # the shard key may have the same bytes
+        while at >= 0:  # the shard key may contain the same bytes
             number = _number_at(key, at - 4)
             owns = self.colocated.get(number)
             if owns is not None and owns(key):

@@ -1,4 +1,4 @@
-"""The statistics of one column or expression, from its values in a sample. PURE.
+"""Computes the statistics of one column or expression from its sampled values. PURE.
 
 Source: PostgreSQL 15, src/backend/commands/analyze.c (compute_scalar_stats, analyze_mcv_list).
 """
@@ -23,19 +23,19 @@ from shardforge.sql.types.collation.values import comparable
 from shardforge.storage.rows import valuecodec
 
 VALUE_BYTES_MAX: Final = 256
-"""A longer value is counted, but is neither a common value nor a bound."""
+"""A longer value is counted, but is never stored as a common value or a histogram bound."""
 _APPEARANCES_MIN: Final = 6
-"""The share of a value that was met in fewer places is mostly chance."""
+"""The minimum number of independent occurrences of a common value. With fewer, its frequency is mostly noise."""
 _MEASURED: Final = 256
-"""The mean width is that of about this many values."""
+"""The approximate number of values from which the mean width is measured."""
 _SELF_ORDERED: Final = frozenset(
     {"bool", "int2", "int4", "int8", "oid", "date", "time", "timestamp", "text", "bytea", "uuid", "enum"}
 )
-"""Python compares values of these kinds as their keys do, so only the chosen ones need a key."""
+"""Python compares values of these kinds as their keys do, so only the values that are stored need to be encoded."""
 
 
 def tokens_of(type_oid: int, values: Sequence[Any]) -> Sequence[Any]:
-    """Hashable stand-ins for values. They are equal and ordered as the values are, where it has a histogram."""
+    """Return hashable *tokens* for values. They preserve equality, and also order if the type has a histogram."""
     if kind_of(type_oid) in _SELF_ORDERED:
         return values
     encode = _key_encoder(type_oid) if _has_histogram(type_oid) else value_codec(type_oid).encode
@@ -43,7 +43,7 @@ def tokens_of(type_oid: int, values: Sequence[Any]) -> Sequence[Any]:
 
 
 def _has_histogram(type_oid: int) -> bool:
-    """Nobody asks for a range of documents, and their keys take long to make."""
+    """Document types get no histogram, because range queries on them are unusual and their keys are slow to encode."""
     return keys.can_be_key(type_oid) and kind_of(type_oid) not in ("jsonb", "tsvector", "hstore")
 
 
@@ -60,9 +60,10 @@ def column_statistics(
     independent: bool,
     order: str = "",
 ) -> ColumnStatistics:
-    """The statistics of blocks of tokens, with `target` common values and parts of the histogram at most.
+    """Compute statistics from blocks of tokens, with at most `target` common values and histogram buckets.
 
-    `originals` has the value of each token. Those that no block has may only be bounds. `order` is that of its texts.
+    `originals` maps each token to its value. A token that is in no block can only become a histogram bound. `order` is
+    the collation of the column's texts.
     """
     rows: dict[Any, float] = {}
     appearances: Counter[Any] = Counter()
@@ -102,7 +103,7 @@ def column_statistics(
 
 
 def with_common_values(found: ColumnStatistics, shares: Sequence[tuple[Any, float]]) -> ColumnStatistics:
-    """The statistics with the common values of another server, each with its share."""
+    """Replace the common values by (value, frequency) pairs imported from another server."""
     if not keys.can_be_key(found.type_oid):
         return found
     key, stored = _key_encoder(found.type_oid), value_codec(found.type_oid).encode
@@ -116,7 +117,10 @@ def with_common_values(found: ColumnStatistics, shares: Sequence[tuple[Any, floa
 
 
 def with_bounds(found: ColumnStatistics, bounds: Sequence[Any]) -> ColumnStatistics:
-    """The statistics with the histogram of another server. Its order stays, because the planner sorts the bounds."""
+    """Replace the histogram by one imported from another server.
+
+    It is not re-sorted, as the planner sorts the bounds.
+    """
     if not _has_histogram(found.type_oid):
         return found
     key, stored = _key_encoder(found.type_oid), value_codec(found.type_oid).encode
@@ -141,7 +145,7 @@ def _width(type_oid: int, blocks: Sequence[Series], originals: dict[Any, Any]) -
 def _common(
     rows: dict[Any, float], appearances: Counter[Any], mean: float, row_weight: float, target: int, *, whole: bool
 ) -> list[Any]:
-    """The values that are surely more common than the `mean`, or all if they are few. `whole`: no value was missed."""
+    """Select the values significantly more common than `mean`, or all if there are few. `whole`: none was missed."""
     if whole and len(rows) <= target and sum(rows.values()) > len(rows):
         found = list(rows)
     elif row_weight <= 1:
@@ -161,7 +165,7 @@ def _sorted(tokens: dict[Any, float], originals: dict[Any, Any], type_oid: int, 
 
 
 def _bounds(ordered: list[Any], rows: dict[Any, float], target: int) -> list[Any]:
-    """The least value, the greatest, and those between that divide the rows evenly."""
+    """Return equi-depth histogram bounds, including the minimum and the maximum."""
     steps = min(target, len(ordered) - 1)
     if steps < 1:
         return []

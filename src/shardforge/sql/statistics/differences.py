@@ -1,7 +1,7 @@
-"""When a table needs a new sample, and whether that sample says anything new. PURE.
+"""Decides when a table needs a new sample, and whether the new statistics differ enough to matter. PURE.
 
-Statistics are stored only if they could change a plan, and they end a kept plan only if that may have become bad.
-The limits here lie above the noise of two samples of the same rows.
+Statistics are stored only if they could change a plan, and they invalidate a cached plan only if it may have become
+bad. The thresholds here are above the noise between two samples of the same rows.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from shardforge.sql.catalog.statistics import ColumnStatistics, TableStatistics
 from shardforge.sql.statistics.analysis import is_summarized
 
 FEW_ROWS: Final = 50
-"""This many rows more or less change no plan. It is PostgreSQL's autovacuum_analyze_threshold too."""
+"""A difference of this many rows changes no plan. It equals PostgreSQL's autovacuum_analyze_threshold."""
 _CHANGED_SHARE: Final = 0.1
 _TINY: Final = 200
-"""The values of a table with fewer rows change no plan."""
+"""In a table with fewer rows than this, the value distribution changes no plan."""
 _FACTOR: Final = 2.0
 _TENANT_FACTOR: Final = 4.0
 _SHARE_NOISE: Final = 0.01
@@ -30,38 +30,38 @@ def _options(table: Table) -> dict[str, str]:
 
 
 def is_renewed(table: Table) -> bool:
-    """Whether the background samples a table. A partitioned one has no rows of its own."""
+    """Whether a table is sampled in the background. A partitioned table has no rows of its own."""
     if table.temporary_session or table.partitioning is not None:
         return False
     return _options(table).get("autovacuum_enabled", "").lower() not in _OFF
 
 
 def changes_allowed(table: Table, rows: float) -> int:
-    """After how many changed rows a table is sampled again."""
+    """Return the number of changed rows that triggers a new sample."""
     options = _options(table)
     least = float(options.get("autovacuum_analyze_threshold", FEW_ROWS))
     return 1 + int(least + rows * float(options.get("autovacuum_analyze_scale_factor", _CHANGED_SHARE)))
 
 
 def covers(statistics: TableStatistics | None, table: Table) -> bool:
-    """Whether statistics describe exactly the storage, the columns and the indexes that a table has."""
+    """Whether statistics describe exactly the table's current storage, columns and indexes."""
     if statistics is None or statistics.fitted(table) is not statistics:
         return False
     return has_all_columns(statistics, table) and not lacking_indexes(statistics, table)
 
 
 def has_all_columns(fitted: TableStatistics, table: Table) -> bool:
-    """Whether statistics that were fitted to a table describe each of its columns."""
+    """Whether statistics, after `fitted`, describe every column of the table."""
     return len(fitted.columns) == sum(not column.dropped for column in table.columns)
 
 
 def lacking_indexes(statistics: TableStatistics, table: Table) -> list[Index]:
-    """The indexes of a table that should have statistics, and have none."""
+    """Return the indexes of a table that should have statistics but do not."""
     return [index for index in table.indexes if is_summarized(index) and index.id not in statistics.indexes]
 
 
 def have_same_parts(old: TableStatistics | None, new: TableStatistics) -> bool:
-    """Whether two statistics are about the same storage, columns and indexes."""
+    """Whether two sets of statistics describe the same storage, columns and indexes."""
     return old is not None and _parts(old) == _parts(new)
 
 
@@ -71,12 +71,12 @@ def _parts(statistics: TableStatistics) -> tuple[object, ...]:
 
 
 def has_grown(before: float, now: float) -> bool:
-    """Whether a table has notably more rows."""
+    """Whether the row count has grown significantly."""
     return now > before * (1 + _CHANGED_SHARE) + FEW_ROWS
 
 
 def has_doubled(before: float, now: float) -> bool:
-    """Whether a table has so many more rows that its plans may be bad. Less growth can wait."""
+    """Whether a table has grown enough that its plans may be bad. Smaller growth is not urgent."""
     return now > before * _FACTOR + FEW_ROWS
 
 
@@ -96,25 +96,25 @@ def has_drifted(old: TableStatistics, new: TableStatistics) -> bool:
 
 
 def outdates_plans(old: TableStatistics | None, new: TableStatistics | None) -> bool:
-    """Whether a plan that was estimated by the old statistics has to be made again."""
+    """Whether the new statistics invalidate plans that were based on the old ones."""
     if old is new:
         return False
     if new is None or new.analyzed_us != (0 if old is None else old.analyzed_us):
         return True
-    if old is None or old.rows < _TINY:  # any plan reads a tiny table quickly, and its values say little
+    if old is None or old.rows < _TINY:  # any plan is fast on a tiny table, whatever its values
         return new.rows >= _TINY and (old is None or has_doubled(old.rows, new.rows))
     resized = has_doubled(old.rows, new.rows) or has_doubled(new.rows, old.rows)
     return resized or (new.rows >= _TINY and _indexes_differ(old, new))
 
 
 def are_alike(table: Table, known: TableStatistics | None, other: Table, found: TableStatistics | None) -> bool:
-    """Whether a plan for one table suits another of the same definition.
+    """Whether a plan for one table is also appropriate for another with the same definition.
 
-    The limits are wider than those of `outdates_plans`, so that tenants of all sizes need few plans.
+    The thresholds are wider than those of `outdates_plans`, so that a few plans cover tenants of all sizes.
     """
     rows = table.row_estimate if known is None else known.rows
     own = other.row_estimate if found is None else found.rows
-    if max(rows, own) < _TINY:  # without rows to count, the planner expects that a load may have brought many
+    if max(rows, own) < _TINY:  # the planner assumes that a table with no counted rows may just have been loaded
         return (rows > 0) == (own > 0)
     if min(rows, own) <= 0 or _are_far(rows, own) or (known is None) != (found is None):
         return False
@@ -162,7 +162,7 @@ def _columns_differ(old: ColumnStatistics | None, new: ColumnStatistics) -> bool
 
 
 def _has_shifted(old: tuple[bytes, ...], new: tuple[bytes, ...]) -> bool:
-    """Whether some bound has a notably different share of the values below it."""
+    """Whether the fraction of values below some histogram bound has changed significantly."""
     if len(old) < 1 / _SHIFT or len(new) < 1 / _SHIFT:
         return False
     return any(

@@ -1,9 +1,11 @@
-"""The number of different values in a table, estimated from a sample. PURE.
+"""Estimates the number of distinct values in a table from a sample. PURE.
 
-Equal values often lie together, as the lines of an order do. A block of neighbours would then look like a table of few
-values. So a value counts once in a block, and only where its run ends. This gives a sample of the table's runs.
+Equal values are often clustered, like the lines of one order. A block of adjacent rows would then suggest that the
+table has few values. So a value is counted once per block, and only in the block where its run ends, which yields a
+sample of the table's runs.
 
-The values that the sample has missed are estimated from those that it has once, twice and three times.
+The number of values that the sample missed is estimated from the numbers of values seen once, twice and three times.
+
 Sources: Chaudhuri, Das and Srivastava, Effective use of block-level sampling in statistics estimation, 2004; Chao and
 Lin, Nonparametric lower bounds for species richness under sampling without replacement, 2012; Efron and Thisted,
 Estimating the number of unseen species, 1976.
@@ -17,9 +19,9 @@ from collections.abc import Hashable, Sequence
 from typing import Final, NamedTuple
 
 _TAIL_WEIGHT: Final = 0.7
-"""The place between the two bounds with the least worst error over Zipf, power and log-normal distributions."""
+"""The weight of the upper bound that minimizes the worst error over Zipf, power and log-normal distributions."""
 _TRUSTED: Final = 30
-"""With this many values that were seen twice, the measured skew counts half."""
+"""When this many values were seen twice, the measured skew gets half of its full weight."""
 
 END: Final = object()
 
@@ -30,11 +32,11 @@ class Series(NamedTuple):
     values: Sequence[Hashable]
     weight: float
     following: Hashable = None
-    """The value behind the block: `END` where there is no row, None where it is NULL or does not count."""
+    """The value after the block: `END` if there is no next row, None if the value is NULL or does not count."""
 
 
 def distinct_values(blocks: Sequence[Series], *, independent: bool) -> float:
-    """About how many different values other than NULL the table has. `independent`: rows were chosen one by one."""
+    """Estimate the table's distinct non-NULL values. `independent` means that rows were sampled individually."""
     counts: Counter[Hashable] = Counter()
     seen: set[Hashable] = set()
     population = 0.0
@@ -42,7 +44,7 @@ def distinct_values(blocks: Sequence[Series], *, independent: bool) -> float:
         seen.update(values)
         known = [value for value in values if value is not None]
         stretch = 1.0
-        if not independent and following is None and len(known) > 1:  # the last value takes the place of the next
+        if not independent and following is None and len(known) > 1:  # use the last value as the following one
             following, stretch = known[-1], len(known) / (len(known) - 1)
         ended = known if independent else set(known) - {following}
         counts.update(ended)
@@ -52,7 +54,7 @@ def distinct_values(blocks: Sequence[Series], *, independent: bool) -> float:
 
 
 def _estimate(frequencies: Counter[int], population: float) -> float:
-    """`frequencies`: how many values were seen once, twice and so on. `population`: the number of all occurrences."""
+    """`frequencies` counts the values seen once, twice and so on. `population` is the total number of occurrences."""
     seen, sampled = frequencies.total(), sum(times * values for times, values in frequencies.items())
     once, twice, thrice = frequencies[1], frequencies[2], frequencies[3]
     if once < 2 or sampled >= population:
@@ -65,9 +67,9 @@ def _estimate(frequencies: Counter[int], population: float) -> float:
 
 
 def _unseen_in_tail(once: int, twice: int, thrice: int, rest: float) -> float:
-    """The new values in `rest` times as many rows again, if the rates of values follow a gamma distribution.
+    """Estimate the new values in `rest` times as many additional rows, assuming gamma-distributed value frequencies.
 
-    That includes Zipf's law, which it continues further than real data does. So it is an upper bound.
+    That includes Zipf's law, whose tail it extends further than real data does, so the result is an upper bound.
     """
     if not twice:
         return 0.0

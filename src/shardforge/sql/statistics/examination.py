@@ -1,8 +1,9 @@
-"""Takes the samples that the controller's renewer wants, in another process of its machine where there is one.
+"""Runs *examinations*: samples a table and computes its statistics on behalf of the controller's `Renewer`.
 
-Reading and summarizing rows is nearly all the work of renewal, and every statement waits for a busy controller.
-Other machines are not asked: they may be far from the rows, or sick. An examination stores nothing, so one that is
-lost or comes twice does no harm.
+The work is offloaded to another process on the controller's machine if there is one. Reading and summarizing rows is
+nearly all the cost of renewing statistics, and a busy controller delays every statement. Other machines are not used,
+because they may be far from the rows or unhealthy. An examination stores nothing, so a lost or duplicated request is
+harmless.
 """
 
 from __future__ import annotations
@@ -28,28 +29,28 @@ from shardforge.txn.coordinator import Isolation, Transaction
 from shardforge.txn.store import Store
 
 _ROUGH_ROWS: Final = 600
-"""The size of the sample for a rough count."""
+"""The sample size for a rough row count."""
 
 Summarize = Callable[[str, Table, Sample, Collection[int]], Awaitable[TableStatistics]]
-"""Makes the statistics of a table, in the database of that name, from a sample; or those of some indexes."""
+"""Computes the statistics of a table in the named database from a sample, or only those of the given indexes."""
 
 
 class Order(NamedTuple):
-    """The table that is to be examined."""
+    """A request to examine a table."""
 
     database_id: int
     table_id: int
     version: int
     position: int
-    """That of the controller's catalog, which has this version of the table."""
+    """The position of the controller's catalog, which contains this version of the table."""
     changed: list[bytes] | None
-    """The landmarks of the table's changes. None: only a rough count is wanted."""
+    """The landmarks of the table's changes, or None to request only a rough row count."""
     only: tuple[int, ...] = ()
-    """The oids of some indexes, if only their statistics are wanted."""
+    """If not empty, the oids of the only indexes whose statistics are needed."""
 
 
 class Finding(NamedTuple):
-    """What a sample says of a table."""
+    """The result of an examination."""
 
     rows: float
     statistics: TableStatistics | None = None
@@ -59,7 +60,7 @@ EXAMINE: Final = Method("statistics.examine", Order, Finding, seconds=300.0)
 
 
 class Examiner:
-    """One process's side of the examinations."""
+    """Sends examination requests, and serves those that this process receives."""
 
     def __init__(
         self,
@@ -70,7 +71,7 @@ class Examiner:
         clock: Clock,
         statements: Callable[[], int],
     ) -> None:
-        """`further` gives the further processes of this one's machine. `statements` counts this one's."""
+        """`further` returns the additional processes on this machine. `statements` counts this process's statements."""
         self._store = store
         self._catalog = catalog
         self._summarize = summarize
@@ -78,13 +79,16 @@ class Examiner:
         self._clock = clock
         self._statements = statements
         self._unanswered = 0
-        """The number of orders that got no answer. After each, the next process is asked."""
+        """The number of unanswered requests. After each one, the next process is tried."""
         store.membership.calls.answer(EXAMINE, self._on_order)
 
     async def examine(
         self, database_id: int, table: Table, changed: list[bytes] | None, only: tuple[int, ...] = ()
     ) -> Finding:
-        """Have a table examined; see `Order`. Raises DatabaseError, also if the table changes before that begins."""
+        """Examine a table (see `Order`).
+
+        Raises DatabaseError, including if the table is altered before the work starts.
+        """
         membership, further = self._store.membership, self._further()
         helpers = sorted(incarnation for incarnation, node in membership.roster.items() if node in further)
         if not helpers:
@@ -101,7 +105,7 @@ class Examiner:
         snapshot = self._catalog.snapshot_of(order.database_id)
         table = None if snapshot is None else snapshot.table_by_id(order.table_id)
         if table is None or table.version != order.version:
-            raise ConsensusError("the table has changed since its sample was ordered", "40001")
+            raise ConsensusError("the table has changed since its sample was requested", "40001")
         work = preemptible(self._examine_here(order.database_id, table, order.changed, order.only))
         return await Background(work, self._clock, self._statements)
 
@@ -111,7 +115,7 @@ class Examiner:
         transaction = self._store.coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
         sample = await followed_by(self._sample(transaction, table, changed), transaction.rollback)
         snapshot = self._catalog.snapshot_of(database_id)
-        # The planner's guess for a table without statistics is safer than "empty", which is soon wrong.
+        # The planner's default for a table without statistics is safer than "empty", which soon becomes wrong.
         if changed is None or snapshot is None or not (sample.rows or snapshot.statistics_of(table) is not None):
             return Finding(sample.rows)
         return Finding(sample.rows, await self._summarize(snapshot.database.name, table, sample, only))

@@ -1,7 +1,7 @@
-"""Keys that lie about evenly among a table's rows, from the indexes of its shards' files.
+"""Finds *landmarks*: keys that are spread about evenly among a table's rows, taken from its shards' file indexes.
 
-Keys alone do not tell where rows are crowded: one tenant among thousands may have a third of them. A sample that begins
-with these keys cannot overlook it.
+The key range alone does not show where rows are dense: one tenant among thousands may have a third of them. A sample
+that starts from the landmarks cannot miss such a tenant.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 
 
 async def landmarks_of(access: ShardClient, table: Table, changed: list[bytes]) -> list[bytes]:
-    """The landmarks that the table's leaders find, and those of its changes. Raises: DatabaseError."""
+    """Collect landmarks from the table's shard leaders, and add those in `changed`. Raises DatabaseError."""
     found: list[bytes] = []
     for span in IndexSpace(table, table.indexes[0]).whole():
         for _, answer in await access.ask_over([span], LandmarksIn(*span)):

@@ -1,11 +1,12 @@
-"""Renews statistics in the background of the controller. The renewers of other processes only count changes.
+"""Refreshes table statistics in the background on the controller. In other processes, it only counts changes.
 
-A table becomes a candidate when a controller begins, when DDL changes it, and when enough of its rows have changed.
-Without candidates the renewer waits for an event. It decides and stores, and `examination.py` takes the samples.
+A table becomes a candidate when a new controller starts, when DDL alters it, and when enough of its rows have changed.
+With no candidates, the renewer sleeps until one appears. The renewer decides what to sample and stores the results,
+while `examination.py` takes the samples.
 
-Invariants: it takes no table lock and waits for no row lock, so no statement waits for it longer than for one commit.
-It works half of the time at most, and about a fiftieth for tables that change without doubling. A table without
-statistics makes bad plans, so for such tables it works four fifths of the time.
+Invariants: the renewer takes no table lock and waits for no row lock, so it delays a statement by at most one commit.
+It is active at most half of the time, and about a fiftieth of the time for tables that change without doubling. For
+tables without statistics, which cause bad plans, it may be active four fifths of the time.
 """
 
 from __future__ import annotations
@@ -52,18 +53,18 @@ from shardforge.txn.coordinator import Isolation, LockStrength, Transaction, Wai
 from shardforge.txn.store import Store
 
 ROUND_SECONDS: Final = 0.25
-"""The time between two ticks. A table that nobody has written to for so long is at rest."""
+"""The interval between rounds. A table with no writes during one interval counts as idle."""
 PATIENCE_SECONDS: Final = 10.0
-"""How long a sample waits for its table to come to rest, unless the table has doubled."""
+"""The maximum time that a sample waits for its table to become idle. It does not wait if the table has doubled."""
 SAMPLES_APART_SECONDS: Final = 1.0
 DRIFT_SECONDS_MAX: Final = 60.0
-"""While values keep changing, the time between two revisions doubles up to this."""
+"""While values keep changing, the interval between catalog revisions doubles up to this limit."""
 _FIRST_PAUSE: Final = 0.25
 _STEADY_PAUSE: Final = 50
-"""A table that has not doubled is left alone for this many times as long as its sample took."""
+"""A table that has not doubled is not resampled for this multiple of the time that its sample took."""
 _PAUSE_SECONDS_MAX: Final = 600.0
 _CHECK_FACTOR: Final = 1.3
-"""The noise of the rough count that tells whether an earlier controller has left changes behind."""
+"""The tolerance of the rough count that detects changes which an earlier controller did not sample."""
 _LOAD_ROWS: Final = 10_000
 _SPARE: Final = 1000
 
@@ -71,7 +72,7 @@ log = logging.getLogger("shardforge.catalog")
 
 
 class TableActivity(NamedTuple):
-    """The changes of a table since its last sample, and its samples, as far as the present controller has seen them."""
+    """A table's changes since its last sample, and its sample counts, as seen by the current controller."""
 
     changes: int = 0
     analyses: int = 0
@@ -82,37 +83,37 @@ class TableActivity(NamedTuple):
 ACTIVITY: Final = Method("statistics.activity", NOTHING, dict[int, TableActivity])
 ACTIVITY_OF: Final = Method("statistics.activity_of", list[int], dict[int, TableActivity])
 ANALYZING: Final = Method("statistics.analyzing", tuple[int, int], list[bytes])
-"""An ANALYZE of a table begins. Gives the landmarks of its changes."""
+"""Announces the start of an ANALYZE of a table. Returns the landmarks of its changes."""
 
 
 @dataclass(slots=True)
 class _Watch:
-    """The renewer's knowledge of one table's storage. Times are seconds of the monotonic clock."""
+    """The renewer's state for one table storage. Times are in seconds on the monotonic clock."""
 
     number: int
     checked: bool
-    """Whether its tally has all changes since its statistics. An earlier controller's tally is lost."""
+    """Whether the tally includes all changes since the statistics were taken. An earlier controller's tally is lost."""
     sampled: Table | None = None
-    """The table as it was at the last sample."""
+    """The table's descriptor at the last sample."""
     rows: float = 0.0
-    """The rows that the last sample found. It may not have been stored."""
+    """The row count from the last sample, which may not have been stored."""
     seen: tuple[int, int] = (-1, -1)
-    """The count of changes and the table's version at the last tick."""
+    """The change count and the table's version in the previous round."""
     due_since: float | None = None
     sampled_at: float = -SAMPLES_APART_SECONDS
     not_before: float = 0.0
     churns: bool = False
-    """Whether the last sample came after very many changes, and found no more rows."""
+    """Whether the last sample followed a large number of changes but found no growth."""
     failures: int = 0
     offered: int = 0
-    """The count of changes when an ANALYZE began that is not committed yet."""
+    """The change count at the start of an ANALYZE that has not committed yet."""
 
 
 class Renewer:
-    """The background work on statistics in one process."""
+    """Runs the background work on statistics in one process."""
 
     def __init__(self, store: Store, catalog: CatalogStore, clock: Clock, examiner: Examiner, *, enabled: bool) -> None:
-        """`enabled`: whether it takes samples. In any case it counts changes and removes what has no table."""
+        """Sampling is on if `enabled`. Changes are always counted, and orphaned statistics are always removed."""
         self._store = store
         self._catalog = catalog
         self._clock = clock
@@ -121,38 +122,40 @@ class Renewer:
         self._changes = ChangeCounts(self._on_alarm)
         self._watches: dict[TablePlace, _Watch] = {}
         self._places: dict[int, TablePlace] = {}
-        """The watched tables, by their numbers in keys."""
+        """The tracked tables, by the table number in their keys."""
         self._candidates: dict[TablePlace, None] = {}
         self._unstored: dict[TablePlace, TableStatistics | None] = {}
         self._urgent = False
-        """Whether one of these must not wait: its table had no statistics, has doubled, or has other indexes."""
+        """Whether these must be stored at once, because a table had no statistics, has doubled or has different
+        indexes.
+        """
         self._stored_at = -DRIFT_SECONDS_MAX
         self._drift_seconds = SAMPLES_APART_SECONDS
         self._has_begun_term = False
         self._wanted = asyncio.Event()
         self.resting = asyncio.Event()
-        """Set while the controller has nothing to do."""
+        """Set while the renewer is idle."""
         self._reports = Reports(self._changes, store.membership, clock)
         store.membership.calls.answer(ACTIVITY, self._on_activity)
         store.membership.calls.answer(ACTIVITY_OF, self._on_activity)
         store.membership.calls.answer(ANALYZING, self._on_analyzing)
         catalog.listeners.append(self._published)
 
-    # ---- what sessions ask and tell --------------------------------------------------------------
+    # ---- interface for sessions ------------------------------------------------------------------
 
     def commits(self) -> int:
-        """How many commits this node's leaders have made."""
+        """Return the number of commits by this node's leaders."""
         return self._changes.commits
 
     async def activity(self, numbers: list[int] | None = None) -> dict[int, TableActivity]:
-        """The whole cluster's changes and samples, by the tables' numbers in keys. None stands for all tables."""
+        """Return cluster-wide change and sample counts by table number, for all tables if `numbers` is None."""
         calls = self._store.membership.calls
         if numbers is None:
             return await calls.to_controller(ACTIVITY, None)
         return await calls.to_controller(ACTIVITY_OF, numbers)
 
     async def sample_for_analyze(self, transaction: Transaction, database_id: int, table: Table) -> Sample:
-        """The sample for an ANALYZE. The table's changes count from here on, if its transaction commits."""
+        """Take the sample for an ANALYZE. If its transaction commits, the table's change count restarts from here."""
         changed = await self._store.membership.calls.to_controller(ANALYZING, (database_id, table.id))
         return await Sampler(transaction, table).take(partial(landmarks_of, self._store.client, table, changed))
 
@@ -175,7 +178,7 @@ class Renewer:
         return tally.landmarks
 
     def _published(self, revision: Revision) -> None:
-        """Some process has committed definitions or statistics."""
+        """Handle a catalog revision, in which some process committed definitions or statistics."""
         for change in revision.changes:
             if change.kind == "relation":
                 self._track((change.database_id, change.id))
@@ -188,12 +191,12 @@ class Renewer:
                 watch.sampled, watch.checked = None, True
         if (
             len(self._changes.tallies) > 2 * len(self._places) + _SPARE
-        ):  # of tables that one transaction made and dropped
+        ):  # tallies of tables that were created and dropped in one transaction
             for number in self._changes.tallies.keys() - self._places.keys():
                 self._changes.forget(number)
 
     def _track(self, place: TablePlace) -> None:
-        """Watch a table as it is now, and let go of what belongs to a storage that has gone."""
+        """Track a table's current storage, and discard the state and statistics of a storage that no longer exists."""
         table, watch = self._table(place), self._watches.get(place)
         if watch is not None and (table is None or storage_number(table) != watch.number):
             self._changes.forget(watch.number)
@@ -240,7 +243,7 @@ class Renewer:
     # ---- rounds ----------------------------------------------------------------------------------
 
     def start(self, owner: Tasks) -> None:
-        """Report changes, and renew whenever this process is the controller."""
+        """Start the jobs that report changes, and that renew statistics whenever this process is the controller."""
         store, reports = self._store, self._reports
 
         async def begin() -> None:
@@ -253,13 +256,13 @@ class Renewer:
         _ = store.host.jobs.start(Job("statistics setup", Lifetime.INCARNATION, begin, None), owner)
 
     async def run(self) -> None:
-        """Renew what is due. A controller's first round finds the candidates."""
+        """Run one round. A new controller's first round only finds the candidates."""
         if self._has_begun_term:
             await preemptible(self._round())
-        elif META_SHARD not in self._store.coordinator.frozen:  # or nothing can be stored, and tables may seem gone
+        elif META_SHARD not in self._store.coordinator.frozen:  # if frozen, writes fail and tables may seem dropped
             self._reports.sums = True
             self.resting.clear()
-            self._watches.clear()  # an earlier controller has had the changes since they were made
+            self._watches.clear()  # an earlier controller has counted the changes since
             self._places.clear()
             await preemptible(self._track_all())
             self._has_begun_term = True
@@ -299,7 +302,7 @@ class Renewer:
         await self._flush()
 
     async def _consider(self, place: TablePlace) -> None:
-        """Sample a candidate, or leave it for a later round, or let it wait for its alarm."""
+        """Sample a candidate now, defer it to a later round, or drop it until its change count triggers the alarm."""
         table = self._table(place)
         if table is None or not is_renewed(table):
             del self._candidates[place]
@@ -316,7 +319,7 @@ class Renewer:
             tally.alarm, watch.due_since = tally.sampled + allowed, None
             return
         tally.alarm = INFINITY
-        # A pause that routine changes have earned does not hold for a new index, or for a load.
+        # The backoff after routine changes does not apply to a new index or a bulk load.
         eager = not watch.failures and (not described or tally.count - tally.sampled > max(rows, _LOAD_ROWS))
         if now < (watch.sampled_at + SAMPLES_APART_SECONDS if eager and not watch.churns else watch.not_before):
             return
@@ -330,18 +333,18 @@ class Renewer:
             elif due or await self._has_other_rows(place, table, rows):
                 await self._renew(place, table, watch)
             watch.checked, watch.failures = True, 0
-        except Exception as error:  # noqa: BLE001 - one table must not end the work on all others
+        except Exception as error:  # noqa: BLE001 - one failing table must not stop the others
             self._failed(table, watch, error)
 
     def _known(self, place: TablePlace, table: Table) -> TableStatistics | None:
-        """The newest statistics of a table's storage, stored or not."""
+        """Return the newest statistics for a table's storage, whether or not they are stored yet."""
         found = self._unstored.get(place) or self._catalog.statistics.get(place)
         return found if found is not None and found.storage_id == table.storage_id else None
 
     def _is_busy(self, watch: _Watch, table: Table, tally: Tally, rows: float, now: float, *, anywhere: bool) -> bool:
-        """Whether a load or a series of index builds is under way, whose end is worth waiting for.
+        """Whether a load or a series of index builds is in progress, so that sampling should wait.
 
-        `anywhere`: builds on other tables count too, because a script often comes back to this one.
+        With `anywhere`, builds on other tables count too, because a script often returns to this table later.
         """
         before, watch.seen = watch.seen, (tally.count, table.version)
         if watch.due_since is None:
@@ -356,28 +359,28 @@ class Renewer:
         watch.failures += 1
         watch.not_before = self._now() + min(_PAUSE_SECONDS_MAX, 2.0 ** min(watch.failures, 16))
         if not isinstance(error, DatabaseError):
-            log.error("table %d gets no statistics", table.id, exc_info=error)
+            log.error("could not compute statistics for table %d", table.id, exc_info=error)
             return
-        log.debug("table %d gets no statistics for now: %s", table.id, error.sqlstate)  # a message may have values
+        log.debug("could not sample table %d for now: %s", table.id, error.sqlstate)  # the message may contain data
         if error.sqlstate == "0A000":
             watch.sampled, watch.checked = table, True
 
     # ---- samples ---------------------------------------------------------------------------------
 
     async def _has_other_rows(self, place: TablePlace, table: Table, rows: float) -> bool:
-        """Whether a rough count speaks against the statistics."""
+        """Whether a rough row count contradicts the statistics."""
         found = await self._examiner.examine(place[0], table, None)
         return has_grown(rows * _CHECK_FACTOR, found.rows) or has_grown(found.rows * _CHECK_FACTOR, rows)
 
     async def _complete(self, place: TablePlace, table: Table, watch: _Watch, kept: TableStatistics) -> None:
-        """Add new indexes to statistics whose columns still hold. Only some kinds of indexes need a sample."""
+        """Add new indexes to statistics whose column data is still valid. Only some kinds of indexes need a sample."""
         known, tally = self._known(place, table), self._changes.of(watch.number)
         implied = {index.id: implied_by_columns(kept, index) for index in lacking_indexes(kept, table)}
         indexes = kept.indexes | {oid: found for oid, found in implied.items() if found is not None}
         if wanted := tuple(oid for oid in implied if oid not in indexes):
             _, sampled = await self._examiner.examine(place[0], table, tally.landmarks, wanted)
             if self._watches.get(place) is not watch or self._known(place, table) is not known:
-                return  # its rows have gone meanwhile, or ANALYZE was faster
+                return  # the storage was replaced meanwhile, or an ANALYZE finished first
             if sampled is not None:
                 indexes.update(sampled.indexes)
             watch.sampled_at = self._now()
@@ -396,7 +399,7 @@ class Renewer:
             return
         old = snapshot.statistics_of(table)
         if self._watches.get(place) is not watch or tally.analyses != analyses:
-            return  # its rows have gone meanwhile, or ANALYZE was faster
+            return  # the storage was replaced meanwhile, or an ANALYZE finished first
         many = count - tally.sampled > max(rows, _LOAD_ROWS)
         watch.churns = many and not has_grown(0.0 if old is None else old.rows, rows)
         watch.sampled, watch.rows, watch.due_since, tally.sampled = table, rows, None, count
@@ -420,7 +423,7 @@ class Renewer:
     # ---- storing ---------------------------------------------------------------------------------
 
     async def _flush(self) -> None:
-        """Store and publish the new statistics together, if one is urgent or the last time is long enough ago."""
+        """Store and publish the new statistics in one batch, if any is urgent or enough time has passed."""
         waited = self._now() - self._stored_at
         if not self._unstored or not (self._urgent or waited >= self._drift_seconds):
             return
@@ -433,17 +436,17 @@ class Renewer:
             written = await undone_by(self._write(transaction), transaction.rollback)
             await self._catalog.publisher.commit(transaction, statistics=written)
         except DatabaseError as error:
-            log.debug("statistics are not stored for now: %s", error)
+            log.debug("could not store statistics, will retry: %s", error)
             return
         for place in written:
             self._unstored.pop(place, None)
-            self._track(place)  # DDL may have come during the commit
+            self._track(place)  # DDL may have run during the commit
 
     async def _write(self, transaction: Transaction) -> Renewals:
-        """Write the statistics whose rows no ANALYZE has locked."""
+        """Write the new statistics, skipping those whose rows an ANALYZE has locked."""
         places = sorted(self._unstored)
         locks = await transaction.lock(list(map(statistics_key, places)), LockStrength.UPDATE, WaitPolicy.SKIP)
-        await self._catalog.catch_up()  # an ANALYZE that another process has committed takes its table off the list
+        await self._catalog.catch_up()  # an ANALYZE committed by another process removes its table from the list
         written: dict[TablePlace, TableStatistics | None] = {}
         for place, lock in zip(places, locks, strict=True):
             yield_point()

@@ -1,7 +1,7 @@
-"""Brings the counts of changes from the shards' leaders to the controller.
+"""Sends the change counts from the shard leaders to the controller.
 
-In the controller's process a tally is a total. In any other it holds what is not reported yet. Counts that are lost
-with a process only delay a sample.
+In the controller's process, a tally is a cluster-wide total. In any other process, it holds the changes not yet
+reported. Counts that are lost in a crash only delay a sample.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from shardforge.sql.statistics.changes import ChangeCounts
 from shardforge.txn.membership import Membership
 
 REPORT_SECONDS = 0.2
-"""Shorter than the renewer's round, so that a table that is being loaded does not seem to be at rest."""
+"""Shorter than the renewer's round, so that a table that is being loaded does not appear idle."""
 
 
 class Report(Struct, array_like=True):
@@ -24,7 +24,7 @@ class Report(Struct, array_like=True):
 
     number: int
     tables: dict[int, tuple[int, list[bytes]]]
-    """The count and the landmarks, by a table's number in keys."""
+    """The change count and the landmarks, by table number."""
 
 
 REPORT: Final = Method("statistics.report", Report, NOTHING)
@@ -32,32 +32,32 @@ COLLECT: Final = Method("statistics.collect", NOTHING, Report, seconds=0.5)
 
 
 class Reports:
-    """One process's side of the reports."""
+    """Sends this process's reports, and receives those of other processes on the controller."""
 
     def __init__(self, counts: ChangeCounts, membership: Membership, clock: Clock) -> None:
         self.sums = False
-        """Whether the tallies are totals."""
+        """Whether the tallies are cluster-wide totals, as on the controller."""
         self._counts = counts
         self._membership = membership
         self._clock = clock
         self._made = 0
         self._heard: dict[int, int] = {}
-        """The last report that each process has sent, since one may come twice."""
+        """The number of the last report from each process, used to ignore duplicates."""
         membership.calls.answer(REPORT, self._on_report)
         membership.calls.answer(COLLECT, self._on_collect)
 
     async def wait(self) -> None:
-        """Return when a report is due."""
+        """Wait until a report is due."""
         await self._counts.begun.wait()
         await self._clock.sleep(REPORT_SECONDS)
 
     async def send(self) -> None:
-        """Report the changes since the last time. If that fails, they are not counted."""
+        """Report the changes since the last report. If that fails, they are lost."""
         if (report := self._take()).tables:
             await self._membership.calls.to_controller(REPORT, report)
 
     async def collect(self) -> None:
-        """Add what the other processes have not reported yet."""
+        """Fetch and add the counts that the other processes have not reported yet."""
         for report in (await self._membership.calls.gather(COLLECT, None)).values():
             self._add(report)
 

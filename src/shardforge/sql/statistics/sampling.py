@@ -1,8 +1,10 @@
-"""A sample of a table's rows, read in a transaction. So it works on any shards and nodes, and sees own writes.
+"""Samples a table's rows through a transaction, so that it works across shards and nodes and sees its own writes.
 
-A small table is read whole. Of a hash table, some buckets are read: each is a uniform sample. Else the keys are
-bisected. A stretch of few rows is read as a block. Of the others only some are divided further at each level, and each
-of these stands for its neighbours too.
+A small table is read in full. For a hash-sharded table, some buckets are read, each of which is a uniform sample.
+Otherwise the key range is bisected recursively into *stretches*. A stretch with few rows is read as one block. At each
+level, only some of the larger stretches are divided further, and each of these is weighted to represent its skipped
+neighbors.
+
 Source: Chen, Heuristic sampling: a method for predicting the performance of tree searching programs, 1992.
 """
 
@@ -25,49 +27,49 @@ from shardforge.txn.coordinator import Transaction
 
 SAMPLE_ROWS: Final = 12_000
 _WHOLE_FACTOR: Final = 2.5
-"""A table with up to this many times the rows of the sample is read whole, and its count is exact."""
+"""A table up to this multiple of the sample size is read in full, and its row count is exact."""
 _VALUES_MAX: Final = 400_000
-"""The sample of a table with many columns has fewer rows."""
+"""The maximum number of values in a sample, which reduces the rows sampled from a table with many columns."""
 _BYTES_MAX: Final = 16 << 20
-"""The sample of a table with large rows has fewer rows."""
+"""The maximum size of a sample, which reduces the rows sampled from a table with large rows."""
 _BLOCK: Final = 32
-"""The most rows of a block. The mean is about three quarters of it."""
+"""The maximum rows per block. The mean is about three quarters of this."""
 _WIDTH_MIN: Final = 8
 _SPANS_AT_ONCE: Final = 32
 _RARE: Final = 8
-"""A colocated table is searched again, four times as widely, if it has fewer than one in this many of the rows."""
+"""A colocated table is resampled at four times the width if it yields under 1/_RARE of the desired rows."""
 
 Pair = tuple[bytes, bytes]
 
 
 class Block(NamedTuple):
-    """Stored rows that are neighbours, and for how many such blocks they stand."""
+    """Adjacent stored rows. `weight` is the number of such blocks that they represent."""
 
     rows: list[bytes]
     weight: float
     following: bytes | None = None
-    """The row behind them, which tells whether a run of equal values ends in the block."""
+    """The next row, which shows whether a run of equal values ends in the block."""
 
 
 class Sample(NamedTuple):
-    """Some rows of a table, and the number of all."""
+    """Sampled rows of a table, and its estimated total row count."""
 
     blocks: list[Block]
     rows: float
     independent: bool
-    """Whether the rows were chosen one by one. They are one block then."""
+    """Whether the rows were sampled individually. They then form a single block."""
     ends: tuple[bytes, ...] = ()
-    """The first and the last row of the table. They often have the extremes of ids and times."""
+    """The first and the last row of the table, which often hold the extreme ids and timestamps."""
 
 
 class _Stretch(NamedTuple):
-    """Neighbouring keys, and for how many such stretches they stand."""
+    """A contiguous key range. `weight` is the number of such ranges that it represents."""
 
     start: bytes
     end: bytes
     weight: float
     head: list[Pair]
-    """Its first rows: all of them, or one more than a block has."""
+    """Its first rows: all of them, or one more than the block size."""
     following: Pair | None
 
 
@@ -75,7 +77,7 @@ class Sampler:
     """Takes one sample of a table."""
 
     def __init__(self, transaction: Transaction, table: Table, rows: int = SAMPLE_ROWS) -> None:
-        """Raises: 0A000 for a colocated table that cannot be read whole."""
+        """Raises 0A000 for a colocated table that cannot be scanned in full."""
         self._transaction = transaction
         self._space = IndexSpace(table, table.indexes[0])
         self._owns = self._space.owner()
@@ -85,7 +87,7 @@ class Sampler:
         self._block = _BLOCK
 
     async def take(self, landmarks: Callable[[], Awaitable[list[bytes]]] | None = None) -> Sample:
-        """`landmarks` finds keys that lie about evenly among the table's. They show where many rows are crowded."""
+        """Take the sample. `landmarks` returns keys spread evenly among the rows, which show where rows are dense."""
         spans = self._space.whole()
         whole = await self._whole_spans(spans)
         if whole is not None:
@@ -104,14 +106,17 @@ class Sampler:
         chosen = _thinned([block.weight for block in blocks], max(_WIDTH_MIN, kept), self._random)
         return Sample([blocks[at]._replace(weight=weight) for at, weight in chosen], float(round(rows)), False, ends)
 
-    # ---- reading spans whole ---------------------------------------------------------------------
+    # ---- reading whole spans ---------------------------------------------------------------------
 
     async def _whole_spans(self, spans: list[Bounds]) -> Sample | None:
-        """The sample from all spans, or from some of a hash table's buckets. None: even one is too large."""
+        """Sample by reading all spans, or some buckets of a hash-sharded table.
+
+        Returns None if the first is too large.
+        """
         rows: list[bytes] = []
         seen = size = 0
         for done, span in enumerate(spans, 1):
-            # A table among others has one span, and only its own rows count here.
+            # A colocated table has a single span that it shares with others, and only its own rows count here.
             scan = self._transaction.scan(*span) if self._owns is None else self._transaction.scan_index(self._space)
             async with aclosing(scan) as chunks:
                 async for chunk in chunks:
@@ -132,7 +137,7 @@ class Sampler:
         return Sample([Block(chosen, total / len(chosen))], total, True, (rows[0], rows[-1]))
 
     def _suit(self, row_bytes: int) -> None:
-        """Take fewer rows, in smaller blocks, where they are large."""
+        """Reduce the sample size and the block size if rows are large."""
         self._wanted = max(_WIDTH_MIN, min(self._wanted, _BYTES_MAX // max(1, row_bytes)))
         self._block = max(2, min(_BLOCK, self._wanted // 128))
 
@@ -147,7 +152,10 @@ class Sampler:
         return tuple(self._own([*first[0], *last[0]]))
 
     async def _bisected(self, spans: list[Bounds], width: int) -> list[Block]:
-        """Blocks in key order. About `width` stretches are divided at each level."""
+        """Sample blocks by bisection, and return them in key order.
+
+        About `width` stretches are divided at each level.
+        """
         heads = await self._read(spans, self._block + 1)
         level: list[_Stretch] = []
         following: Pair | None = None
@@ -170,7 +178,7 @@ class Sampler:
         return Block(self._own(stretch.head), stretch.weight, following[0] if following else None)
 
     async def _halves(self, stretches: list[_Stretch]) -> list[_Stretch]:
-        """Each stretch as two, divided between its first and its last key."""
+        """Split each stretch in two, midway between its first and its last key."""
         lasts = await self._read([(stretch.start, stretch.end) for stretch in stretches], 1, reverse=True)
         plans: list[tuple[_Stretch, bool, Bounds]] = []
         for stretch, [(last, _)] in zip(stretches, lasts, strict=True):
@@ -184,7 +192,7 @@ class Sampler:
         halves: list[_Stretch] = []
         for (stretch, divided, (_, end)), head in zip(plans, heads, strict=True):
             if divided:
-                cut = head[0][0]  # `start` may begin with a whole key, whose row would then be in neither half
+                cut = head[0][0]  # `start` may extend a full key, whose row would then be in neither half
                 left = stretch.head[: bisect_left(stretch.head, (cut,))]
                 halves.append(_Stretch(stretch.start, cut, stretch.weight, left, head[0]))
             if head:
@@ -192,7 +200,7 @@ class Sampler:
         return halves
 
     def _own_part(self, first: bytes, last: bytes) -> Bounds | None:
-        """The span of a colocated table among keys that have one shard key, if not all of them are the table's."""
+        """Narrow keys that share one shard key to the colocated table's span. Returns None if that does not apply."""
         owns, place = self._owns, self._space.place()
         if owns is None or place is None:
             return None
@@ -202,7 +210,7 @@ class Sampler:
         return own, prefix_end(own)
 
     async def _read(self, spans: Sequence[Bounds], most: int, *, reverse: bool = False) -> list[list[Pair]]:
-        """The first rows of each span, or its last ones."""
+        """Read the first `most` rows of each span, or the last ones if `reverse`."""
         found: list[list[Pair]] = [[] for _ in spans]
         left = deque(enumerate(spans))
         while left:
@@ -210,25 +218,25 @@ class Sampler:
             heads = await self._transaction.spans_many([span for _, span in some], most, reverse=reverse)
             for (at, _), head in zip(some, heads, strict=True):
                 found[at] += head.pairs[: most - len(found[at])]
-                if head.rest is not None and len(found[at]) < most:  # its rows are large
+                if head.rest is not None and len(found[at]) < most:  # large rows cut the response short
                     left.append((at, head.rest))
             yield_point()
         return found
 
 
 def _own_prefix(common: bytes, number: int, index: int, owns: Callable[[bytes], bool]) -> bytes | None:
-    """The prefix of a colocated table's keys, if `common` begins with a whole shard key."""
+    """Return the prefix of a colocated table's keys, if `common` starts with a complete shard key."""
     place = number.to_bytes(4) + index.to_bytes(4)
     return next(filter(owns, (common[:length] + place for length in range(4, len(common) + 1))), None)
 
 
 def _common_length(first: bytes, last: bytes) -> int:
-    """The length of the beginning that two different keys share. No key is the beginning of another."""
+    """Return the length of the common prefix of two different keys. No key is a prefix of another."""
     return next(at for at, (low, high) in enumerate(zip(first, last, strict=False)) if low != high)
 
 
 def _middle(first: bytes, last: bytes) -> bytes:
-    """A key about halfway, above `first` and not above `last`."""
+    """Return a key about halfway between the two, greater than `first` and at most `last`."""
     at = _common_length(first, last)
     low, high = (int.from_bytes(key[at : at + 8].ljust(8, b"\x00")) for key in (first, last))
     middle = last[:at] + ((low + high + 1) // 2).to_bytes(8)
@@ -236,9 +244,9 @@ def _middle(first: bytes, last: bytes) -> bytes:
 
 
 def _thinned(weights: Sequence[float], most: int, random: Random) -> Iterator[tuple[int, float]]:
-    """The places and new weights of about `most` items, evenly spread, which stand for all.
+    """Choose about `most` evenly spread items to represent all, and yield their positions and new weights.
 
-    The choice is random within each step: a fixed stride would take the same half of each stretch.
+    The choice is random within each step, because a fixed stride would always take the same half of each stretch.
     """
     if len(weights) <= most:
         yield from enumerate(weights)
