@@ -1,6 +1,6 @@
-"""The sink of loads, index builds and rewrites. Its model is CockroachDB's `BulkAdder`.
+"""Ingests the output of loads, index builds and table rewrites. It is modeled on CockroachDB's `BulkAdder`.
 
-A worker gathers keys in any order. Each full run is sorted, written as files, and ingested.
+A worker buffers keys in any order. Each full buffer, called a run, is sorted, written as files and ingested.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from shardforge.sql.bulk.messages import Progress, Seen, Sorted, Twice
 from shardforge.sql.bulk.workers import Work
 
 type Ingest = Callable[[Work, Sequence[Bounds]], Awaitable[None]]
-"""Has a worker write its sorted run, whose keys lie in some spans, and gives the files to the shards."""
+"""Makes a worker write its sorted run, whose keys are in the given spans, and ingests the files into the shards."""
 
 
 class DuplicateKeyError(Exception):
     """Two rows have the same unique key."""
 
     def __init__(self, rows: Sequence[int] = (), key: bytes = b"", row_key: bytes = b"") -> None:
-        """As far as they are known: the numbers of both rows, the entry's key, and the key of one of the rows."""
+        """The arguments, where known, are the numbers of both rows, the index entry's key, and the key of one row."""
         super().__init__()
         self.rows = rows
         self.key = key
@@ -27,15 +27,15 @@ class DuplicateKeyError(Exception):
 
 
 class Adder:
-    """Takes the runs of one worker. Both methods raise DuplicateKeyError."""
+    """Ingests the runs of one worker. Both methods may raise DuplicateKeyError."""
 
     def __init__(self, work: Work, ingest: Ingest | None) -> None:
-        """Without `ingest`, the keys are only compared."""
+        """Without `ingest`, the keys are only checked for duplicates."""
         self.work = work
         self._ingest = ingest
 
     async def add(self, found: Progress) -> None:
-        """Follow a step of the worker: flush its run if that is full or the last one."""
+        """Handle a worker's progress report: flush its run if that is full or is the last one."""
         if found.rows and (found.full or found.done):
             run: Sorted = await self.work.call("sort", kind=Sorted)
             await self._refuse(run.twice)
@@ -44,7 +44,7 @@ class Adder:
             await self.work.call("clear")
 
     async def finish(self, *others: Adder) -> None:
-        """Compare the unique keys of all runs, and those of other workers that have read the same table."""
+        """Check for duplicate unique keys across all runs, including those of other workers on the same table."""
         seen = [await other.work.call("seen", kind=list[Seen]) for other in others]
         await self._refuse(await self.work.call("twice", *seen, kind=Twice | None), *seen)
 

@@ -1,4 +1,4 @@
-"""About how many rows and bytes some spans hold. The leader of each shard takes a sample, or asks its files."""
+"""Estimates the rows and bytes in key spans. Each shard's leader takes a sample or consults its file metadata."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from shardforge.txn.stale.reader import checked
 
 
 def by_shard(coordinator: Coordinator, spans: Sequence[Bounds]) -> dict[Shard, list[Bounds]]:
-    """The part of the spans that each shard has."""
+    """Split the spans by shard."""
     return _parts(coordinator.router, spans)
 
 
@@ -32,12 +32,12 @@ def _parts[R: Routed](router: Router[R], spans: Sequence[Bounds]) -> dict[R, lis
 
 
 async def tally_in(coordinator: Coordinator, spans: Sequence[Bounds], accounts: Sequence[bytes]) -> Tally:
-    """The bytes of some accounts, by one call to each shard that has a part of the spans. Raises: 57P03."""
+    """Sum the bytes of the given accounts, with one call to each shard that overlaps the spans. Raises 57P03."""
     if coordinator.stale is not None:
         replicas = _parts(coordinator.stale.router, spans)
         found = [await stored_tally(checked(one, INFINITY).engine, one.descriptor, accounts) for one in replicas]
     else:
-        while True:  # a shard tells all that it has, so after a split or a merge all are asked again
+        while True:  # a shard reports its whole range, so retry all of them after a split or a merge
             shards = by_shard(coordinator, spans)
             answers = await ask_all([(shard, AskTally(accounts)) for shard in shards])
             found = [answer.tally for answer in answers if answer is not None]
@@ -52,7 +52,7 @@ async def tally_in(coordinator: Coordinator, spans: Sequence[Bounds], accounts: 
 async def amount_in(
     coordinator: Coordinator, spans: Sequence[Bounds], space: IndexSpace | None = None, *, enough: int = 0
 ) -> Amount:
-    """The amount of one index's entries in the spans, or of all keys. `enough`: see `Measure`. Raises: 57P03."""
+    """Estimate one index's entries in the spans, or all keys. See `Measure` for `enough`. Raises 57P03."""
     owned = b"" if space is None else space.owner_filter()
     found, owns = Amount(0, 0, 0), None if space is None else space.owner()
     if coordinator.stale is not None:

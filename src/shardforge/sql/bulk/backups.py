@@ -1,4 +1,4 @@
-"""The job of a worker for a restore: it makes sorted files of pages, which the node passes on as bytes."""
+"""The worker job for a restore: converts backup pages, which the node forwards undecoded, into sorted files."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _value: Final = itemgetter(1)
 
 
 class Restoring:
-    """Gives the rows of a restore their new numbers, and writes them as sorted files."""
+    """Renumbers restored rows for their new tables, and writes them as sorted files."""
 
     def __init__(self, request: RestoreRequest) -> None:
         self._renumbered = Keys(request.tables, Numbers(request.types), request.left_out, request.regs)
@@ -33,7 +33,7 @@ class Restoring:
         self._files = 0
 
     def take(self, data: bytes) -> Renumbered:
-        """Take a page in place of the one before."""
+        """Decode a page, replacing the previous one."""
         self.close()
         try:
             rows = new_rows(data, self._renumbered)
@@ -48,7 +48,7 @@ class Restoring:
         return Renumbered(len(rows), (rows[0][0], rows[-1][0]), large)
 
     def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
-        """Write the page as versions of a timestamp. No file has keys on both sides of a boundary."""
+        """Write the page's rows as versions at `timestamp`. No file crosses a boundary."""
         rows, suffix = self._rows, mvcc.version_key(b"", timestamp)[1:]
         made = []
         for start, end in pairwise(sorted({0, len(rows), *(bisect_left(rows, (edge,)) for edge in boundaries)})):
@@ -66,5 +66,5 @@ class Restoring:
         return made
 
     def close(self) -> None:
-        """Forget the page."""
+        """Discard the current page."""
         self._rows = []

@@ -1,7 +1,7 @@
-"""The job that tests a constraint on stored rows. It reads only the columns that the constraint names.
+"""The worker job that validates a constraint on stored rows. It reads only the columns that the constraint uses.
 
-The job only clears rows. It sends the node one row for each combination of values that it cannot clear. The node tests
-these *suspects* as it tests the rows of a small table, so the errors are the same.
+The job never reports a violation itself. For each combination of values that it cannot prove valid, it sends one row to
+the node. The node checks these *suspects* as it checks the rows of a small table, so the errors are the same.
 """
 
 from __future__ import annotations
@@ -23,24 +23,24 @@ from shardforge.sql.catalog.missing import missing_values
 from shardforge.storage.rows.rowblocks import BlockReader, Column, Mask, no_rows
 
 ROWS_AT_ONCE: Final = limits.declare(__name__, "ROWS_AT_ONCE", 1 << 16, small=4)
-"""Expressions are evaluated for so many rows together."""
+"""The number of rows per batch of expression evaluation."""
 KEYS_AT_ONCE: Final = limits.declare(__name__, "KEYS_AT_ONCE", 1 << 20, small=8)
-"""The distinct keys of so many rows are looked up together."""
+"""The number of rows whose distinct foreign keys are looked up in one batch."""
 
 
 class Checking:
-    """Reads stored rows."""
+    """Scans stored rows for possible violations of a constraint."""
 
     def __init__(self, request: CheckRequest) -> None:
         self._steps = _suspects(request)
 
     def suspects(self) -> Suspects:
-        """Read on until there are suspects, or a moment has passed."""
+        """Continue reading until there are suspects or one block is done."""
         rows = next(self._steps, None)
         return Suspects(rows or [], done=rows is None)
 
     def close(self) -> None:
-        """Let go of the copies."""
+        """Close the shard copies."""
         self._steps.close()
 
 
@@ -61,7 +61,7 @@ def _test_of(request: CheckRequest) -> Callable[[Mapping[int, Column]], Iterator
         return lambda block: _dangling(request, block)
     if request.not_null:
         return lambda block: _with_nulls(request, block)
-    from shardforge.sql.bulk.evaluation import Evaluator  # loads the executor, which takes a moment
+    from shardforge.sql.bulk.evaluation import Evaluator  # imports the executor, which is slow to load
 
     return Evaluator(request.formula, request.settings).broken
 
@@ -73,7 +73,7 @@ def _with_nulls(request: CheckRequest, block: Mapping[int, Column]) -> Iterator[
 
 
 def _dangling(request: CheckRequest, block: Mapping[int, Column]) -> Iterator[list[bytes]]:
-    """Yield the distinct keys that were not found. Those with a NULL refer to nothing, and MATCH FULL may mind that."""
+    """Yield the distinct keys that were not found. A key with a NULL references nothing, but may violate MATCH FULL."""
     refers = request.refers
     assert refers is not None, "the constraint is a foreign key"
     firsts, _ = distinct(list(block.values()))

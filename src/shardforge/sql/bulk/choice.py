@@ -1,7 +1,8 @@
-"""The one place that chooses whether workers do a piece of bulk work, or the node does it row by row.
+"""Decides whether a bulk job runs in worker processes or row by row in the node. No other module makes this choice.
 
-Both ways give the same rows and the same errors. A caller says how large its job is, and whether a worker can compute
-it exactly. Whether a worker's process is running already does not count, so the same script takes the same code.
+Both paths produce the same rows and the same errors. The caller states the size of its job, and whether a worker can
+compute it exactly. The choice ignores whether a worker process is already running, so the same script always runs the
+same code.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from shardforge.sql.bulk.workers import IDLE_SECONDS, Workers
 
 type Kind = Literal["copy", "index", "rewrite", "check", "columns", "digest", "backup", "restore"]
 
-# The node does a job of each of these sizes in about the time that a worker needs to start.
+# At each of these sizes, the node completes a job in about the time that a worker needs to start.
 COPY_BYTES: Final = limits.declare(__name__, "COPY_BYTES", 1 << 20, small=20)
 DDL_ROWS: Final = limits.declare(__name__, "DDL_ROWS", 20_000, small=1)
 COLUMNS_ROWS: Final = limits.declare(__name__, "COLUMNS_ROWS", 50_000, small=1)
@@ -24,26 +25,27 @@ DIGEST_BYTES: Final = limits.declare(__name__, "DIGEST_BYTES", 4 << 20, small=51
 BACKUP_BYTES: Final = limits.declare(__name__, "BACKUP_BYTES", 2 << 20, small=512)
 
 BACKUP_BYTES_IN_MEMORY: Final = 512
-"""A node in memory starts no process."""
+"""The threshold for an in-memory node, which starts no worker process."""
 SERIES_ROWS: Final = 1000
-"""A session's DDL over tables of at least this size adds up, as in the restore of a dump: one start serves them all."""
+"""A session's DDL on tables of at least this size is summed, as when restoring a dump, since one worker serves all."""
 _DDL: Final = ("index", "rewrite", "check")
 
 
 class Chooser:
-    """Chooses for one session, or for the node's own work."""
+    """Chooses the path for the jobs of one session, or for the node's own jobs."""
 
     def __init__(self, workers: Workers | None, setting: Callable[[], str] = lambda: "") -> None:
-        """`setting` returns the session's `shardforge.bulk_work`. If that is empty, the node's applies."""
+        """`setting` returns the session's `shardforge.bulk_work`. If that is empty, the node's setting applies."""
         self._workers = workers
         self._setting = setting
         self._series_rows = 0
         self._series_until = 0.0
 
     def choose(self, kind: Kind, size: int = 0, *, exact: bool = True, waits: bool = False) -> Workers | None:
-        """Count a job, and return the workers if they are to do it.
+        """Count a job, and return the workers if they should run it.
 
-        No setting gives them a job that is not `exact`. While all are busy, they get only one that `waits` for them.
+        A job that is not `exact` never goes to workers, whatever the setting. While all workers are busy, only a job
+        that `waits` for them does.
         """
         workers = self._workers
         if workers is None:
@@ -56,7 +58,10 @@ class Chooser:
         return workers if is_chosen else None
 
     def threshold(self, kind: Kind) -> int:
-        """The size from which a job goes to workers. A caller need not measure beyond it, or prepare a smaller job."""
+        """Return the minimum size of a job for workers.
+
+        A caller need not measure beyond it, or prepare a smaller job.
+        """
         if self._workers is None or (setting := self._setting() or self._workers.setting) == "rows":
             return INFINITY
         if setting == "workers":
@@ -68,5 +73,8 @@ class Chooser:
         return {"copy": COPY_BYTES, "columns": COLUMNS_ROWS, "digest": DIGEST_BYTES}[kind]
 
     def _rows_of_series(self) -> int:
-        """A pause ends the series, or a pooled session would pay for a start with each of its rare statements."""
+        """A pause resets the sum.
+
+        Otherwise a pooled session would start a worker for each of its infrequent statements.
+        """
         return self._series_rows if asyncio.get_running_loop().time() < self._series_until else 0

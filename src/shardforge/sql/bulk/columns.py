@@ -1,8 +1,8 @@
-"""The job that reads a table's stored rows for the columnar copy, and writes them as Arrow files.
+"""The worker job that reads a table's stored rows for the columnar copy, and writes them as Arrow files.
 
-Each row has a *fingerprint*, a hash of its key and of the timestamp of its version. A row that is no newer than the
-copy is told by its fingerprint alone. So a copy that has been away for any time learns which of its rows are still
-there, although the versions that say what became of the others are collected.
+Each row has a *fingerprint*, a hash of its key and its version's timestamp. For a row that is no newer than the copy,
+only the fingerprint is sent. A copy can thus find out which of its rows still exist however far it has fallen behind,
+even after the versions that record the deletions have been garbage-collected.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from shardforge.storage.rows.versions import Seen
 
 FILE_ROWS: Final = limits.declare(__name__, "FILE_ROWS", 1 << 17, small=16)
 FILE_BYTES: Final = 32 << 20
-"""A file ends with this many rows or bytes, and the node takes it in while the next one is made."""
+"""The row and byte limits of one file. The node loads each file while the next one is produced."""
 KEPT_ROWS: Final = limits.declare(__name__, "KEPT_ROWS", 1 << 20, small=16)
-"""A file of fingerprints ends with this many."""
+"""The row limit of a file of fingerprints."""
 _MIXERS: Final = (np.uint64(0xBF58_476D_1CE4_E5B9), np.uint64(0x94D0_49BB_1331_11EB))
 """The constants of SplitMix64."""
 
@@ -34,7 +34,7 @@ Words = npt.NDArray[np.uint64]
 
 
 class Columns:
-    """Reads stored rows."""
+    """Converts stored rows to Arrow files."""
 
     def __init__(self, request: ColumnsRequest) -> None:
         table = request.table
@@ -46,7 +46,7 @@ class Columns:
         self._newest = 0
 
     def gather(self) -> Gathered:
-        """Read on until there is enough for a file."""
+        """Continue reading until a file is full or the rows end."""
         added: list[pa.RecordBatch] = []
         kept: list[pa.RecordBatch] = []
         done = True
@@ -84,12 +84,12 @@ class Columns:
         return path
 
     def close(self) -> None:
-        """Let go of the copies."""
+        """Close the shard copies."""
         self._stored.close()
 
 
 def fingerprints(keys: pa.Array, timestamps: Words) -> Words:
-    """A hash of each key with its timestamp. It does not depend on the other keys."""
+    """Hash each key together with its timestamp. A hash does not depend on the other keys in the batch."""
     found = _mixed(timestamps.copy())
     matrix = matrix_of(keys)
     if matrix is not None:
@@ -106,7 +106,7 @@ def fingerprints(keys: pa.Array, timestamps: Words) -> Words:
 
 
 def _hashed(seeds: Words, keys: npt.NDArray[np.uint8]) -> Words:
-    """Mix keys of one length into the seeds. No key is the beginning of another, so zeros may fill the last word."""
+    """Mix equal-length keys into the seeds. No key is a prefix of another, so zero-padding the last word is safe."""
     count, length = keys.shape
     words = np.zeros((count, -(-length // 8)), "<u8")
     words.view(np.uint8)[:, :length] = keys

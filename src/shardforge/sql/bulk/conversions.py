@@ -1,4 +1,4 @@
-"""Columns in another type, as an assignment converts them. PURE."""
+"""Converts whole columns to another type, as an assignment cast does. PURE."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from shardforge.storage.rows.rowblocks import Column, width_of
 
 
 def converted(column: Column, old: int, new: int) -> Column:
-    """The column's values in the new type: the same, or one of `convertible`."""
+    """Convert a column from type `old` to `new`, which must be equal or a pair listed in `convertible`."""
     if old == new:
         return column
     values, nulls = column

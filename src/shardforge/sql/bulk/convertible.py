@@ -1,4 +1,4 @@
-"""Which types whole columns are converted between; `conversions` says how, and loads numpy for it."""
+"""Lists the type conversions that work on whole columns. It is separate from `conversions`, which imports numpy."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ WIDENED: Final = frozenset(
         *((integer, oids.FLOAT8) for integer in _INTEGERS),
     )
 )
-"""(old type, new type): to a number that holds each value of the other type as PostgreSQL converts it."""
+"""(old type, new type) pairs that widen to a numeric type, with the same results as PostgreSQL's cast."""
 SPELLED: Final = frozenset((integer, text) for integer in _INTEGERS for text in (oids.NUMERIC, oids.TEXT, oids.VARCHAR))
-"""To the number's digits, which is also how a numeric is stored."""
+"""Pairs that convert an integer to its decimal digits, which is also the stored form of a numeric."""
 
 
 def is_convertible(old: Column, new: Column) -> bool:
-    """Whether whole columns can be converted, from one type to another without a length."""
+    """Whether a whole column can be converted. Neither type may have a length modifier."""
     return (old.type_oid, new.type_oid) in WIDENED | SPELLED and old.typmod < 0 and new.typmod < 0 and not new.domain

@@ -1,4 +1,4 @@
-"""The job that digests the copy of an engine, for `cluster verify`."""
+"""The worker job that computes the digest of an engine's copy, for `cluster verify`."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from shardforge.storage.digest import Summary, summary_of_copy
 
 
 class Digesting:
-    """Reads all pairs of a copy."""
+    """Digests all key-value pairs of a copy."""
 
     def __init__(self, request: DigestRequest) -> None:
         self._path = Path(request.path)
 
     def digest(self) -> Summary:
-        """The summary of the copy. Raises StorageError."""
+        """Return the summary of the copy. Raises StorageError."""
         return summary_of_copy(self._path)
 
     def close(self) -> None:

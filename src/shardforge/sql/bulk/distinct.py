@@ -1,6 +1,6 @@
-"""The distinct values of columns. What follows from a value is computed once for all rows that have it. PURE.
+"""Deduplicates column values, so that a result is computed once for all rows with the same value. PURE.
 
-Values are the same if their stored bytes are. So 1.0 and 1.00 differ, as an expression may tell them apart.
+Values are compared by their stored bytes. So 1.0 and 1.00 differ, because an expression can distinguish them.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ type Places = npt.NDArray[np.int64]
 
 
 class Coded(NamedTuple):
-    """The values of some rows, as the rest of the program has them."""
+    """A dictionary-encoded column of Python values."""
 
     values: Sequence[Any]
     codes: Places
-    """The place of each row's value."""
+    """For each row, the index of its value in `values`."""
 
 
 def distinct(columns: Sequence[Column]) -> tuple[Places, Places]:
-    """The first row with each combination of the columns' values, ascending; and the number of each row's."""
+    """Return the first row of each distinct combination of values, in ascending order, and each row's code."""
     parts = [_comparable(column.values) for column in columns]
     parts += [_comparable(column.nulls) for column in columns if column.nulls is not None]
     codes = _numbered(parts[0])
@@ -44,6 +44,6 @@ def _comparable(values: Any) -> pa.Array:
 
 
 def _numbered(values: pa.Array) -> Places:
-    """A number for each value. They ascend in the order in which the values first come."""
+    """Return a code for each value. Codes are assigned in order of first occurrence."""
     codes: Places = values.dictionary_encode().indices.to_numpy().astype(np.int64)
     return codes

@@ -1,8 +1,8 @@
-"""A column of JSON texts as stored jsonb. PURE.
+"""Converts a column of JSON texts to stored jsonb. PURE.
 
-The type's input function makes a tree with a Python call for each number and object, and another function writes the
-tree with a call for each value. Here C reads and writes all values. Python only looks at the keys of each object, whose
-order it remembers, and at numbers with a fraction. A text that comes again in a block is read once.
+The type's input function builds a tree with one Python call per number and object, and serializing it takes another
+call per value. Here, C code parses and serializes all values. Python handles only the keys of each object, whose order
+it caches, and numbers with a fraction. A text that repeats within a block is parsed once.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from shardforge.storage.rows.rowblocks import binary
 from shardforge.storage.rows.valuecodec import LARGE_JSON
 
 _ODD_ESCAPE: Final = r"\\u(0000|[dD][89a-fA-F])"
-"""No text has a null character, or half of a surrogate pair. Python's reader takes both."""
+"""Escapes for NUL and for surrogates. Python's parser accepts NUL and lone surrogates, which a text cannot contain."""
 _KEYS_MAX: Final = 64
-"""The order of more keys is not remembered."""
+"""The key order of larger objects is not cached."""
 _LEVELS_MAX: Final = 500
-"""C reads and writes far deeper documents than the type's functions, so those decide about deeper ones."""
+"""C accepts far deeper nesting than the type's functions do, so deeper documents are left to those functions."""
 _BLANKS: Final = " \t\n\r"
 
 
 def _order_of(keys: tuple[str, ...]) -> tuple[str, ...] | None:
-    """The keys in the order of jsonb; None if they are in it."""
+    """Return the keys in jsonb order, or None if they already are."""
     ordered = tuple(sorted(keys, key=json_key_order))
     return None if ordered == keys else ordered
 
@@ -59,9 +59,9 @@ _write: Final = msgspec.json.Encoder().encode
 
 
 def stored_documents(texts: pa.Array) -> tuple[pa.Array, pa.Array]:
-    """The stored form of each text, and a mask of those that the type's input function has to read instead.
+    """Return the stored form of each text, and a mask of the texts that need the type's input function instead.
 
-    Those have no bytes here, as NULL has none.
+    The stored form of those texts is empty, as is that of NULL.
     """
     coded = pc.utf8_trim(texts, _BLANKS).dictionary_encode(null_encoding="encode")
     known = coded.dictionary

@@ -1,6 +1,7 @@
-"""A worker's part of a COPY into a table that others use: it makes the rows, and their index entries.
+"""The worker job for a COPY into a table that other sessions can access: it encodes the rows and index entries.
 
-A session writes them, or only locks them: then the worker keeps them, and makes files when the transaction commits.
+The session then either writes them or only locks them. In the second case, the worker buffers them and writes files
+when the transaction commits.
 """
 
 from __future__ import annotations
@@ -23,13 +24,13 @@ from shardforge.sql.bulk.texts import DoubtError
 from shardforge.storage.rows.rowblocks import BlockWriter, Column, Mask, no_rows
 
 PORTION_ROWS: Final = limits.declare(__name__, "PORTION_ROWS", 500, small=7)
-"""This many rows a session writes between two pauses: some milliseconds."""
+"""The number of rows that a session writes between two yields, which takes a few milliseconds."""
 RUN_BYTES: Final = limits.declare(__name__, "RUN_BYTES", 48 << 20, small=1000)
-"""So much of what is kept stays in memory."""
+"""The amount of buffered data that is held in memory before it spills to disk."""
 
 
 class Encode:
-    """Reads a client's bytes."""
+    """Parses and encodes a client's COPY data."""
 
     def __init__(self, request: EncodeRequest) -> None:
         table = request.sent.table
@@ -42,11 +43,11 @@ class Encode:
         self._kept = [Kept(folder, f"{index.number}", plain=request.plain) for index in (table.indexes[0], *plain)]
 
     def read(self, data: bytes, final: bool) -> int:
-        """Read the next bytes, and return the number of their rows. `final`: these are the last ones."""
+        """Parse the next bytes and return their row count. `final` marks the last bytes."""
         return self._lines.read(data, final)
 
     def encode(self, numbers: Numbers, keep: bool) -> Encoded:
-        """Encode the rows that were read, and `keep` them for `write`."""
+        """Encode the rows that were parsed. If `keep`, also buffer them for `write`."""
         lines, before = self._lines.block, self._lines.lines
         try:
             block, count = self._lines.completed(numbers)
@@ -55,7 +56,7 @@ class Encode:
         return Encoded(self._portions(block, count, keep) if count else [], lines, before, Reading.MADE, keep)
 
     def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
-        """All that was kept, as files."""
+        """Write all buffered rows and entries as files."""
         return [file for kept in self._kept for file in kept.write(timestamp, boundaries)]
 
     def _portions(self, block: Mapping[int, Column], count: int, keep: bool) -> list[Portion]:
@@ -86,15 +87,15 @@ class Encode:
         ]
 
     def close(self) -> None:
-        """The job is over."""
+        """Do nothing, because the job holds no open resources."""
 
 
 _Placing = tuple[pa.Array, npt.NDArray[np.int64]]
-"""The keys of entries, and the row of each."""
+"""The keys of index entries, and the row number of each."""
 
 
 class _Placed:
-    """Entries of several indexes in the order of their rows."""
+    """The entries of several indexes, sorted by row number."""
 
     def __init__(self, found: Sequence[_Placing]) -> None:
         self._rows = np.concatenate([rows for _, rows in found]) if found else np.empty(0, np.int64)
@@ -104,7 +105,7 @@ class _Placed:
             self._rows, self._keys = self._rows[order], self._keys.take(pa.array(order))
 
     def of(self, start: int, end: int) -> list[tuple[bytes, int]]:
-        """The entries of some rows, each with its row's place among them."""
+        """Return the entries of the rows from `start` to `end`, each with its row's offset from `start`."""
         low, high = np.searchsorted(self._rows, (start, end)).tolist()
         return list(zip(self._keys[low:high].to_pylist(), (self._rows[low:high] - start).tolist(), strict=True))
 
@@ -112,7 +113,7 @@ class _Placed:
 def _entries(
     maker: EntryMaker | TermMaker, block: Mapping[int, Column], count: int
 ) -> tuple[pa.Array, npt.NDArray[np.int64], Mask]:
-    """The keys of all entries, the row of each, and which must not be another row's."""
+    """Return the keys of all entries, the row number of each, and a mask of those that must be unique."""
     if isinstance(maker, TermMaker):
         keys, rows = maker.terms(block, count)
         return keys, rows, no_rows(len(rows))

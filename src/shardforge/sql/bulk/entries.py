@@ -1,6 +1,6 @@
-"""The keys of many rows in one index, as `IndexSpace` makes them one by one. PURE.
+"""Encodes the index keys of many rows at once, with the same result as `IndexSpace` gives row by row. PURE.
 
-Numbers and texts are encoded a column at a time. Values of other types go through `keys`, one after the other.
+Numbers and texts are encoded a column at a time. Values of other types are encoded individually by `keys`.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ _TEXTS: Final = ("text", "bpchar")
 _TOP_BIT: Final = np.uint64(1 << 63)
 _ALL_BITS: Final = np.uint64((1 << 64) - 1)
 _SPREAD: Final = 0x9E37_79B1
-"""As in `keys`: places are frozen."""
+"""The same hash multiplier as in `keys`. It must never change, because it determines key placement."""
 
 _pack_place = struct.Struct(">II").pack
 Part = Any
-"""A matrix of bytes, a row each; an Arrow array of binary; or bytes that all rows have."""
+"""A byte matrix with one row per key, an Arrow binary array, or constant bytes shared by all keys."""
 
 
 def python_values(column: Column, oid: int) -> list[Any]:
-    """The values as the rest of the program has them."""
+    """Decode a column into the Python values that the executor uses."""
     width = fixed(oid)
     if width is None:
         decode = variable(oid).decode
@@ -60,7 +60,7 @@ def python_values(column: Column, oid: int) -> list[Any]:
 
 
 class KeyPart(NamedTuple):
-    """A column of a table as a part of keys."""
+    """A table column as a component of index keys."""
 
     attnum: int
     oid: int
@@ -70,12 +70,12 @@ class KeyPart(NamedTuple):
 
 
 _COMPUTED: Final = 1 << 20
-"""From this number on, a block has the values that an index computes, by their places in the index."""
+"""A block stores an index's computed values under this number plus their position in the index."""
 NOTHING_COMPUTED: Final[Mapping[int, Coded]] = MappingProxyType({})
 
 
 def parts_of(table: Table, index: Index) -> list[KeyPart]:
-    """The columns of an index, as its keys have them."""
+    """Return the key components of an index."""
     return [
         KeyPart(
             part.column_id if part.expression is None and not part.sort_keys else _COMPUTED + place,
@@ -89,7 +89,10 @@ def parts_of(table: Table, index: Index) -> list[KeyPart]:
 
 
 def indexed_values(table: Table, part: IndexColumn, block: Mapping[int, Column], computed: Coded | None) -> Coded:
-    """The values of an index's column, or their sort keys where these stand for them. `computed`: its expression's."""
+    """Return the values of an index column, or its sort keys if it stores those.
+
+    `computed` is its expression's value.
+    """
     oid = encoded_type(table, part)
     if computed is None:
         firsts, codes = distinct([block[part.column_id]])
@@ -101,7 +104,7 @@ def indexed_values(table: Table, part: IndexColumn, block: Mapping[int, Column],
 
 
 def _keyed_values(block: Mapping[int, Column], part: KeyPart) -> tuple[list[Any], int]:
-    """A column's values, or their sort keys if it has an order; and the type of these."""
+    """Return a column's values, or their sort keys if it has a collation, together with the resulting type."""
     values = python_values(block[part.attnum], part.oid)
     if not part.order:
         return values, part.oid
@@ -110,7 +113,7 @@ def _keyed_values(block: Mapping[int, Column], part: KeyPart) -> tuple[list[Any]
 
 
 def _encoded(block: Mapping[int, Column], part: KeyPart) -> Part:
-    """One key column of all rows."""
+    """Encode one key column for all rows."""
     attnum, oid, descending, nulls_first, order = part
     column = block[attnum]
     kind, values = kind_of(oid), column.values
@@ -120,7 +123,7 @@ def _encoded(block: Mapping[int, Column], part: KeyPart) -> Part:
         found = np.empty(len(words), [("mark", "u1"), ("word", ">u8")])
         found["mark"], found["word"] = 2, words ^ _ALL_BITS if descending else words
         found = found.view(np.uint8).reshape(len(words), 9)
-    elif kind in _TEXTS and not descending:  # no text has a zero byte, which would be written otherwise
+    elif kind in _TEXTS and not descending:  # texts contain no zero byte, which would need escaping
         if kind == "bpchar":
             values = pc.utf8_rtrim(values.cast(pa.string()), " ").cast(pa.binary())
         if order:
@@ -136,12 +139,11 @@ def _encoded(block: Mapping[int, Column], part: KeyPart) -> Part:
 
 
 def _array(part: Part) -> pa.Array:
-    """A part as an Arrow array."""
     return of_matrix(part) if isinstance(part, np.ndarray) else part
 
 
 def _joined(parts: Sequence[Part], count: int) -> pa.Array:
-    """The parts of each row, one after the other."""
+    """Concatenate the parts of each row."""
     merged: list[pa.Array] = []
     for is_varying, group in groupby(parts, lambda part: isinstance(part, pa.Array)):
         found = list(group)
@@ -150,7 +152,7 @@ def _joined(parts: Sequence[Part], count: int) -> pa.Array:
 
 
 def _side_by_side(parts: Sequence[Part], count: int) -> Part:
-    """Parts with as many bytes in each row as one."""
+    """Concatenate fixed-width parts into one byte matrix."""
     ends = np.cumsum([len(part) if isinstance(part, bytes) else part.shape[1] for part in parts]).tolist()
     whole = np.empty((count, ends[-1]), np.uint8)
     for part, start, end in zip(parts, [0, *ends], ends, strict=False):
@@ -159,7 +161,7 @@ def _side_by_side(parts: Sequence[Part], count: int) -> Part:
 
 
 class EntryMaker:
-    """Makes the keys of one index's entries, or of the rows themselves. Not for terms."""
+    """Encodes the keys of one index's entries, or of the rows themselves. Inverted indexes use `TermMaker`."""
 
     def __init__(self, table: Table, index: Index) -> None:
         self._space = space = IndexSpace(table, index)
@@ -173,9 +175,9 @@ class EntryMaker:
     def keys(
         self, block: Mapping[int, Column], count: int, computed: Mapping[int, Coded] = NOTHING_COMPUTED
     ) -> tuple[pa.Array, Mask | None]:
-        """The key of each row's entry, and which of them must not be another's; None: all.
+        """Return the key of each row's entry, and a mask of the keys that must be unique (None if all must).
 
-        `computed` has the values of the index's expressions, by their places.
+        `computed` holds the values of the index's expressions, by column position.
         """
         index = self._index
         for place, (part, own) in enumerate(zip(index.columns, self._own, strict=True)):
@@ -194,7 +196,7 @@ class EntryMaker:
     def entries(
         self, block: Mapping[int, Column], row_keys: pa.Array, computed: Mapping[int, Coded] = NOTHING_COMPUTED
     ) -> tuple[pa.Array, pa.Array, Mask | None]:
-        """The keys of all entries, what they hold, and which of them must not be another's; None: all."""
+        """Return the keys and values of all entries, and a mask of the keys that must be unique (None if all must)."""
         keys, unique = self.keys(block, len(row_keys), computed)
         return keys, row_keys, unique
 
@@ -208,7 +210,7 @@ class EntryMaker:
             canonical, hashes = _hashed(block, self._shard, count)
             leading = set(self._space.shard_key)
             head: list[Part] = [b"g", _bytes_of(hashes), canonical, place]
-            # Of the primary key behind a plural entry all columns are kept, as `IndexSpace` does.
+            # A non-unique entry keeps all columns of its primary key suffix, as in `IndexSpace`.
             columns = [c for at, c in enumerate(columns) if at >= len(placing) or self._ids[at] not in leading]
         elif kind == "range":
             head = [b"r" + place]
@@ -218,7 +220,7 @@ class EntryMaker:
         return _joined([*head, *(_encoded(block, column) for column in columns)], count)
 
     def _one_by_one(self, block: Mapping[int, Column], *, with_primary: bool) -> pa.Array:
-        """Networks and ranges are encoded one after the other anyway, so the index's own encoder does it all."""
+        """Use the index's row-at-a-time encoder, because networks and ranges are encoded individually anyway."""
         space = self._space
         parts = self._own + self._primary if with_primary else self._own
         encode = space.plural_key if with_primary else space.unique_key
@@ -227,7 +229,7 @@ class EntryMaker:
 
 
 def joined_columns(block: Mapping[int, Column], columns: Sequence[KeyPart], count: int) -> pa.Array:
-    """Some columns of each row as they stand in keys."""
+    """Encode and concatenate the given key columns of each row."""
     return _joined([_encoded(block, column) for column in columns], count)
 
 
@@ -238,7 +240,7 @@ def _bytes_of(numbers: npt.NDArray[Any]) -> Part:
 def _hashed(
     block: Mapping[int, Column], columns: Sequence[KeyPart], count: int
 ) -> tuple[pa.Array, npt.NDArray[np.uint16]]:
-    """The canonical bytes of some columns of each row, and their frozen 16-bit hash."""
+    """Return the canonical encoding of some columns of each row, and its 16-bit hash, which must never change."""
     if all(kind_of(column.oid) != "numeric" for column in columns):
         parts = [_encoded(block, column._replace(descending=False, nulls_first=True)) for column in columns]
         canonical = _joined(parts, count)

@@ -1,4 +1,4 @@
-"""Escapes in a field of COPY's text format. PURE.
+"""Decodes backslash escapes in a field of COPY's text format. PURE.
 
 Source: PostgreSQL 15, CopyReadAttributesText in src/backend/commands/copyfromparse.c.
 """
@@ -16,8 +16,8 @@ _LETTERS = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t", b"v
 
 
 def unescaped(raw: str) -> str:
-    """The value of a field of the text format. Raises: 22021 where numbered bytes are no text."""
-    # A zero byte, which no text has, stands for an escaped backslash: each other backslash then begins an escape.
+    """Decode a field. Raises 22021 if octal or hexadecimal escapes do not form valid text."""
+    # Temporarily replace escaped backslashes by NUL, which no text contains. Each remaining one starts an escape.
     text = raw.replace("\\\\", "\0")
     if "\\" in text:
         if _NUMBERED.search(text):
@@ -28,12 +28,12 @@ def unescaped(raw: str) -> str:
 
 
 def has_numbers(raw: str) -> bool:
-    """Whether there are bytes by their numbers, of which several may be one character."""
+    """Whether a field has octal or hexadecimal byte escapes, several of which may form one character."""
     return _NUMBERED.search(raw.replace("\\\\", "\0")) is not None
 
 
 def unescaped_bytes(raw: str) -> bytes:
-    """As `unescaped`, before the bytes are read as text."""
+    """Like `unescaped`, but returns the bytes without decoding them as text."""
     return _ESCAPED.sub(_replacement, raw.encode())
 
 

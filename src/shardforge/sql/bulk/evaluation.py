@@ -1,6 +1,7 @@
-"""A worker evaluates expressions, by the executor's own functions, for the distinct rows of a block.
+"""Evaluates expressions in a worker on the distinct rows of a block, using the executor's own functions.
 
-A worker raises no error of SQL. Where an expression fails, or needs a session, it leaves the block's rows to the node.
+A worker never raises a SQL error. If an expression fails or needs a session, the block's rows are sent to the node for
+evaluation.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _ABSENT: Final[Any] = _Absent()
 
 
 class _Context:
-    """The context of compiled expressions. It has the settings that texts and times depend on, and nothing else."""
+    """The context for compiled expressions. It provides only the settings that text and time functions depend on."""
 
     def __init__(self, settings: Settings) -> None:
         known: Any = settings
@@ -54,12 +55,15 @@ class Evaluator:
         self._evaluate: Callable[[list[Row]], list[Any]] | None = None
 
     def distinct(self, block: Block) -> tuple[dict[int, Column], Places]:
-        """The distinct rows of the columns that are read, and the place of each row among them."""
+        """Return the distinct rows of the columns that the formula reads, and each row's index among them."""
         firsts, codes = distinct([block[attnum] for attnum, _ in self.columns])
         return {attnum: block[attnum].taken(firsts) for attnum, _ in self.columns}, codes
 
     def results(self, block: Block) -> list[Any] | None:
-        """For each row, whether it keeps a rule, or what `Indexed` gives. None: the node has to evaluate them."""
+        """Return for each row whether it satisfies the rule, or the result of `Indexed`.
+
+        None if the node must evaluate.
+        """
         if not self._packed:
             return None
         rows = list(zip(*(python_values(block[attnum], oid) for attnum, oid in self.columns), strict=True))
@@ -88,7 +92,7 @@ class Evaluator:
         return lambda rows: [all(test(row, context) is not False for test in tests) for row in rows]
 
     def broken(self, block: Block) -> Iterator[list[bytes]]:
-        """Yield the distinct rows that may break the rule."""
+        """Yield the distinct rows that may violate the rule."""
         rows, _ = self.distinct(block)
         kept = self.results(rows)
         if kept is not None:
@@ -99,9 +103,9 @@ class Evaluator:
     def indexed(
         self, index: Index, block: Block, gathered: int
     ) -> Generator[Progress, list[bytes], tuple[Places, dict[int, Coded]]]:
-        """Return the rows that have entries, and their values of the index's expressions, by the places of those.
+        """Return the rows that have index entries, and their values of the index's expressions by column position.
 
-        It yields the rows that the node has to evaluate, and is sent the answers.
+        This generator yields the rows that the node has to evaluate, and is sent the results.
         """
         rows, codes = self.distinct(block)
         results = self.results(rows)

@@ -1,7 +1,8 @@
-"""Expressions on their way to a worker, and the rows about which the worker asks in return. PURE.
+"""Serializes expressions (*formulas*) for a worker, and encodes the rows that it sends back for evaluation. PURE.
 
-A worker gets the tree that the session has bound, so both evaluate the same. It has no session, and so no functions of
-users and no catalog. It sends the rows that it cannot evaluate to the node, with only the columns that are read.
+A worker receives the tree that the session bound, so both evaluate the same expression. It has no session, and
+therefore no user-defined functions and no catalog. It sends the rows that it cannot evaluate to the node, with only the
+columns that the expression reads.
 """
 
 from __future__ import annotations
@@ -24,18 +25,21 @@ Row = tuple[Any, ...]
 
 
 class Indexed(NamedTuple):
-    """What an index computes of a row: whether it has entries, and then the values of the index's expressions."""
+    """The formula of an index: whether a row has entries and, if so, the values of the index's expressions."""
 
     predicate: tree.Expression | None
     values: Sequence[tree.Expression]
 
     @property
     def expressions(self) -> list[tree.Expression]:
-        """All that is evaluated."""
+        """All expressions of the formula."""
         return [*([] if self.predicate is None else [self.predicate]), *self.values]
 
     def compiled(self, layout: Layout, context: Any) -> Callable[[Sequence[Row]], list[Row]]:
-        """A function from rows to these results. A row without entries has no values, as computing them may fail."""
+        """Compile the formula into a function of rows.
+
+        Values are skipped for a row without entries, as they may fail.
+        """
         holds = None if self.predicate is None else compile_expression(self.predicate, layout)
         values = [compile_expression(value, layout) for value in self.values]
         left_out = (False, *[None] * len(values))
@@ -46,13 +50,13 @@ class Indexed(NamedTuple):
 
 
 class Holds(NamedTuple):
-    """The rule that none of some conditions is false."""
+    """The rule that none of the conditions is false."""
 
     expressions: Sequence[tree.Expression]
 
 
 class Level(NamedTuple):
-    """A partitioned table above a partition."""
+    """One partitioned ancestor of a partition."""
 
     partitioning: Partitioning
     bounds: Sequence[tuple[int, PartitionBound]]
@@ -68,7 +72,7 @@ class Belongs(NamedTuple):
 
     @property
     def expressions(self) -> list[tree.Expression]:
-        """All that is evaluated."""
+        """All expressions of the formula."""
         return [part for level in self.levels for part in level.key]
 
 
@@ -78,7 +82,7 @@ class _Packer(pickle.Pickler):
 
 
 def formula_of(table: Table, computed: Indexed | Holds | Belongs) -> Formula:
-    """The message for expressions over a table's attnums."""
+    """Serialize expressions whose column ids are the table's attnums."""
     columns = typed_columns(table, walk.references(computed.expressions))
     if calls_users_code(computed.expressions):
         return Formula(columns, b"")
@@ -97,13 +101,13 @@ def calls_users_code(expressions: Iterable[tree.Expression]) -> bool:
 
 
 def typed_columns(table: Table, attnums: Iterable[int]) -> tuple[tuple[int, int], ...]:
-    """(attnum, type) of some stored columns, in their order. A row has at least one, so none gives the first."""
+    """Return (attnum, type) of stored columns in layout order. A row needs a column, so the default is the first."""
     wanted, layout = set(attnums), table.layouts[-1]
     return tuple((attnum, oid) for attnum, oid in layout if attnum in wanted) or (layout[0],)
 
 
 def widener(table: Table, columns: Sequence[tuple[int, int]]) -> Callable[[bytes], Row]:
-    """A function from a row that a worker has sent to a row of the table, whose other columns are NULL."""
+    """Return a function that decodes a row from a worker into a full table row, with NULL in the other columns."""
     decode = RowCodec([columns]).decode
     sent = {attnum: place for place, (attnum, _) in enumerate(columns)}
     places = [sent.get(attnum) for attnum, _ in table.layouts[-1]]
@@ -116,6 +120,6 @@ def widener(table: Table, columns: Sequence[tuple[int, int]]) -> Callable[[bytes
 
 
 def answer_codec(index: Index) -> RowCodec:
-    """The codec of what `Indexed` gives for a row."""
+    """Return the codec for the per-row results of `Indexed`."""
     types = [oids.BOOL, *(part.type_oid for part in index.columns if part.expression is not None)]
     return RowCodec([list(enumerate(types, 1))])

@@ -1,4 +1,4 @@
-"""The loops over the bytes of a binary COPY that numpy cannot do: each length says where the next one is. PURE.
+"""The loops over binary COPY data that numpy cannot vectorize, because each length locates the next one. PURE.
 
 This module is written for mypyc. Source: PostgreSQL 15, COPY, "Binary Format"; src/backend/utils/adt/numeric.c.
 """
@@ -14,20 +14,20 @@ from shardforge.scheduler.yielding import yield_point
 
 _FIELDS_AT_ONCE: Final = 1 << 12
 _GROUPS_MAX: Final = 20
-"""Numerics of more digits, to the base 10,000, are left to their receive function."""
+"""Numerics with more base-10,000 digits than this are left to their receive function."""
 
 
 class Frames(NamedTuple):
-    """The whole tuples with which some bytes begin."""
+    """The complete tuples at the start of a buffer."""
 
     tuples: int
     end: int
     offsets: bytes
-    """Where the length of each of their fields stands, as little-endian numbers of four bytes."""
+    """The offset of each field's length word, as little-endian 4-byte integers."""
 
 
 def frames(data: bytes, width: int) -> Frames:
-    """Find the tuples of `width` fields. They end before the trailer, or before one that is cut or malformed."""
+    """Locate the tuples of `width` fields. Stops at the trailer, or at a truncated or malformed tuple."""
     out = BytesWriter()
     size: i64 = len(data)
     fields: i64 = width
@@ -57,7 +57,7 @@ def frames(data: bytes, width: int) -> Frames:
 
 
 def tuple_at(data: bytes, width: int, place: int) -> bytes:
-    """One of the whole tuples."""
+    """Return the bytes of the complete tuple at index `place`."""
     count, end, offsets = frames(data, width)
     first, following = 4 * width * place, 4 * width * (place + 1)
     if place + 1 < count:
@@ -66,7 +66,7 @@ def tuple_at(data: bytes, width: int, place: int) -> bytes:
 
 
 def numeric_text(value: bytes) -> str | None:
-    """The text of a binary numeric; None for one that is very long, not finite or malformed."""
+    """Convert a binary numeric to text. Returns None if it is very long, not finite or malformed."""
     if len(value) < 8:
         return None
     count, weight = i64(read_i16_be(value, 0)), i64(read_i16_be(value, 2))

@@ -1,7 +1,7 @@
-"""The jobs of workers: a `Load` of what a client sends, or a `Copying` of stored rows to other indexes or a new layout.
+"""The worker jobs that produce files: `Load` for COPY data, and `Copying` for index builds and table rewrites.
 
-Both end in files. A job gathers rows until a run is full, is then given a timestamp, writes the run as files, and goes
-on. So its memory is bounded, and each file is on its way while the next run is gathered.
+A job buffers rows until a run is full, receives a timestamp, writes the run as files, and continues. Its memory is
+therefore bounded, and each file is ingested while the next run is being buffered.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ if TYPE_CHECKING:
     from shardforge.sql.bulk.evaluation import Evaluator
 
 RUN_BYTES: Final = limits.declare(__name__, "RUN_BYTES", 48 << 20, small=1000)
-"""So much is gathered, sorted and written at once; sorting takes about three times as much memory."""
+"""The size of a run, which is sorted and written at once. Sorting takes about three times as much memory."""
 ROWS_AT_ONCE: Final = limits.declare(__name__, "ROWS_AT_ONCE", 1 << 17, small=8)
-"""Then the node hears how far it is."""
+"""The number of rows between progress reports to the node."""
 
 
 class _Job:
-    """The runs of a table's rows, and of the entries of its indexes."""
+    """The base class of both jobs. It buffers one run for the table's rows and one for each index."""
 
     def __init__(self, table: Table, indexes: Sequence[Index], folder: str, *, plain: bool) -> None:
         self._makers = [maker_of(table, index) for index in indexes]
@@ -74,37 +74,39 @@ class _Job:
         row_keys: pa.Array,
         computed: Mapping[int, Coded] = NOTHING_COMPUTED,
     ) -> None:
-        """Gather the entries in the index at a place."""
+        """Buffer the entries for the index at position `place`."""
         entries, values, unique = self._makers[place].entries(block, row_keys, computed)
         if len(entries):
             self._runs[place].add(entries, values, unique)
 
     def sort(self) -> Sorted:
-        """End the run."""
+        """Finish and sort the current run."""
         spans = [runs.sort() for runs in self._runs if runs.size]
         return Sorted(spans, self.twice() if any(runs.seen.doubtful for runs in self._runs) else None)
 
     def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
-        """The sorted run as files. It stays, in case that they are refused, until `clear`."""
+        """Write the sorted run as files. The run is kept until `clear`, in case the files are rejected."""
         return [file for runs in self._runs if runs.size for file in runs.write(timestamp, boundaries)]
 
     def clear(self) -> None:
-        """Forget the run."""
+        """Discard the current run."""
         for runs in self._runs:
             runs.clear()
 
     def seen(self) -> list[Seen]:
-        """The record of seen keys that another job needs for its `twice`."""
+        """Return the record of unique keys that another job needs for its `twice`."""
         return [runs.seen.told() for runs in self._runs]
 
     def twice(self, *others: Sequence[Seen]) -> Twice | None:
-        """The earliest row with a unique key that came before. `others` have rows of the same table."""
+        """Find the earliest row that repeats a unique key. `others` are from other jobs on the same table."""
         each = zip(self._runs, *others, strict=True)
         found = [twice for runs, *more in each if (twice := runs.seen.twice(more)) is not None]
         return min(found, key=lambda twice: twice.second, default=None)
 
     def entry_of(self, twice: Sequence[int], *others: Sequence[Seen]) -> tuple[bytes, bytes]:
-        """The key that the job's one index has twice, and the key of a row with it unless its run has been cleared."""
+        """Return the duplicate key in the job's only index, and the key of a row that has it if its run is still
+        buffered.
+        """
         if self._whole:
             return b"", b""
         [runs] = self._runs
@@ -112,28 +114,29 @@ class _Job:
         return key, runs.value_of(key)
 
     def close(self) -> None:
-        """The job is over."""
+        """Release the job's resources."""
 
 
 class Load(_Job):
-    """Reads a client's bytes."""
+    """Converts a client's COPY data into sorted files."""
 
     def __init__(self, request: LoadRequest) -> None:
         table = request.sent.table
         super().__init__(table, table.indexes, request.folder, plain=request.plain)
         self._lines = Lines(request.sent)
         self._writer = BlockWriter(table.layouts)
-        self._is_numbered = table.indexes[0].columns[-1].column_id == ROWID_COLUMN  # nobody else has such a key
+        # Generated row ids are always unique.
+        self._is_numbered = table.indexes[0].columns[-1].column_id == ROWID_COLUMN
         self._received = ReceivedLines(Path(request.folder, "received"))
         self._final = False
 
     def read(self, data: bytes, final: bool) -> int:
-        """Read the next bytes, and return the number of their rows. `final`: these are the last ones."""
+        """Parse the next bytes and return their row count. `final` marks the last bytes."""
         self._final = final
         return self._lines.read(data, final)
 
     def gather(self, numbers: Numbers) -> Progress:
-        """Add the rows that were read to the run."""
+        """Add the parsed rows to the run."""
         before = self._lines.lines
         try:
             block, count = self._lines.completed(numbers)
@@ -153,16 +156,16 @@ class Load(_Job):
         self._rows += count
 
     def line_of(self, row: int) -> tuple[int, bytes, int]:
-        """For the message about a row: the lines of its block, how many are before it, and which row it is of them."""
+        """For an error message, return the line count before a row's block, that block, and the row's index in it."""
         return self._received.around(row)
 
     def sent(self, number: int) -> bytes:
-        """The lines of a block that was taken, or nothing after the last one."""
+        """Return the original lines of an accepted block, or b"" after the last one."""
         return self._received.block(number)
 
 
 class Copying(_Job):
-    """Reads stored rows."""
+    """Copies stored rows into other indexes or into a new layout."""
 
     def __init__(self, request: CopyRequest) -> None:
         new, old = request.new, request.old
@@ -179,11 +182,14 @@ class Copying(_Job):
         self._steps = self._gathering(stored.stored_rows(request.copies, old, request.timestamp, request.spans))
 
     def gather(self, answers: list[bytes] | None = None) -> Progress:
-        """Take rows until the run is full, the node is asked, or a moment has passed. `answers`: to what was asked."""
+        """Buffer rows until the run is full, the node must evaluate rows, or progress is due.
+
+        `answers` are its results.
+        """
         return self._steps.send(answers)
 
     def entries(self) -> int:
-        """How many keys the sorted runs of the first index have had."""
+        """Return the total number of keys in the sorted runs of the first index."""
         return self._runs[0].seen.count
 
     def _gathering(self, rows: Generator[SeenRows]) -> Generator[Progress, Any]:
@@ -198,7 +204,7 @@ class Copying(_Job):
         yield Progress(self._rows, self._full, done=True)
 
     def _take(self, keys: pa.Array, block: dict[int, Column]) -> Generator[Progress, Any, bool]:
-        """Gather rows; false where one has NULL in a column that takes none."""
+        """Buffer a block of rows. Returns False if one has NULL in a NOT NULL column."""
         count = len(keys)
         if self._whole:
             if ROWID_COLUMN not in block:
@@ -224,13 +230,13 @@ class Copying(_Job):
         return True
 
     def close(self) -> None:
-        """Let go of the copies."""
+        """Close the shard copies."""
         self._steps.close()
 
 
 def _evaluators(request: CopyRequest) -> dict[int, Evaluator]:
     if not request.formulas:
         return {}
-    from shardforge.sql.bulk.evaluation import Evaluator  # loads the executor, which takes a moment
+    from shardforge.sql.bulk.evaluation import Evaluator  # imports the executor, which is slow to load
 
     return {number: Evaluator(formula, request.settings) for number, formula in request.formulas.items()}

@@ -1,4 +1,4 @@
-"""Rows and entries that wait for the commit of their transaction: sorted runs on disk, and then files of versions."""
+"""Buffers rows and index entries as sorted runs on disk until their transaction commits, then writes them as files."""
 
 from __future__ import annotations
 
@@ -16,27 +16,30 @@ _SCHEMA: Final = pa.schema([("key", pa.binary()), ("value", pa.binary())])
 
 
 class Kept:
-    """The rows of a table, or the entries of one of its indexes. Somebody else sees to it that no key comes twice."""
+    """The buffered rows of a table, or entries of one index. The caller must ensure that keys are unique."""
 
     def __init__(self, folder: Path, name: str, *, plain: bool) -> None:
-        """`plain`: make files of plain pairs, for engines in memory."""
+        """With `plain`, the files contain plain key-value pairs, for in-memory engines."""
         self._runs = Runs(folder, name, plain=plain)
         self._path = folder / f"{name}.run"
         self._aside: list[Path] = []
         self._last: tuple[pa.Array, pa.Array] | None = None
-        """The run that stays in memory. All runs outlast `write`, which a change of leaders makes the caller repeat."""
+        """The run that stays in memory.
+
+        All runs survive `write`, because the caller repeats it after a leader change.
+        """
 
     @property
     def size(self) -> int:
-        """Bytes in memory."""
+        """The number of bytes buffered in memory."""
         return self._runs.size
 
     def add(self, keys: pa.Array, values: pa.Array) -> None:
-        """Keep some more."""
+        """Buffer more entries."""
         self._runs.add(keys, values, no_rows(len(keys)))
 
     def put_aside(self) -> None:
-        """Sort what is in memory, and let a file have it."""
+        """Sort the in-memory entries and spill them to a file."""
         if not self._runs.size:
             return
         self._runs.sort()
@@ -48,7 +51,7 @@ class Kept:
         self._aside.append(path)
 
     def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
-        """All of it as files of versions of a timestamp, none of which has keys on both sides of a boundary."""
+        """Write all entries as files of versions at `timestamp`. No file crosses a boundary."""
         made = []
         if self._runs.size:
             self._runs.sort()

@@ -1,4 +1,4 @@
-"""The data of a client's COPY, as the columns of its table: a block of whole lines after the other."""
+"""Splits a client's COPY data into blocks of complete lines, and converts each block into the table's columns."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from shardforge.storage.rows.rowcodec import RowCodec
 
 _END_MARKER: Final = b"\n\\.\n"
 LINE_BYTES_MAX: Final = 16 << 20
-"""A longer line is no line: perhaps they end otherwise."""
+"""A longer line is left to the row-by-row reader, because the data may use another line terminator."""
 
 
 class Lines:
-    """Cuts the bytes into blocks, and reads those. Between `read` and `completed` the session allocates numbers."""
+    """Splits and parses COPY data. The session allocates sequence values between `read` and `completed`."""
 
     def __init__(self, sent: Sent) -> None:
         table = sent.table
@@ -35,16 +35,16 @@ class Lines:
         self._rest = b""
         self._ended = False
         self._given: tuple[dict[int, Column], int] | None = None
-        """The columns that the last block gives, and its number of rows. None: somebody else has to read it."""
+        """The parsed columns of the last block and its row count, or None if the row-by-row reader must parse it."""
         self.block = b""
-        """The lines of the last block. It is empty if the bytes could not be cut into lines."""
+        """The lines of the last block. It is empty if the data could not be split into lines."""
         self.rows = 0
-        """Read so far."""
+        """The number of rows parsed so far."""
         self.lines = 0
-        """The lines of those rows and of the header. Lines that were left to somebody else do not count."""
+        """The number of lines in those rows and the header. It excludes lines left to the row-by-row reader."""
 
     def read(self, data: bytes, final: bool) -> int:
-        """Read the block that is complete with more bytes, and return how many rows need numbers."""
+        """Append data, parse the complete lines as a block, and return how many rows need sequence values."""
         self.block, self._given = b"", None
         try:
             self.block = data = self._whole(data, final)
@@ -55,9 +55,9 @@ class Lines:
         return self._given[1]
 
     def _whole(self, data: bytes, final: bool) -> bytes:
-        """The lines that are complete with more bytes. `final`: these are the last ones. Raises: DoubtError."""
+        """Append data and return the complete lines. `final` marks the last data. Raises DoubtError."""
         data, self._rest = b"" if self._ended else self._rest + data, b""
-        if isinstance(self._reader, TupleReader):  # the session cuts the stream
+        if isinstance(self._reader, TupleReader):  # the session has already split the stream into tuples
             if not self._reader.is_whole(data):
                 raise self._refusal(data)
             return data
@@ -65,7 +65,7 @@ class Lines:
         if not end and len(data) > LINE_BYTES_MAX:
             raise self._refusal(data)
         data, self._rest = data[:end], data[end:]
-        if data.endswith(_END_MARKER):  # some clients send it before they say that they are done
+        if data.endswith(_END_MARKER):  # some clients send it before CopyDone
             data, self._ended = data[: 1 - len(_END_MARKER)], True
         if self._header_due and data:
             end = _end_of_line(data, self._quote)
@@ -82,7 +82,7 @@ class Lines:
         return DoubtError()
 
     def completed(self, numbers: Numbers) -> tuple[dict[int, Column], int]:
-        """All columns of the rows of the last block, and how many rows there are. Raises: DoubtError."""
+        """Return all columns of the last block, including defaults, and its row count. Raises DoubtError."""
         if self._given is None:
             raise DoubtError
         (block, count), self._given = self._given, None
@@ -103,14 +103,14 @@ class Lines:
         return block, count
 
     def left(self) -> bytes:
-        """The bytes left to another reader: the last block, and all that came after it."""
+        """Return the data left to the row-by-row reader: the last block and everything after it."""
         data = self.block + (b"\\.\n" if self._ended else b"") + self._rest
         self._rest = b""
         return data
 
 
 def _is_plain(header: bytes) -> bool:
-    """Whether skipping the header hides no error and no end of the data."""
+    """Whether the header can be skipped without missing an error or an end-of-data marker."""
     try:
         header.decode()
     except UnicodeDecodeError:
@@ -119,7 +119,7 @@ def _is_plain(header: bytes) -> bool:
 
 
 def _end_of_line(data: bytes, quote: bytes) -> int:
-    """Where the first line of whole ones ends."""
+    """Return the end offset of the first line."""
     end = data.find(b"\n") + 1
     while end and _goes_on(data, end, quote):
         end = data.find(b"\n", end) + 1
@@ -127,7 +127,7 @@ def _end_of_line(data: bytes, quote: bytes) -> int:
 
 
 def _end_of_lines(data: bytes, quote: bytes) -> int:
-    """Where the last line ends that is complete."""
+    """Return the end offset of the last complete line."""
     end = data.rfind(b"\n") + 1
     while end and _goes_on(data, end, quote):
         end = data.rfind(b"\n", 0, data.rfind(quote, 0, end) if quote else end - 1) + 1

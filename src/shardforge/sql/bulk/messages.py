@@ -1,4 +1,4 @@
-"""The messages between a node and its workers. Loads neither numpy nor pyarrow, which takes a moment. PURE."""
+"""Defines the messages between a node and its workers. It avoids importing numpy and pyarrow, which is slow. PURE."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from shardforge.sql.types.base import TypeSettings, has_ascii_ctype, reported_ve
 from shardforge.sql.types.xml import option_of
 
 READS_A_SEEK: Final = 50
-"""A worker reads so many keys in their order while it would seek one."""
+"""The number of keys that a worker can read sequentially in the time of one seek."""
 FINGERPRINT: Final = "h"
-"""The name of the column of fingerprints: see `columns`."""
+"""The name of the fingerprint column (see `columns`)."""
 PAGE_HEAD_BYTES: Final = 8
-"""In a file of fetched pages, each page follows its length."""
+"""The size of the length prefix of each page in a file of fetched pages."""
 
 type Numbers = dict[int, list[tuple[int, int, int]]]
-"""By column id, a block's values of the columns that have a number in each row, as ranges: (first, step, count)."""
+"""The sequence values allocated for a block, by column id, as (first, step, count) ranges."""
 
 
 class NoSessionError(Exception):
-    """Code in a worker has asked for something that only a session has. The session then does that work."""
+    """Raised when code in a worker needs something that only a session has. The session then does that work."""
 
 
 class Settings(msgspec.Struct):
-    """The session's settings that a worker knows. Asking for another one raises NoSessionError, so none is guessed."""
+    """The session settings that a worker receives. Reading any other raises NoSessionError, so none is guessed."""
 
     timezone: str
     datestyle: str
@@ -43,10 +43,10 @@ class Settings(msgspec.Struct):
     ascii_ctype: bool
     named: dict[str, str]
     version: int = 0
-    """It would grow with a change, and a worker makes none."""
+    """The settings' change counter. It is constant, because a worker changes no settings."""
 
     def get(self, name: str) -> str:
-        """The value of a setting that is read by its name."""
+        """Look up a setting by name."""
         if name not in self.named:
             raise NoSessionError(name)
         return self.named[name]
@@ -56,7 +56,7 @@ class Settings(msgspec.Struct):
 
 
 def settings_of(settings: TypeSettings, transaction_us: int | None, statement_us: int = 0) -> Settings:
-    """What a worker is told of a session's settings and times."""
+    """Extract the settings and timestamps that a worker needs from a session."""
     return Settings(
         settings.timezone,
         settings.datestyle,
@@ -74,16 +74,16 @@ def settings_of(settings: TypeSettings, transaction_us: int | None, statement_us
 
 
 class TextFormat(msgspec.Struct, frozen=True):
-    """How fields are told apart."""
+    """The format options of a COPY that determine how fields are delimited."""
 
     csv: bool
     delimiter: str
     null: str
     quote: str
     line_end: str
-    """How the first line ends, and so every line: a newline, with or without a carriage return before it."""
+    """The terminator of the first line, and therefore of every line: LF or CRLF."""
     binary: bool = False
-    """Whether tuples of the binary format stand for the lines; then nothing above counts."""
+    """Whether the data is in the binary format, in which case the fields above are ignored."""
 
 
 class MadeFile(NamedTuple):
@@ -95,30 +95,30 @@ class MadeFile(NamedTuple):
 
 
 class Twice(NamedTuple):
-    """A row whose key another one has had: both numbers, from 0 on."""
+    """Two rows with the same unique key, by their zero-based row numbers."""
 
     first: int
     second: int
 
 
 class Seen(NamedTuple):
-    """Keys of an index that must be there once."""
+    """The record of the unique keys that a job has seen for one index."""
 
     path: str
-    """The file that has them."""
+    """The file that contains the keys."""
     ranges: list[tuple[bytes, bytes]]
-    """The first and the last of each run."""
+    """The first and the last key of each run."""
     doubtful: bool
-    """Whether one of them is surely there twice."""
+    """Whether a duplicate is already known to exist."""
 
 
 class Sent(msgspec.Struct, frozen=True):
-    """The rows that a client sends."""
+    """Describes the rows that a client sends in a COPY."""
 
     table: Table
-    """Theirs."""
+    """The target table."""
     columns: tuple[int, ...]
-    """The ids of those that are given, in the order of the fields."""
+    """The ids of the columns that the client supplies, in field order."""
     constants: bytes
     """A stored row with the values of the other columns, except those that get `Numbers`."""
     form: TextFormat
@@ -128,35 +128,35 @@ class Sent(msgspec.Struct, frozen=True):
 
 
 class LoadRequest(msgspec.Struct, frozen=True, tag=True):
-    """COPY FROM into a table that nobody else can name."""
+    """Requests a COPY FROM into a table that no other session can access."""
 
     sent: Sent
     folder: str
     plain: bool
-    """Make files for engines in memory."""
+    """Whether to write files for in-memory engines."""
 
 
 class EncodeRequest(msgspec.Struct, frozen=True, tag=True):
-    """COPY FROM into any other table: what is stored is made, and somebody else sees to it that it may be."""
+    """Requests a COPY FROM into any other table. The worker only encodes rows, and the session checks constraints."""
 
     sent: Sent
     folder: str
     plain: bool
-    """Make files for engines in memory."""
+    """Whether to write files for in-memory engines."""
 
 
 class Portion(msgspec.Struct, frozen=True):
-    """Some rows as they are stored, and their entries in the indexes that are `plain`."""
+    """A batch of encoded rows, and their entries in the `plain` indexes."""
 
     keys: list[bytes]
     rows: list[bytes]
     unique: list[tuple[bytes, int]]
-    """Entries that must not be another row's, each with the place of its row."""
+    """The entries that must be unique, each with the index of its row."""
     others: list[tuple[bytes, int]]
 
 
 class Reading(enum.Enum):
-    """The outcome of reading a block of lines."""
+    """The outcome of parsing a block of lines."""
 
     MADE = "made"
     LEFT = "somebody else has to read these lines"
@@ -164,31 +164,31 @@ class Reading(enum.Enum):
 
 
 class Encoded(msgspec.Struct, frozen=True):
-    """A block of lines."""
+    """The result of encoding a block of lines."""
 
     portions: list[Portion]
-    """Its rows, if they could be read."""
+    """The block's rows, if they could be parsed."""
     data: bytes
-    """The lines."""
+    """The original lines."""
     line: int
-    """How many came before them."""
+    """The number of lines before this block."""
     reading: Reading
     kept: bool = False
-    """Whether the worker keeps the rows too, to make files of them."""
+    """Whether the worker also buffers the rows, to write them as files later."""
 
 
 class ShardCopy(NamedTuple):
-    """The stored versions of some keys of one shard, where a worker can read them."""
+    """A copy of the stored versions in a key range of one shard, which a worker can read."""
 
     path: str
-    """The folder of an engine's copy, or a file of the pages that another node has sent."""
+    """The directory of an engine's copy, or a file of pages fetched from another node."""
     start: bytes
     end: bytes
-    """An engine may hold other keys too, around a split or a merge. They do not count."""
+    """Around a split or a merge, an engine may also hold keys outside this range. They are ignored."""
 
 
 class Formula(msgspec.Struct, frozen=True):
-    """Expressions over a table's rows: see `formulas`."""
+    """Serialized expressions over a table's rows (see `formulas`)."""
 
     columns: tuple[tuple[int, int], ...]
     """The attnum and the type of each column that they read."""
@@ -197,27 +197,27 @@ class Formula(msgspec.Struct, frozen=True):
 
 
 class CopyRequest(msgspec.Struct, frozen=True, tag=True):
-    """Stored rows of `old`, read from copies of engines, become rows and entries of `new`."""
+    """Requests that the stored rows of `old` be read from shard copies and written as rows and entries of `new`."""
 
     copies: tuple[ShardCopy, ...]
-    """They stand in the order of their keys."""
+    """The copies, in key order."""
     old: Table
     new: Table
     indexes: tuple[int, ...]
-    """Key numbers of the indexes to write; empty: all, the rows included."""
+    """The key numbers of the indexes to write. If empty, all indexes and the rows themselves are written."""
     spans: tuple[tuple[bytes, bytes], ...]
-    """Where the keys of the rows are."""
+    """The key spans of the rows."""
     timestamp: int
     """The timestamp at which the rows are read."""
     folder: str
     plain: bool
     formulas: dict[int, Formula]
-    """The expressions and predicates of the indexes that have some, by key number."""
+    """The formulas of the expression indexes and partial indexes, by key number."""
     settings: Settings
 
 
 class Refers(msgspec.Struct, frozen=True):
-    """A foreign key, and the unique index that has the referenced keys."""
+    """A foreign key, and the unique index that contains the referenced keys."""
 
     key: ForeignKey
     target: Table
@@ -225,151 +225,151 @@ class Refers(msgspec.Struct, frozen=True):
     copies: tuple[ShardCopy, ...] = ()
     """Copies of the index's entries. Without them, the node looks up each distinct key."""
     rows: int = 0
-    """About how many entries there are."""
+    """The estimated number of entries."""
 
 
 class CheckRequest(msgspec.Struct, frozen=True, tag=True):
-    """Stored rows of a table, read from copies of engines, are tested against a constraint."""
+    """Requests that a table's stored rows be read from shard copies and checked against a constraint."""
 
     copies: tuple[ShardCopy, ...]
     table: Table
     spans: tuple[tuple[bytes, bytes], ...]
     timestamp: int
-    """The timestamp at which the rows are read, and those that they refer to."""
+    """The timestamp at which both the rows and the referenced rows are read."""
     formula: Formula
-    """The columns that are read, and the rule about them unless one of the last two fields has it."""
+    """The columns to read, and the rule to check unless `not_null` or `refers` specifies it."""
     settings: Settings
     not_null: bool
     refers: Refers | None
 
 
 class Suspects(msgspec.Struct, frozen=True):
-    """The next rows that such a job could not clear, with the columns of its formula only."""
+    """The next rows that a check job could not prove valid, with only the columns of its formula."""
 
     rows: list[bytes]
     done: bool
 
 
 class ColumnsRequest(msgspec.Struct, frozen=True, tag=True):
-    """Stored rows of a table, read from copies of engines, become Arrow columns."""
+    """Requests that a table's stored rows be read from shard copies and converted to Arrow columns."""
 
     copies: tuple[ShardCopy, ...]
     table: Table
     columns: tuple[int, ...]
     spans: tuple[tuple[bytes, bytes], ...]
     since: int
-    """Of rows that are no newer, only the fingerprints are wanted."""
+    """For rows no newer than this timestamp, only the fingerprints are needed."""
     timestamp: int
     """The timestamp at which the rows are read."""
     folder: str
 
 
 class PagesRequest(msgspec.Struct, frozen=True, tag=True):
-    """The versions of a backup, read from the copy of an engine, become pages."""
+    """Requests that the versions for a backup be read from an engine's copy and packed into pages."""
 
     path: str
     start: bytes
     end: bytes
-    """These two are keys of the engine."""
+    """`start` and `end` are engine keys."""
     behind: bytes
-    """The cursor behind the last page."""
+    """The cursor to return after the last page."""
     key: bytes
-    """The user key at which `start` lies."""
+    """The user key that corresponds to `start`."""
     decided: bytes
-    """A key whose newest version up to `since` lies before `start`; empty: there is none."""
+    """A key whose newest version up to `since` precedes `start`, or empty if there is none."""
     after: int
     since: int
     until: int
-    """These three say which versions are wanted, as in `history.Wanted`."""
+    """`after`, `since` and `until` select the versions, as in `history.Wanted`."""
     page_bytes: int
 
 
 class Packed(msgspec.Struct, frozen=True):
-    """A page of such a job."""
+    """One page of a backup job."""
 
     data: bytes
-    """Compressed; empty if the page has no pair."""
+    """The compressed page, or empty if it has no pairs."""
     count: int
     first: bytes
     last: bytes
     behind: bytes
-    """The engine's last key that was looked at, or the request's `behind` for the last page."""
+    """The last engine key that was examined, or the request's `behind` for the last page."""
 
 
 class RestoreRequest(msgspec.Struct, frozen=True, tag=True):
-    """Pages of a backup's rows become sorted files of restored tables."""
+    """Requests that pages of a backup's rows be converted into sorted files for the restored tables."""
 
     tables: tuple[tuple[Table, Table], ...]
-    """Each table as it was, and as it is to be."""
+    """The (old, new) descriptors of each table."""
     types: dict[int, int]
-    """The new oids that rows may hold, by their old ones."""
+    """Maps the old oids that rows may contain to the new ones."""
     folder: str
     plain: bool
     left_out: frozenset[tuple[int, int]] = frozenset()
-    """The indexes of those tables whose pairs are not wanted, as `Keys` takes them."""
+    """The indexes whose entries are skipped, in the form that `Keys` expects."""
     regs: RegMap = UNCHANGED
 
 
 class Renumbered(msgspec.Struct, frozen=True):
-    """A page that such a job has taken."""
+    """The result of decoding one page in a restore job."""
 
     count: int
     span: tuple[bytes, bytes] | None
-    """The first and the last new key; None: the page has no row that is wanted."""
+    """The first and the last new key, or None if the page has no needed row."""
     large: list[tuple[bytes, bytes]]
-    """The rows that get into no file, because an engine stores them in pieces."""
+    """The rows that are not written to a file, because the engine stores them in pieces."""
     fault: str = ""
-    """Why the page cannot be read."""
+    """The error message if the page cannot be read."""
 
 
 class DigestRequest(msgspec.Struct, frozen=True, tag=True):
-    """The copy of an engine is digested, to be compared with other replicas."""
+    """Requests the digest of an engine's copy, for comparison with other replicas."""
 
     path: str
 
 
 class Gathered(msgspec.Struct, frozen=True):
-    """The next Arrow files of such a job; "" where there is none."""
+    """The paths of the next Arrow files from a columns job. A path is "" if there is no such file."""
 
     added: str = ""
-    """The newer rows."""
+    """The rows that are newer than `since`."""
     kept: str = ""
-    """The fingerprints of the others."""
+    """The fingerprints of the other rows."""
     newest: int = 0
     """The timestamp of the last change among all rows that were read so far."""
     done: bool = False
     unfit: int | None = None
-    """A column with a value that Arrow cannot hold. The job takes no more."""
+    """A column with a value that Arrow cannot represent. If set, the job has stopped."""
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """How far a job has come."""
+    """A job's progress report."""
 
     rows: int
-    """Rows gathered so far, all runs together."""
+    """The number of rows buffered so far, over all runs."""
     full: bool
-    """Whether the run has to be written before the job goes on."""
+    """Whether the run must be written before the job continues."""
     done: bool = False
-    """Whether there is nothing more to gather."""
+    """Whether the input is exhausted."""
     left: bytes = b""
-    """The lines of a load that are left to another reader, and all that follow them. The job takes no more."""
+    """The lines of a load, from the first unparsed block on, left to the row-by-row reader. The job has stopped."""
     lines: int = 0
-    """Lines before those, a header included."""
+    """The number of lines before `left`, including a header."""
     doubtful: bool = False
-    """Whether one of the stored rows cannot be in the new table."""
+    """Whether one of the stored rows is invalid for the new table."""
     last: bytes = b""
-    """The bound of a copy of stored rows: no later key has been gathered."""
+    """The position of a `Copying` job: no key after this one has been buffered."""
     asked: tuple[int, list[bytes]] | None = None
-    """The key number of an index, and rows for which the node has to evaluate its formula before the job goes on."""
+    """An index's key number, and rows on which the node must evaluate its formula before the job continues."""
 
 
 class Sorted(msgspec.Struct, frozen=True):
-    """A run that can be written."""
+    """Describes a sorted run that is ready to be written."""
 
     spans: list[tuple[bytes, bytes]]
     """The first and the last key in each index."""
     twice: Twice | None
-    """A key that is surely there twice."""
+    """A duplicate key, if one is already known."""
 
 
 Request = (

@@ -1,4 +1,4 @@
-"""Numbers that were allocated for a block of rows: the next values of a sequence."""
+"""Builds a column from the sequence values that were allocated for a block of rows."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from shardforge.storage.rows.rowblocks import Column, width_of
 
 
 def number_column(ranges: Sequence[tuple[int, int, int]], count: int, oid: int) -> Column:
-    """A column of an integer type. Raises: DoubtError when there are too few numbers, or one is too large for it."""
+    """Expand ranges into an integer column.
+
+    Raises DoubtError if there are too few values, or one overflows the type.
+    """
     if sum(length for _, _, length in ranges) != count:
         raise DoubtError
     numbers = np.concatenate([first + step * np.arange(length, dtype=np.int64) for first, step, length in ranges])

@@ -1,7 +1,7 @@
-"""The job of a worker for a backup: it makes pages of the versions in the copy of an engine.
+"""The worker job for a backup: packs the versions in an engine's copy into pages.
 
-A page is a list of pairs in MessagePack, compressed as a block of the backup is. The node passes it on as bytes.
-An incremental backup reads only what may have changed (`storage/changes.py`).
+A page is a MessagePack list of key-value pairs, compressed like a block of the backup. The node forwards it without
+decoding it. An incremental backup reads only what may have changed (`storage/changes.py`).
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ from shardforge.storage.sst.long_scans import in_order, pairs_between, side_by_s
 from shardforge.storage.sst.pairs import Pairs
 
 ASKED_AT_ONCE: Final = limits.declare(__name__, "ASKED_AT_ONCE", 1024, small=4)
-"""Where RocksDB has to read, it is asked for this many pairs."""
+"""The number of pairs per read, where the data has to be read through RocksDB."""
 
 _LONG_LIST: Final = b"\xdd"
 _PAIR: Final = b"\x92"
 _LONG_BYTES: Final = 0xC6
-"""These three are marks of MessagePack. The long forms are followed by a length of four bytes."""
+"""These three are MessagePack type markers. The long forms are followed by a 4-byte length."""
 _HEAD: Final = np.dtype([("mark", np.uint8), ("length", ">u4")])
 
 
@@ -48,12 +48,12 @@ class Paging:
         return next(self._pages)
 
     def close(self) -> None:
-        """Let go of the copy."""
+        """Close the copy."""
         self._pages.close()
 
 
 def _pages(request: PagesRequest) -> Generator[Packed]:
-    """Each page ends when `page_bytes` were looked at, so it comes in time also among versions that are not wanted."""
+    """Yield pages. Each ends after `page_bytes` were examined, so it is prompt even if most versions are skipped."""
     opened, decided = open_copy(Path(request.path)), request.decided
     found: list[tuple[pa.Array, pa.Array]] = []
     room = request.page_bytes
@@ -78,7 +78,7 @@ def _pages(request: PagesRequest) -> Generator[Packed]:
 
 
 def _candidates(copy: Copy, request: PagesRequest) -> Iterator[Pairs]:
-    """Versions in the order of their keys, among which are all that are wanted."""
+    """Return a superset of the needed versions, in key order."""
     versions = _versions(copy, request.start, request.end, min(request.after, request.since))
     if not request.after:
         return versions
@@ -92,7 +92,7 @@ def _versions(copy: Copy, start: bytes, end: bytes, after: int) -> Iterator[Pair
 
 
 def _deletions(copy: Copy, request: PagesRequest) -> Iterator[Pairs]:
-    """The remembered deletions, as the tombstones that they were."""
+    """Yield the recorded deletions as their original tombstones."""
     for remembered in pairs_between(copy, *mvcc.deletions_span(request.key, request.end[1:]), ASKED_AT_ONCE):
         found = tombstones_of(remembered)
         if (first := found.below(request.start)) < len(found.keys):
@@ -100,7 +100,10 @@ def _deletions(copy: Copy, request: PagesRequest) -> Iterator[Pairs]:
 
 
 def _column(rows: Rows) -> pa.Array:
-    """Values as a column. In the order of their places, they and the gaps between them are a column already."""
+    """Gather values into a column.
+
+    Sorted by offset, the values and the gaps between them already form an Arrow array.
+    """
     order = np.lexsort((rows.ends, rows.starts))
     offsets = np.stack((rows.starts[order], rows.ends[order]), axis=1).astype(np.int32).ravel()
     spaced = pa.Array.from_buffers(
@@ -112,14 +115,14 @@ def _column(rows: Rows) -> pa.Array:
 
 
 def _heads(column: pa.Array) -> pa.Array:
-    """What MessagePack writes before each value of a column."""
+    """Return the MessagePack header of each value in a column."""
     heads = np.empty(len(column), _HEAD)
     heads["mark"], heads["length"] = _LONG_BYTES, pc.binary_length(column).to_numpy()
     return of_matrix(heads.view(np.uint8).reshape(len(column), -1))
 
 
 def _packed(parts: Sequence[tuple[pa.Array, pa.Array]], behind: bytes) -> Packed:
-    """The page of some columns of keys and values."""
+    """Build a page from columns of keys and values."""
     if not parts:
         return Packed(b"", 0, b"", b"", behind)
     count = sum(len(keys) for keys, _ in parts)

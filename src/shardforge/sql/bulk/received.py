@@ -1,7 +1,8 @@
-"""The lines that a load has taken, as the client sent them.
+"""Retains the lines that a load has accepted, exactly as the client sent them.
 
-They are needed until the load ends: an error quotes the line of a row, and all rows go in one by one if others have
-begun to use the table. They wait in the job's folder, because the system's temporary folder may be small or in memory.
+They are needed until the load ends: an error message quotes a row's line, and all rows are reinserted one by one if
+other sessions have started to use the table. They are stored in the job's directory, because the system's temporary
+directory may be small or in memory.
 """
 
 from __future__ import annotations
@@ -24,21 +25,21 @@ class _Block(NamedTuple):
 
 
 class ReceivedLines:
-    """Blocks of whole lines, compressed in one file."""
+    """Blocks of complete lines, compressed in one file."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._blocks: list[_Block] = []
 
     def add(self, data: bytes, row: int, line: int) -> None:
-        """Keep a block. `row` and `line` count the rows and the lines that came before it."""
+        """Append a block. `row` and `line` are the numbers of rows and lines before it."""
         compressed = _CODEC.compress(data)
         with self._path.open("ab") as file:
             self._blocks.append(_Block(row, line, file.tell(), len(data), len(compressed)))
             file.write(compressed)
 
     def block(self, number: int) -> bytes:
-        """The lines of a block, or nothing after the last one."""
+        """Return the lines of a block, or b"" after the last one."""
         if number >= len(self._blocks):
             return b""
         block = self._blocks[number]
@@ -48,7 +49,7 @@ class ReceivedLines:
         return data
 
     def around(self, row: int) -> tuple[int, bytes, int]:
-        """The number of lines before a row's block, that block, and which of its rows is meant."""
+        """Return the line count before a row's block, that block, and the row's index in it."""
         number = bisect_right(self._blocks, row, key=lambda block: block.row) - 1
         block = self._blocks[number]
         return block.line, self.block(number), row - block.row

@@ -1,4 +1,4 @@
-"""The two forms of a restore's pages: a list of rows, or blocks of backups as they were stored. PURE."""
+"""Decodes the two forms of a restore page: a list of rows, or backup blocks as they were stored. PURE."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from shardforge.storage.engine import Pair
 
 _VERSION_BYTES_MIN: Final = 10
 _STORED_A_COMPRESSED: Final = 2
-"""A shard's files take about this many bytes for each byte of a backup."""
+"""The approximate number of bytes in a shard's files per byte of a backup."""
 _key: Final = itemgetter(0)
 
 Marks = list[tuple[bytes, int]]
@@ -26,18 +26,18 @@ _Size = Annotated[int, msgspec.Meta(ge=0, le=1 << 48)]
 
 
 class Blocks(msgspec.Struct, frozen=True):
-    """The rows of a stretch of keys at a timestamp."""
+    """A page of backup blocks, which define the rows of a key range at timestamp `at`."""
 
     at: Annotated[int, msgspec.Meta(ge=0, le=INFINITY)]
     backups: list[list[memoryview]]
-    """What a full backup has of the keys, and then each one that continues it.
+    """The blocks for these keys from a full backup, followed by those from each incremental backup.
 
-    A block is a list of versions in MessagePack, which may be compressed.
+    A block is a MessagePack list of versions, which may be compressed.
     """
     ahead: Annotated[list[tuple[bytes, _Size]], msgspec.Meta(max_length=1000)] = []
-    """The page's last key and some later ones, each with the compressed bytes since the one before."""
+    """The page's last key and some later keys, each with the compressed bytes since the previous one."""
     after: Annotated[int, msgspec.Meta(ge=1, le=INFINITY)] = 1
-    """Rows that were last written at or before this timestamp are left out, because a standby has them."""
+    """Rows last written at or before this timestamp are skipped, because the standby already has them."""
 
 
 _decode_page: Final = msgspec.msgpack.Decoder(list[Pair] | Blocks).decode
@@ -48,7 +48,7 @@ _decode_block: Final = msgspec.msgpack.Decoder(
 
 
 def _unreadable(reason: object) -> NetworkError:
-    """The error for a page that no release sends."""
+    """Build the error for a malformed page."""
     return NetworkError(f"rows of a restore cannot be read: {reason}")
 
 
@@ -64,24 +64,24 @@ def _reading() -> Iterator[None]:
 def _fitting() -> Iterator[None]:
     try:
         yield
-    except Exception as error:  # the codecs of all types trust what they read
-        raise _unreadable("one of them does not fit its table") from error
+    except Exception as error:  # the type codecs do not validate their input
+        raise _unreadable("a row does not match its table") from error
 
 
 def unpacked(block: memoryview) -> memoryview:
-    """A block without its compression. Raises NetworkError 08P01."""
+    """Decompress a block if it is compressed. Raises NetworkError 08P01."""
     with _reading():
         return memoryview(decompressed(block)) if is_frame(block) else block
 
 
 def unpacked_size(block: memoryview) -> int:
-    """The length of `unpacked`, which a compressed block begins with. Raises NetworkError 08P01."""
+    """Return the length of `unpacked(block)`, from the block's header. Raises NetworkError 08P01."""
     with _reading():
         return decompressed_size(block) if is_frame(block) else len(block)
 
 
 def size_of(data: bytes) -> int:
-    """The bytes of a page without compression. Raises NetworkError 08P01."""
+    """Return the uncompressed size of a page. Raises NetworkError 08P01."""
     with _reading():
         page: list[msgspec.Raw] | Blocks = _decode_form(data)
     if isinstance(page, list):
@@ -90,9 +90,9 @@ def size_of(data: bytes) -> int:
 
 
 def new_marks(data: bytes, keys: Keys) -> Marks:
-    """The new keys that a page announces, each with the stored bytes from the first one on. Raises NetworkError 08P01.
+    """Return the renumbered keys of a page's `ahead`, each with the cumulative stored bytes. Raises NetworkError 08P01.
 
-    The marks are a sample: where one is of another table, so are most rows before it.
+    These keys are a sample: if one belongs to another table, so do most of the rows before it.
     """
     with _reading():
         page: list[msgspec.Raw] | Blocks = _decode_form(data)
@@ -108,7 +108,7 @@ def new_marks(data: bytes, keys: Keys) -> Marks:
 
 
 def rows_of(data: bytes) -> dict[bytes, bytes]:
-    """The rows of a page of either form, nearly in the order of their keys. Raises NetworkError 08P01."""
+    """Decode the rows of a page of either form, nearly in key order. Raises NetworkError 08P01."""
     with _reading():
         page: list[Pair] | Blocks = _decode_page(data)
         if isinstance(page, list):
@@ -124,18 +124,18 @@ def rows_of(data: bytes) -> dict[bytes, bytes]:
 
 
 def new_rows(data: bytes, keys: Keys) -> list[Pair]:
-    """The rows of a page with their new numbers, in order. Raises NetworkError 08P01."""
+    """Return the renumbered rows of a page in key order. Raises NetworkError 08P01."""
     rows = rows_of(data)
     with _fitting():
         found = keys(rows.items())
     found.sort(key=_key)
     if any(map(bytes.startswith, map(_key, found[1:]), map(_key, found))):
-        raise _unreadable("one key is the beginning of another")  # their versions would be out of order
+        raise _unreadable("one key is a prefix of another")  # their versions would be out of order
     return found
 
 
 def changes_in(blocks: Sequence[memoryview], after: int, at: int) -> list[Pair]:
-    """What one backup does to the state before it: each key's newest version up to a timestamp, or its tombstone."""
+    """Return one backup's changes: each key's newest version or tombstone between `after` and `at`."""
     versions: list[Pair] = []
     for block in blocks:
         versions += _decode_block(unpacked(block))

@@ -1,7 +1,7 @@
-"""Sorted files of versions.
+"""Sorts buffered entries and writes them as files of row versions.
 
-Entries are gathered until they fill a *run*: as many as are sorted in memory at once. Runs may overlap, since the
-engine links overlapping files. So `seen` looks over all of them for a key that must be there once.
+Entries are buffered until they fill a *run*, the amount that is sorted in memory at once. Runs may overlap, because the
+engine can ingest overlapping files. `seen` therefore checks unique keys across all runs.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ from shardforge.storage.sst.writer import TableWriter, plain_pairs
 
 PAIRS_AT_ONCE: Final = limits.declare(__name__, "PAIRS_AT_ONCE", 1 << 13, small=4)
 FILE_BYTES_MAX: Final = limits.declare(__name__, "FILE_BYTES_MAX", 32 << 20, small=1000)
-"""A file passes through a replica's memory once."""
+"""Bounds the size of a file, because a replica holds each file in memory once."""
 _TOP: Final = (1 << 64) - 1
 _pack_u64 = struct.Struct(">Q").pack
 
 
 class Runs:
-    """The entries of one index, or the rows themselves, on their way into files."""
+    """Buffers the entries of one index, or the rows themselves, and writes them as files."""
 
     def __init__(self, folder: Path, name: str, *, plain: bool) -> None:
-        """`plain`: make files of plain pairs, for engines in memory."""
+        """With `plain`, the files contain plain key-value pairs, for in-memory engines."""
         self._folder = folder
         self._name = name
         self._plain = plain
@@ -44,17 +44,17 @@ class Runs:
         self.seen = SeenKeys(folder / f"{name}.keys")
         self._files = 0
         self.size = 0
-        """Bytes gathered for the next run."""
+        """The number of bytes buffered for the current run."""
 
     def add(self, keys: pa.Array, values: pa.Array, unique: Mask | None) -> None:
-        """Gather entries. `unique`: which keys must not come again; None: all."""
+        """Buffer entries. `unique` masks the keys that must be unique, or is None if all must."""
         self._keys.append(keys)
         self._values.append(values)
         self._unique.append(unique)
         self.size += keys.nbytes + values.nbytes
 
     def sort(self) -> tuple[bytes, bytes]:
-        """End the run; its first and its last key."""
+        """Finish and sort the run, and return its first and last key."""
         keys, values = pa.concat_arrays(self._keys), pa.concat_arrays(self._values)
         order = order_of(keys)
         if order is not None:
@@ -67,7 +67,7 @@ class Runs:
 
     @property
     def run(self) -> tuple[pa.Array, pa.Array]:
-        """The keys and values of a run that has ended."""
+        """The keys and values of the sorted run."""
         [keys], [values] = self._keys, self._values
         return keys, values
 
@@ -76,7 +76,7 @@ class Runs:
         self._keys, self._values = [run[0]], [run[1]]
 
     def value_of(self, key: bytes) -> bytes:
-        """What a key holds in a run that has ended; b"" if it is not there."""
+        """Return the value of a key in the sorted run, or b"" if it is absent."""
         if not self.size:
             return b""
         keys, values = self.run
@@ -84,7 +84,7 @@ class Runs:
         return b"" if place < 0 else bytes(values[place].as_py())
 
     def _uniques(self) -> Mask | None:
-        """Which of the gathered rows have a key that must not come again."""
+        """Return a mask of the buffered keys that must be unique, or None if all must."""
         if all(mask is None for mask in self._unique):
             return None
         sizes = [len(keys) for keys in self._keys]
@@ -92,7 +92,7 @@ class Runs:
         return np.concatenate(masks)
 
     def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
-        """The run as files of versions of a timestamp, none of which has keys on both sides of a boundary."""
+        """Write the run as files of versions at `timestamp`. No file crosses a boundary."""
         keys, values = self.run
         suffix = _pack_u64(_TOP - (timestamp << 1))
         made: list[MadeFile] = []
@@ -106,7 +106,7 @@ class Runs:
         return made
 
     def _write(self, path: Path, keys: pa.Array, values: pa.Array, suffix: bytes, start: int, end: int) -> int:
-        """Write entries from `start` on, up to `end` or as many as one file takes; where it ends."""
+        """Write entries from `start` until `end` or until the file is full. Returns the position where it stopped."""
         writer = None if self._plain else TableWriter(path)
         whole: tuple[list[bytes], list[bytes]] = ([], [])
         while start < end:
@@ -128,12 +128,12 @@ class Runs:
         return start
 
     def clear(self) -> None:
-        """Begin another run."""
+        """Start a new run."""
         self._keys, self._values, self._unique, self.size = [], [], [], 0
 
 
 def _cut(keys: pa.Array, boundaries: Sequence[bytes]) -> Iterator[tuple[int, int]]:
-    """Where sorted keys lie between ascending boundaries."""
+    """Split sorted keys at ascending boundaries, and yield the non-empty index ranges."""
     start = 0
     for boundary in boundaries:
         end = bisect_left(keys, boundary, start, key=lambda key: key.as_py())

@@ -1,7 +1,7 @@
-"""Keys that must be there once, and whether one is there twice: in a run, in two of them, or in those of two workers.
+"""Detects duplicate unique keys within a run, across runs, and across the runs of several workers.
 
-The keys wait in a file, with the numbers of their rows. Runs that do not overlap have no key in common, which is the
-usual case: rows come in the order of their key. Only otherwise are all keys compared, by their hashes.
+The keys are stored in a file with their row numbers. Runs that do not overlap cannot share a key, which is the usual
+case because rows tend to arrive in key order. Only otherwise are all keys compared, by their hashes.
 """
 
 from __future__ import annotations
@@ -22,23 +22,27 @@ from shardforge.sql.bulk.messages import Seen, Twice
 from shardforge.storage.rows.rowblocks import Mask
 
 HASHES_AT_ONCE: Final = limits.declare(__name__, "HASHES_AT_ONCE", 1 << 23, small=16)
-"""This many hashes are sorted in memory."""
+"""The number of hashes that are sorted in memory at once."""
 _SCHEMA: Final = pa.schema([("key", pa.binary()), ("row", pa.int64())])
 _HASH: Final = np.dtype([("hash", np.int64), ("row", np.int64)])
 
 
 class SeenKeys:
-    """The keys of one index so far."""
+    """The unique keys of one index that have been seen so far."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._ranges: list[tuple[bytes, bytes]] = []
         self._rows = 0
         self.doubtful = False
-        """Whether a key is surely there twice."""
+        """Whether a duplicate is already known to exist."""
 
     def add(self, keys: pa.Array, order: npt.NDArray[np.int64] | None, unique: Mask | None) -> None:
-        """A run's keys in their order. `order`: where each came; `unique`: by that, which count; None: all."""
+        """Record a run's sorted keys.
+
+        `order` gives each key's original position. `unique` masks, by that position, the keys that must be unique, or
+        is None if all must.
+        """
         first, count = self._rows, len(keys)
         self._rows += count
         if unique is not None and not unique.any():
@@ -54,11 +58,11 @@ class SeenKeys:
             stream.write_batch(pa.record_batch([keys, pa.array(rows + first)], schema=_SCHEMA))
 
     def told(self) -> Seen:
-        """The record of seen keys that another worker needs."""
+        """Return the record of seen keys for another worker."""
         return Seen(str(self._path), self._ranges, self.doubtful)
 
     def twice(self, others: Sequence[Seen] = ()) -> Twice | None:
-        """The earliest row whose key came before. Numbers of rows mean nothing where `others` have the key."""
+        """Find the earliest row that repeats a key. The row numbers are meaningless if the key is from `others`."""
         seen = [self.told(), *others]
         if not any(doubtful for _, _, doubtful in seen) and _apart(
             chain.from_iterable(ranges for _, ranges, _ in seen)
@@ -78,11 +82,11 @@ class SeenKeys:
 
     @property
     def count(self) -> int:
-        """How many keys have come, whether they must be there once or not."""
+        """The number of keys added, whether or not they must be unique."""
         return self._rows
 
     def key_of(self, twice: Twice, others: Sequence[Seen] = ()) -> bytes:
-        """The key that `twice` has found; b"" if only the hashes of two keys were equal."""
+        """Return the key that `twice` found, or b"" if it was only a hash collision."""
         found: list[bytes] = []
         for path, ranges, _ in (self.told(), *others):
             for keys, rows in _stored(path) if ranges else ():
@@ -91,12 +95,12 @@ class SeenKeys:
 
 
 def _apart(ranges: Iterable[tuple[bytes, bytes]]) -> bool:
-    """Whether no two of the ranges, ends included, overlap."""
+    """Whether no two of the closed ranges overlap."""
     return all(before[1] < after[0] for before, after in pairwise(sorted(map(tuple, ranges))))
 
 
 def _stored(path: str) -> Iterator[tuple[pa.Array, npt.NDArray[np.int64]]]:
-    """Keys and the numbers of their rows, run by run."""
+    """Yield the keys and row numbers of each run."""
     with Path(path).open("rb") as file:
         end = file.seek(0, 2)
         file.seek(0)
@@ -106,7 +110,7 @@ def _stored(path: str) -> Iterator[tuple[pa.Array, npt.NDArray[np.int64]]]:
 
 
 def _twice_in(file: IO[bytes], part: int, parts: int) -> Twice | None:
-    """The earliest among the keys whose hash falls into one of `parts` parts."""
+    """Find the earliest duplicate in hash partition `part` of `parts`."""
     file.seek(0)
     found = []
     while len(some := np.fromfile(file, _HASH, HASHES_AT_ONCE)):

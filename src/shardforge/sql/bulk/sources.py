@@ -1,7 +1,8 @@
-"""The node's side of a job that reads stored rows: it gives the worker a copy of each shard's part.
+"""The node's side of a job that reads stored rows: it gives the worker a copy of the data in each shard.
 
-A copy of a replica on this machine, leader or follower, costs only some links. The versions in any other shard
-are fetched from its leader in pages, into a file. The caller keeps the versions of its timestamp meanwhile.
+A replica on this machine, whether leader or follower, is copied with a checkpoint, which only creates hard links. The
+versions in any other shard are fetched from its leader in pages and written to a file. The caller must protect the
+versions at its timestamp from garbage collection in the meantime.
 """
 
 from __future__ import annotations
@@ -31,13 +32,13 @@ from shardforge.storage.files import failure
 from shardforge.txn.coordinator import Coordinator
 
 PAGE_PAIRS: Final = limits.declare(__name__, "PAGE_PAIRS", 4096, small=8)
-"""Decoding a page and encoding it for the file takes about a millisecond each."""
+"""Decoding a page, and encoding it for the file, each take about a millisecond."""
 
 
 async def estimated_rows(coordinator: Coordinator, table: Table, *, enough: int = INFINITY) -> int | None:
-    """About how many rows a table has, or at least `enough`. None: some of its files cannot be read now."""
+    """Estimate a table's row count, stopping at `enough`. Returns None if some of its files are unreadable now."""
     space = IndexSpace(table, table.indexes[0])
-    with suppress(StorageError):  # a reader of the rows waits for a repair; an estimate need not
+    with suppress(StorageError):  # reading the rows would wait for a repair, but an estimate need not
         return (await amount_in(coordinator, space.whole(), space, enough=enough)).rows
     return None
 
@@ -52,12 +53,12 @@ async def engine_copies(
     *,
     index: Index | None = None,
 ) -> tuple[ShardCopy, ...]:
-    """Copies of a table's rows in ascending spans, with every commit on the table up to a timestamp that was allocated.
+    """Copy a table's rows in ascending spans, including all commits up to `timestamp`, which must have been allocated.
 
-    With an `index`, they are copies of its entries.
-    They end before the spans do once `fetch_bytes` have come from other machines. Raises: 57P03, StorageError.
+    With `index`, its entries are copied instead. The copies stop short of the spans' end once `fetch_bytes` have been
+    fetched from other machines. Raises 57P03 or StorageError.
     """
-    # Who reads a span of an engine also finds the row before it, so a commit on that one counts as well.
+    # Reading a span of an engine also finds the row before it, so a commit on that row matters too.
     rows = IndexSpace(table, index or table.indexes[0]).whole()
     copies: list[ShardCopy] = []
     while spans and fetch_bytes > 0:
@@ -74,16 +75,17 @@ async def engine_copies(
 
 
 def spans_from(spans: Sequence[Bounds], key: bytes) -> list[Bounds]:
-    """The part of the spans from a key on."""
+    """Return the part of the spans from `key` onward."""
     return [(max(start, key), end) for start, end in spans if key < end]
 
 
 async def _fetch(
     coordinator: Coordinator, spans: Sequence[Bounds], work: Work, path: Path, bytes_left: int
 ) -> tuple[bytes, int]:
-    """Write the versions in some spans to a file. Return the key at which they end, and how many more bytes may come.
+    """Fetch the versions in some spans into a file. Returns the key where they end, and the remaining byte budget.
 
-    Each page is asked of whoever leads its keys by then, so a new leader costs none of those that have come.
+    Each page is requested from the current leader of its keys, so a leader change does not discard the pages already
+    fetched.
     """
     for start, end in spans:
         key, at = start, mvcc.versions_of(start, end)[0]
@@ -95,7 +97,7 @@ async def _fetch(
             except MovedError:
                 continue
             last = mvcc.key_of(page.pairs[-1][0]) if page.more else b""
-            if bytes_left <= 0 and last > key:  # the versions of one key stay together
+            if bytes_left <= 0 and last > key:  # keep the versions of one key together
                 whole = [pair for pair in page.pairs if mvcc.key_of(pair[0]) != last]
                 await work.blocking.run(partial(_append, path, whole))
                 return last, 0

@@ -1,4 +1,4 @@
-"""The worker's side of a job that reads stored rows: it reads the copies that `sources` has made."""
+"""The worker's side of a job that reads stored rows: it reads the copies that `sources` made."""
 
 from __future__ import annotations
 
@@ -29,24 +29,24 @@ from shardforge.storage.sst.long_scans import pairs_between
 from shardforge.storage.sst.pairs import Pairs, pairs_of
 
 BLOCK_ROWS: Final = limits.declare(__name__, "BLOCK_ROWS", 1 << 12, small=4)
-"""This many stored rows are asked for at once, where they are not read from files."""
+"""The number of stored rows per read, where they are not read directly from files."""
 BLOCK_BYTES: Final = 16 << 20
-"""Columns are joined until they have so many bytes, at most."""
+"""The size at which a block of columns is ended."""
 PORTION_ROWS: Final = limits.declare(__name__, "PORTION_ROWS", 2000, small=4)
-"""The node is sent so many rows at once."""
+"""The number of rows per message to the node."""
 
 
 class Block(NamedTuple):
-    """Some columns of neighbouring rows."""
+    """Some columns of adjacent rows."""
 
     keys: pa.Array
     columns: dict[int, Column]
     last: bytes
-    """The last key that was looked at."""
+    """The last key that was examined."""
 
 
 def stored_rows(copies: Sequence[ShardCopy], table: Table, timestamp: int, spans: Sequence[Bounds]) -> Generator[Seen]:
-    """The versions of a table's rows that a reader at a timestamp sees, some thousands at a time."""
+    """Yield the versions of a table's rows that are visible at `timestamp`, a few thousand at a time."""
     space = IndexSpace(table, table.indexes[0])
     owns, decided = space.owner(), b""
     for copy in copies:
@@ -60,14 +60,14 @@ def stored_rows(copies: Sequence[ShardCopy], table: Table, timestamp: int, spans
 
 
 def blocks_of(stored: Iterable[Seen], reader: BlockReader, rows: int) -> Iterator[Block]:
-    """The columns of stored rows, in blocks of at least so many rows. Each block has a fixed cost."""
+    """Decode stored rows into column blocks of at least `rows` rows, which amortizes the fixed cost per block."""
     keys: list[pa.Array] = []
     parts: list[dict[int, Column]] = []
     count = size = 0
     last = b""
     for seen in stored:
         last = seen.last
-        count += len(seen.keys) or BLOCK_ROWS  # a block also ends amid keys that are no rows
+        count += len(seen.keys) or BLOCK_ROWS  # also end a block amid keys that hold no visible rows
         if len(seen.keys):
             keys.append(seen.keys)
             parts.append(reader.read(seen.rows))
@@ -87,7 +87,7 @@ def _joined(keys: Sequence[pa.Array], parts: Sequence[dict[int, Column]], last: 
 
 
 def portions(block: Mapping[int, Column], columns: Sequence[tuple[int, int]]) -> Iterator[list[bytes]]:
-    """Some columns as rows for the node, which `formulas.widener` reads."""
+    """Encode columns as batches of rows for the node, which decodes them with `formulas.widener`."""
     count = len(block[columns[0][0]].values)
     if count:
         rows = BlockWriter([columns]).rows(block, count)
@@ -96,9 +96,9 @@ def portions(block: Mapping[int, Column], columns: Sequence[tuple[int, int]]) ->
 
 
 def present(keys: pa.Array, copies: Sequence[ShardCopy], space: IndexSpace, timestamp: int, stored: int) -> Mask:
-    """Which of some distinct keys a reader at a timestamp finds, in an index that has about `stored` keys.
+    """Return a mask of the distinct `keys` that are visible at `timestamp` in an index of about `stored` keys.
 
-    The index is read whole, unless it is quicker to seek each key.
+    The whole index is scanned, unless seeking each key is faster.
     """
     sought = sorted(keys.to_pylist()) if len(keys) * READS_A_SEEK < stored else None
     found = no_rows(len(keys))
@@ -128,7 +128,7 @@ def _visible_keys(source: Iterable[Pairs], timestamp: int) -> Iterator[pa.Array]
 
 
 def _of_keys(copy: ShardCopy, keys: Sequence[bytes]) -> Generator[Pairs]:
-    """The versions of some ascending keys."""
+    """Yield the versions of the given ascending keys."""
     own = keys[bisect_left(keys, copy.start) : bisect_left(keys, copy.end)]
     if own:
         with closing(open_copy(Path(copy.path))) as opened:
@@ -147,7 +147,7 @@ def _of_engine(copy: ShardCopy, spans: Sequence[Bounds], space: IndexSpace) -> G
             for stretch in [(low, high)] if space.place() is None else stretches_of(opened.engine, space, low, high):
                 if stretch == (low, high):
                     yield from pairs_between(opened, low, high, BLOCK_ROWS)
-                else:  # to open the files again for each tenant would take longer than the engine does
+                else:  # reopening the files for each tenant would be slower than reading through the engine
                     yield from map(pairs_of, opened.engine.batches(*stretch, BLOCK_ROWS))
 
 

@@ -1,4 +1,4 @@
-"""Where a table with a shard key lies in a copy of a shard, so that a worker need not read the other tables. PURE."""
+"""Finds the key ranges of a colocated table in a shard's copy, so that a worker can skip the other tables. PURE."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.storage.engine import Engine
 
 RUN_MIN: Final = limits.declare(__name__, "RUN_MIN", 256, small=2)
-"""Fewer pairs of other tables in a row are read sooner than they are left out."""
+"""Reading fewer consecutive pairs of other tables than this is faster than skipping them."""
 PROBES_MAX: Final = limits.declare(__name__, "PROBES_MAX", 16, small=2)
-"""After so many seeks that left nothing out, the tenants are small here. The next ones are then kept without a look."""
+"""After this many seeks that skipped nothing, tenants are assumed to be small, and the next ones are not probed."""
 _SUFFIX: Final = 8
 
 
 def stretches_of(engine: Engine, space: IndexSpace, low: bytes, high: bytes) -> Iterator[Bounds]:
-    """Ascending spans of engine keys, which have all that an index has between `low` and `high`, and little else."""
+    """Yield ascending engine key spans that cover an index's entries between `low` and `high`, and little else."""
     onward, infix = space.onward(), space.infix()
     begin = at = low
     probes = 0
@@ -37,6 +37,6 @@ def stretches_of(engine: Engine, space: IndexSpace, low: bytes, high: bytes) -> 
                 begin, probes = behind, 0
             at = behind
         if probes >= PROBES_MAX:
-            at, probes = max(at, prefix_end(mark + key[:2])), 0  # a 256th of the tenants has this first byte of a hash
+            at, probes = max(at, prefix_end(mark + key[:2])), 0  # skip the 1/256 of tenants with this first hash byte
     if begin < high:
         yield begin, high

@@ -1,7 +1,7 @@
-"""The entries of many rows in an inverted index, one for each term of a value, as `IndexWriter` makes them one by one.
+"""Encodes the inverted index entries of many rows, one per term, with the same result as `IndexWriter`. PURE.
 
-Values and terms come again and again. So the terms of each value, and the key of each term, are made once a block.
-What follows the term, the row's key columns, is made a column at a time. PURE.
+Values and terms repeat often, so the terms of each value and the key of each term are computed once per block. The
+suffix after the term, which is the row's primary key, is encoded a column at a time.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from shardforge.storage.rows.rowblocks import Column, Mask, binary, no_rows
 
 
 class TermMaker:
-    """Makes the keys of one inverted index's entries."""
+    """Encodes the keys of one inverted index's entries."""
 
     def __init__(self, table: Table, index: Index) -> None:
         self._table = table
@@ -35,14 +35,14 @@ class TermMaker:
     def entries(
         self, block: Mapping[int, Column], row_keys: pa.Array, computed: Mapping[int, Coded] = NOTHING_COMPUTED
     ) -> tuple[pa.Array, pa.Array, Mask]:
-        """The keys of all entries, what they hold, and a mask that lets them come again."""
+        """Return the keys and values of all entries, and an all-false uniqueness mask."""
         keys, rows = self.terms(block, len(row_keys), computed)
         return keys, row_keys.take(pa.array(rows)), no_rows(len(rows))
 
     def terms(
         self, block: Mapping[int, Column], count: int, computed: Mapping[int, Coded] = NOTHING_COMPUTED
     ) -> tuple[pa.Array, Places]:
-        """The keys of all entries, and the number of each one's row. Those of one column ascend by their rows."""
+        """Return the keys of all entries, and the row number of each. Within one column, row numbers ascend."""
         tails = joined_columns(block, self._primary, count)
         keys, rows = [], []
         for number, part in enumerate(self._parts):
@@ -52,7 +52,7 @@ class TermMaker:
         return pa.concat_arrays(keys), np.concatenate(rows)
 
     def _of_column(self, number: int, coded: Coded) -> tuple[pa.Array, Places]:
-        """The key of each entry of one column up to its term, and the entry's row."""
+        """Return the key prefix through the term for each entry of one column, and the entry's row number."""
         terms_of = self._terms[number]
         terms: list[bytes] = []
         ends = [0]
@@ -67,5 +67,5 @@ class TermMaker:
 
 
 def maker_of(table: Table, index: Index) -> EntryMaker | TermMaker:
-    """The maker of the entries of an index."""
+    """Return the entry encoder for an index."""
     return TermMaker(table, index) if index.inverted else EntryMaker(table, index)

@@ -1,9 +1,10 @@
-"""The bytes of a COPY FROM in text or CSV as whole columns in stored form. PURE.
+"""Parses COPY FROM data in text or CSV format into whole columns in stored form. PURE.
 
-pyarrow cuts the bytes into fields. What it would read otherwise than PostgreSQL is refused before, or noticed after:
-the caller then reads those lines one by one, and finds the error, if there is one. Numbers, dates, texts and jsonb
-are converted a column at a time. Where a column has a value in another form, and for all other types, each value goes
-through the type's own input function.
+pyarrow splits the data into fields. Input that it would parse differently from PostgreSQL is detected before or after
+parsing, and raises DoubtError. The caller then parses those lines row by row, and reports the error if there is one.
+
+Numbers, dates, texts and jsonb are converted a column at a time. If a column has a value in an unusual format, and for
+all other types, each value goes through the type's input function.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from shardforge.storage.rows.valuecodec import filler, fixed, variable
 _DAYS_TO_2000: Final = 10_957
 _MICROS_TO_2000: Final = 946_684_800_000_000
 _TINY: Final = 1e-30
-"""A smaller float may have been too small for its type, which only its digits tell."""
+"""A smaller float may have underflowed its type, which only its digits can show."""
 _ZERO: Final = r"^-?0(\.0+)?$"
 
 _INTEGERS: Final = {oids.INT2: pa.int16(), oids.INT4: pa.int32(), oids.INT8: pa.int64()}
@@ -41,7 +42,7 @@ _TIMESTAMP: Final = r"^[0-9]{4}-[0-9]{2}-[0-9]{2} [0-9]{2}:[0-9]{2}:[0-9]{2}(\.[
 _WITH_ZONE: Final = _TIMESTAMP[:-1] + r"[+-](0[0-9]|1[0-4])$"
 _MICROS_AN_HOUR: Final = 3_600_000_000
 _NUMERIC: Final = r"^-?(0|[1-9][0-9]{0,60})(\.[0-9]{1,6})?$"
-"""Numbers that are stored as they are written; with more digits after the point some get an exponent."""
+"""Numerics whose stored form equals their input. With more fractional digits, some are stored with an exponent."""
 _NEGATIVE_ZERO: Final = r"^-[0.]+$"
 _DECIMAL_DIGITS: Final = 38
 _FIRST_DAY: Final = -730_119
@@ -51,11 +52,11 @@ _BLOCK_BYTES: Final = 4 << 20
 
 
 class DoubtError(Exception):
-    """Somebody else has to read these bytes."""
+    """Raised when the bulk path cannot handle some data, so that the caller falls back to the row-by-row reader."""
 
 
 class TextReader:
-    """Reads blocks of whole lines."""
+    """Parses blocks of complete lines."""
 
     def __init__(
         self,
@@ -64,7 +65,7 @@ class TextReader:
         settings: Settings,
         enums: Mapping[int, Mapping[str, float]],
     ) -> None:
-        """`enums`: the labels of each enum type, and what stands for them."""
+        """`enums` maps the labels of each enum type to their stored values."""
         self._form = form
         self._columns = columns
         self._settings = settings
@@ -72,14 +73,17 @@ class TextReader:
         names = [str(column.id) for column in columns]
         self._names = names
         self._is_ascii = False
-        """Whether the block at hand is."""
+        """Whether the current block is pure ASCII."""
         self._types = {
             name: _AT_ONCE.get(column.type_oid, pa.string()) for name, column in zip(names, columns, strict=True)
         }
-        """The types that pyarrow converts while it cuts; after the first value in another form it does so no more."""
+        """The types to which pyarrow converts while parsing.
+
+        After the first value in another format, all are strings.
+        """
 
     def read(self, data: bytes) -> tuple[dict[int, Column], int]:
-        """By column id the values of each row, and how many rows there are. Raises: DoubtError."""
+        """Parse a block into columns by column id, and return them with the row count. Raises DoubtError."""
         data, inner_ends = self._checked(data)
         parse = csv.ParseOptions(
             delimiter=self._form.delimiter,
@@ -93,7 +97,7 @@ class TextReader:
         if b"\\" in data and not self._form.csv:
             nulls = sum(column.null_count for column in texts) if self._form.null == "\\N" else 0
             if data.count(b"\\") != nulls:
-                if _escaped(data, b"\n" + self._form.delimiter.encode()):  # it belongs to a text then
+                if _escaped(data, b"\n" + self._form.delimiter.encode()):  # the escaped separator is part of a text
                     raise DoubtError
                 texts = [_unescaped(text) for text in texts]
                 self._is_ascii = False
@@ -101,11 +105,11 @@ class TextReader:
         return found, table.num_rows
 
     def _table(self, data: bytes, parse: csv.ParseOptions) -> pa.Table:
-        if data.startswith(codecs.BOM_UTF8):  # pyarrow drops the first one, which belongs to the first field
+        if data.startswith(codecs.BOM_UTF8):  # pyarrow drops a leading BOM, but it belongs to the first field
             data = codecs.BOM_UTF8 + data
         read = csv.ReadOptions(column_names=self._names, use_threads=False, block_size=max(_BLOCK_BYTES, len(data)))
         texts = dict.fromkeys(self._names, pa.string())
-        if _holds_hexadecimals(data):  # which are integers to pyarrow
+        if _holds_hexadecimals(data):  # pyarrow would accept them as integers
             self._types = texts
         for types in (self._types, texts):
             convert = csv.ConvertOptions(
@@ -123,9 +127,9 @@ class TextReader:
         raise AssertionError("texts are read, or refused")
 
     def _checked(self, data: bytes) -> tuple[bytes, bool]:
-        """The bytes with newlines as line ends, and whether some are inside quotes.
+        """Normalize line ends to LF, and also return whether any are inside quotes.
 
-        Raises: DoubtError where pyarrow would cut lines and fields, or leave some out, in its own way.
+        Raises DoubtError if pyarrow would split or skip lines or fields differently from PostgreSQL.
         """
         quote = self._form.quote.encode()
         inner_ends = self._form.csv and quote in data and _quotes_hold_line_ends(data, quote, self._form.delimiter)
@@ -152,12 +156,12 @@ class TextReader:
         return Column(values, nulls)
 
     def _quickly(self, column: TableColumn, text: pa.Array) -> Any:
-        """The values without looking at each in Python; None where some are written in other ways."""
+        """Convert a column with vectorized operations. Returns None if some values are in another format."""
         oid, typmod = column.type_oid, column.typmod
         try:
             if oid in _INTEGERS:
                 if text.type == pa.string() and pc.any(pc.match_substring(text, "x", ignore_case=True)).as_py():
-                    return None  # pyarrow would take it for hexadecimal
+                    return None  # pyarrow would parse it as hexadecimal
                 return _filled(text.cast(_INTEGERS[oid]), 0)
             if oid in _FLOATS:
                 return _floats(text, _FLOATS[oid])
@@ -194,7 +198,7 @@ class TextReader:
         return None
 
     def _one_by_one(self, column: TableColumn, text: pa.Array) -> Any:
-        """Each value by the type's input function, as an assignment takes it. Raises: DoubtError."""
+        """Convert each value with the type's input function and assignment coercion. Raises DoubtError."""
         oid = column.type_oid
         read: Callable[[str], Any]
         if oid in self._enums:
@@ -205,7 +209,7 @@ class TextReader:
 
     @staticmethod
     def _stored(column: TableColumn, fields: list[Any], read: Callable[[Any], Any]) -> Any:
-        """The stored form of the values that `read` makes of fields. Raises: DoubtError."""
+        """Parse fields with `read`, and return the values in stored form. Raises DoubtError."""
         oid = column.type_oid
         width = fixed(oid)
         encode: Callable[[Any], Any] | None
@@ -236,14 +240,14 @@ class TextReader:
 
 
 def _escaped(data: bytes, characters: bytes) -> bool:
-    """Whether one of these characters has a backslash before it that is not escaped itself."""
+    """Whether any of these characters is preceded by an unescaped backslash."""
     if not any(b"\\" + characters[at : at + 1] in data for at in range(len(characters))):
         return False
     return re.search(rb"(?<!\\)(?:\\\\)*\\[" + re.escape(characters) + rb"]", data) is not None
 
 
 def _unescaped(text: pa.Array) -> pa.Array:
-    """The texts without escapes. Raises: DoubtError."""
+    """Decode the escapes in texts. Raises DoubtError."""
     if text.type != pa.string():
         return text
     escaped = pc.match_substring(text, "\\").fill_null(False)
@@ -263,13 +267,13 @@ def _holds_hexadecimals(data: bytes) -> bool:
 
 
 def _quotes_hold_line_ends(data: bytes, quote: bytes, delimiter: str) -> bool:
-    """Whether some line ends are inside quotes. Raises: DoubtError unless quotes are around whole fields only."""
+    """Whether any line ends are inside quotes. Raises DoubtError unless quotes enclose only whole fields."""
     whole = np.frombuffer(b"\n" + data + b"\n", np.uint8)
     quotes = np.flatnonzero(whole == quote[0])
     if len(quotes) % 2:
         raise DoubtError
     opening, closing = quotes[::2], quotes[1::2]
-    edges = np.frombuffer(b"\r\n" + delimiter.encode() + quote, np.uint8)  # two quotes stand for one
+    edges = np.frombuffer(b"\r\n" + delimiter.encode() + quote, np.uint8)  # a doubled quote is an escaped quote
     if not (np.isin(whole[opening - 1], edges).all() and np.isin(whole[closing + 1], edges).all()):
         raise DoubtError
     ends = np.flatnonzero(whole == ord("\n"))
@@ -285,7 +289,7 @@ def _some_match(text: pa.Array, pattern: str) -> bool:
 
 
 def _floats(text: pa.Array, kind: pa.DataType) -> Any:
-    """The numbers; None where one may be too large or too small for the type. Raises: ArrowInvalid."""
+    """Convert to floats. Returns None if one may have overflowed or underflowed. Raises ArrowInvalid."""
     found = _filled(text.cast(kind), 0)
     if not np.isfinite(found).all():
         return None
@@ -294,12 +298,12 @@ def _floats(text: pa.Array, kind: pa.DataType) -> Any:
 
 
 def _micros(text: pa.Array) -> Any:
-    """Times in microseconds since 2000. Raises: ArrowInvalid."""
+    """Convert timestamps to microseconds since 2000. Raises ArrowInvalid."""
     return _filled(text.cast(pa.timestamp("us")).cast(pa.int64()), _MICROS_TO_2000) - np.int64(_MICROS_TO_2000)
 
 
 def _filled(values: pa.Array, null: int) -> Any:
-    """The values, with another in the place of NULL."""
+    """Convert to a numpy array, replacing NULLs by `null`."""
     return (values.fill_null(null) if values.null_count else values).to_numpy()
 
 
@@ -308,23 +312,23 @@ def _bytes(text: pa.Array) -> pa.Array:
 
 
 def _scaled(text: pa.Array, typmod: int) -> pa.Array | None:
-    """numeric(p, s) as it is stored, with all digits of its scale; None where one is rounded, or may not fit."""
+    """Convert to stored numeric(p, s), padded to its scale. Returns None if a value needs rounding or may not fit."""
     precision, scale = precision_and_scale(typmod)
     if (
         not 0 <= scale <= min(6, precision) or precision > _DECIMAL_DIGITS
-    ):  # with more digits small numbers get an exponent
+    ):  # with a larger scale, small numbers are stored with an exponent
         return None
     if _has_scale(text, precision, scale):
         return _bytes(text)
     spare = _DECIMAL_DIGITS - precision
-    # pyarrow wraps a number of too many digits around, and a large exponent ends its process.
+    # pyarrow silently overflows on too many digits, and crashes the process on a large exponent.
     if not _all_match(text, rf"^-?0?[0-9]{{0,{precision - scale}}}(\.[0-9]{{0,{scale}}}0{{0,{spare}}})?$"):
         return None
     return _bytes(text.cast(pa.decimal128(precision, scale)).cast(pa.string()))
 
 
 def _has_scale(text: pa.Array, precision: int, scale: int) -> bool:
-    """Whether all numbers are written as they are stored: the common case, and told quickly. Not of negative ones."""
+    """Fast check for the common case that all numbers are already in stored form. False if any is negative."""
     if text.null_count or not len(text):
         return False
     _, offsets, data = text.buffers()
@@ -342,7 +346,7 @@ def _has_scale(text: pa.Array, precision: int, scale: int) -> bool:
 
 
 def _limited(text: pa.Array, typmod: int, *, pad: bool, ascii: bool) -> pa.Array | None:
-    """Texts of at most n characters, padded if they are char(n); None when one is longer."""
+    """Convert to varchar(n), or to blank-padded char(n). Returns None if a text is too long."""
     if typmod < 0:
         return _bytes(text)
     length = typmod - 4

@@ -1,8 +1,8 @@
-"""The tuples of a binary COPY FROM as whole columns in stored form. PURE.
+"""Parses the tuples of a binary COPY FROM into whole columns in stored form. PURE.
 
-Numbers, times and uuids are taken a column at a time. Texts, numerics and jsonb go on as those of a COPY in text do,
-and each value of another type goes through its receive function. Whatever is wrong is left to the reader of single
-rows, which finds the error.
+Numbers, times and uuids are converted a column at a time. Texts, numerics and jsonb are handled as in a text COPY, and
+each value of any other type goes through its receive function. Invalid data is left to the row-by-row reader, which
+reports the error.
 """
 
 from __future__ import annotations
@@ -36,24 +36,24 @@ _FIXED: Final = {
     oids.TIMESTAMPTZ: ">i8",
     oids.UUID: "V16",
 }
-"""The types whose binary form is the stored one, but for the order of its bytes."""
+"""The types whose binary format equals their stored form, except for byte order."""
 _RANGES: Final = {
     oids.DATE: (MIN_DATE, END_DATE),
     oids.TIME: (0, USECS_PER_DAY + 1),
     oids.TIMESTAMP: (MIN_TIMESTAMP, END_TIMESTAMP),
     oids.TIMESTAMPTZ: (MIN_TIMESTAMP, END_TIMESTAMP),
 }
-"""The finite values, from the first to behind the last."""
+"""The half-open range of finite values of each type."""
 _TEXTS: Final = (oids.TEXT, oids.VARCHAR, oids.BPCHAR)
 _JSONB_VERSION: Final = "\x01"
-"""The binary form of jsonb is this byte and the text."""
+"""The binary format of jsonb is this byte followed by the text."""
 
 _Bytes = npt.NDArray[np.uint8]
 _Numbers = npt.NDArray[np.int64]
 
 
 class TupleReader(TextReader):
-    """Reads blocks of whole tuples, without the stream's header and trailer."""
+    """Parses blocks of complete tuples, without the stream's header and trailer."""
 
     _framed: tuple[bytes, Frames] | None = None
 
@@ -63,11 +63,11 @@ class TupleReader(TextReader):
         return self._framed[1]
 
     def is_whole(self, data: bytes) -> bool:
-        """Whether the bytes are whole tuples, and nothing else."""
+        """Whether the data consists only of complete tuples."""
         return self._frames(data).end == len(data)
 
     def read(self, data: bytes) -> tuple[dict[int, Column], int]:
-        """By column id the values of each row, and how many rows there are. Raises: DoubtError."""
+        """Parse a block into columns by column id, and return them with the row count. Raises DoubtError."""
         count, _, offsets = self._frames(data)
         whole = np.frombuffer(data + bytes(MARGIN), np.uint8)
         places = np.frombuffer(offsets, "<i4").reshape(count, len(self._columns))
@@ -84,7 +84,7 @@ class TupleReader(TextReader):
 
     @staticmethod
     def _fixed(column: TableColumn, whole: _Bytes, starts: _Numbers, lengths: _Numbers, nulls: Mask) -> Any:
-        """The values of a type of fixed width; None where they need a closer look."""
+        """Convert a fixed-width column. Returns None if its values need individual checks."""
         oid = column.type_oid
         kind = _FIXED.get(oid)
         if kind is None or 0 <= column.typmod < 6 or ((lengths != np.dtype(kind).itemsize) & ~nulls).any():
@@ -92,13 +92,13 @@ class TupleReader(TextReader):
         values = _values_at(whole, starts, kind)
         values[nulls] = np.zeros((), kind)
         if values.dtype.kind == "f":
-            values[np.isnan(values)] = np.nan  # keys are made of the bits, and all NaNs are equal
+            values[np.isnan(values)] = np.nan  # normalize NaNs, because keys encode the bits
         if oid in _RANGES and not _RANGES[oid][0] <= int(values.min()) <= int(values.max()) < _RANGES[oid][1]:
             return None
         return values.astype(width_of(oid))
 
     def _variable(self, column: TableColumn, values: pa.Array, nulls: Mask) -> Any:
-        """The stored values of binary ones. Raises: DoubtError."""
+        """Convert binary values to their stored form. Raises DoubtError."""
         oid = column.type_oid
         if oid == oids.BYTEA:
             return values
@@ -123,7 +123,7 @@ def _values_at(whole: _Bytes, starts: _Numbers, kind: str) -> Any:
 
 
 def _texts(values: pa.Array) -> pa.Array:
-    """Bytes as texts. Raises: DoubtError unless they are UTF-8 without a null character."""
+    """Cast bytes to texts. Raises DoubtError unless they are valid UTF-8 without NUL characters."""
     if pc.any(pc.match_substring(values, b"\0")).as_py():
         raise DoubtError
     try:

@@ -1,7 +1,7 @@
-"""Processes that do bulk work, so that the node's own goes on; or the same code in place, for a node in memory.
+"""Manages the worker processes that run bulk jobs off the node's event loop. An in-memory node runs them in-process.
 
-A process is started for the first job and waits a while for the next one. It is told what to do through a pipe, a call
-at a time, and ends with the node, whose end of the pipe it reads. Who gives a job up ends its process.
+A process is started for the first job, and stays idle for a while in case another follows. It receives one call at a
+time through a pipe, and exits when the node's end of that pipe closes. Abandoning a job kills its process.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from shardforge.storage.files import failure
 
 IDLE_SECONDS: Final = 60.0
 TRIM_SECONDS: Final = 1.0
-"""After so long without a job, a process gives back the memory that it has freed."""
+"""The idle time after which a worker returns its freed memory to the operating system."""
 _JOBS: Final = {
     messages.LoadRequest: "jobs:Load",
     messages.EncodeRequest: "encoding:Encode",
@@ -50,7 +50,7 @@ _JOBS: Final = {
     messages.RestoreRequest: "backups:Restoring",
     messages.DigestRequest: "digesting:Digesting",
 }
-"""A job's module is imported when it is needed, because numpy and pyarrow take longer to load than a small job."""
+"""A job's module is imported on demand, because importing numpy and pyarrow takes longer than a small job."""
 _COMMAND: Final = "from shardforge.sql.bulk.workers import serve; serve()"
 _MEMORY: Final = {
     "ARROW_DEFAULT_MEMORY_POOL": "system",
@@ -58,17 +58,17 @@ _MEMORY: Final = {
     "MALLOC_MMAP_THRESHOLD_": str(1 << 30),
     "MALLOC_TRIM_THRESHOLD_": str(1 << 30),
 }
-"""Within a job, memory is used again and not given back: fresh pages take a third of the time otherwise."""
+"""Within a job, freed memory is reused instead of being released. Otherwise new pages take a third of the time."""
 _LENGTH: Final = struct.Struct("<I")
 
 log = logging.getLogger("shardforge.bulk")
 
 
 class Worker(Protocol):
-    """Does one job at a time."""
+    """Runs one job at a time."""
 
     def ask(self, message: bytes) -> bytes:
-        """Block until the worker has answered a message. The answer is empty if the worker has died."""
+        """Send a request and block until the response arrives. The response is empty if the worker has died."""
         ...
 
     def is_alive(self) -> bool: ...
@@ -76,20 +76,20 @@ class Worker(Protocol):
 
 
 def call_worker(worker: Worker, method: str, arguments: Sequence[Any] = (), kind: Any = None) -> Any:
-    """Block until a method of the worker's job has returned a result of type `kind`. Raises: StorageError."""
+    """Call a method of the worker's job, and block until it returns a result of type `kind`. Raises StorageError."""
     answer = memoryview(worker.ask(msgspec.msgpack.encode((method, arguments))))
     if not answer:
-        raise StorageError("a process for bulk work has ended", "58000")
+        raise StorageError("a bulk worker process has exited", "58000")
     if answer[0] != ord("+"):
         raise StorageError(*msgspec.msgpack.decode(answer[1:]))
     return msgspec.msgpack.decode(answer[1:], type=kind)
 
 
 def _reported(error: Exception) -> StorageError:
-    """Tell a fault of the disk, which the node may work around, from a bug of the job."""
+    """Classify an error as a disk fault, which the node may work around, or as a bug in the job."""
     if isinstance(error, StorageError):
         return error
-    if "No space left" in str(error):  # RocksDB gives no number
+    if "No space left" in str(error):  # RocksDB provides no errno
         return StorageError("could not write a file: No space left on device", "53100")
     if isinstance(error, OSError) and error.errno:
         return failure(error, "write a file")
@@ -103,7 +103,7 @@ def _requests() -> msgspec.msgpack.Decoder[tuple[str, tuple[Request]]]:
 
 
 class InPlace:
-    """Works in this process, which is a worker's own or the node's."""
+    """Runs jobs in the current process, which is either a worker process or the node itself."""
 
     def __init__(self) -> None:
         self.job: Any = None
@@ -111,11 +111,11 @@ class InPlace:
         self._stopped = False
 
     def ask(self, message: bytes) -> bytes:
-        """Answer with the result of a call, or with its error."""
+        """Execute a call, and return its encoded result or error."""
         try:
             with self._calling:
                 return b"" if self._stopped else b"+" + msgspec.msgpack.encode(self._result(message))
-        except Exception as error:  # noqa: BLE001 - the node is told
+        except Exception as error:  # noqa: BLE001 - the error is reported to the node
             reported = _reported(error)
             return b"-" + msgspec.msgpack.encode((reported.message, reported.sqlstate))
         finally:
@@ -145,7 +145,7 @@ class InPlace:
         return not self._stopped
 
     def stop(self) -> None:
-        """Close the job. No thread can be stopped, so a call that is under way does that at its end."""
+        """Close the job. A thread cannot be interrupted, so a call in progress closes it when it returns."""
         self._stopped = True
         if self._calling.acquire(blocking=False):
             try:
@@ -155,7 +155,7 @@ class InPlace:
 
 
 class Process:
-    """Works in a process of its own."""
+    """Runs jobs in a child process."""
 
     def __init__(self) -> None:
         environment = {**os.environ, **_MEMORY, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
@@ -164,7 +164,7 @@ class Process:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env=environment,
-            start_new_session=True,  # an interrupt from the keyboard is for the node
+            start_new_session=True,  # a keyboard interrupt should reach only the node
         )
 
     def ask(self, message: bytes) -> bytes:
@@ -191,7 +191,7 @@ class Process:
             try:
                 pipe.close()
             except OSError:
-                log.debug("what was written to a worker is lost with it")
+                log.debug("discarding unsent data for a stopped worker")
 
 
 def _write(pipe: IO[bytes], data: bytes) -> None:
@@ -201,7 +201,7 @@ def _write(pipe: IO[bytes], data: bytes) -> None:
 
 
 def _read(pipe: IO[bytes]) -> bytes:
-    """One message; b"" if the pipe ends before it or amid it."""
+    """Read one message. Returns b"" if the pipe is closed before or during it."""
     head = pipe.read(_LENGTH.size)
     size = _LENGTH.unpack(head)[0] if len(head) == _LENGTH.size else 0
     message = pipe.read(size)
@@ -209,44 +209,44 @@ def _read(pipe: IO[bytes]) -> bytes:
 
 
 class _NoPandas:
-    """pyarrow loads pandas where it is installed, which takes longer than a small job."""
+    """An import hook that hides pandas. pyarrow imports it if it is installed, which takes longer than a small job."""
 
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> None:
-        """Say that there is none."""
+        """Report pandas as not installed."""
         if name == "pandas":
             raise ModuleNotFoundError(name, name=name)
 
 
 def serve() -> None:
-    """The worker's side: do what comes through the pipe until it ends."""
-    gc.disable()  # nothing here has cycles, and millions of small objects are looked at for them
+    """The worker's main loop: serve requests from the pipe until it is closed."""
+    gc.disable()  # jobs create no cycles, and the collector would scan millions of small objects
     sys.meta_path.insert(0, _NoPandas())
     importlib.import_module("shardforge.storage.sst.long_scans")  # while the node prepares the first job
     source, target = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
-    os.dup2(2, 1)  # whatever a library prints goes to the log
+    os.dup2(2, 1)  # redirect anything that a library prints to the log
     worker = InPlace()
     while message := _read(source):
         _write(target, worker.ask(message))
-        # It may wait for a minute, while the node needs the memory. A job that follows at once needs it again.
+        # The worker may idle for a minute while the node needs the memory, but a job that follows at once reuses it.
         if worker.job is None and not select.select([source], [], [], TRIM_SECONDS)[0]:
             trim()
 
 
 class Launcher(NamedTuple):
-    """Where a node's workers come from."""
+    """Specifies how a node starts its workers, and their limits."""
 
     start: Callable[[], Worker]
     cores: int = 2
-    """One statement may have this many workers, and the node twice as many."""
+    """The maximum number of workers per statement. The node may have twice as many."""
     worker_bytes: int = 0
-    """The memory that is reserved for each."""
+    """The memory reserved for each worker."""
 
 
 PROCESSES: Final = Launcher(Process, max(2, core_count()), 192 << 20)
 
 
 class Work:
-    """A job as the event loop sees it. Leave it by `close`, whatever happens."""
+    """The event loop's handle on a job. The caller must always call `close`."""
 
     def __init__(self, workers: Workers, worker: Worker, folder: Path) -> None:
         self.folder = folder
@@ -258,14 +258,14 @@ class Work:
         self._paths = 0
 
     def new_path(self, kind: str) -> Path:
-        """A path in the job's folder that nothing has yet."""
+        """Return an unused path in the job's directory."""
         self._paths += 1
         return self.folder / f"{kind}.{self._paths}"
 
     async def call(self, method: str, *arguments: Any, kind: Any = None) -> Any:
-        """The result of a method of the job. Raises: StorageError."""
-        if self._worker is None:  # the commit of a load goes on for a moment when its session has given it up
-            raise StorageError("the load was given up before its files were written", "58000")
+        """Call a method of the job and return its result. Raises StorageError."""
+        if self._worker is None:  # a load's commit may briefly continue after its session has abandoned it
+            raise StorageError("the load was abandoned before its files were written", "58000")
         self._busy = True
         try:
             found = await self.blocking.run(partial(call_worker, self._worker, method, arguments, kind))
@@ -275,11 +275,11 @@ class Work:
         return found
 
     async def begin(self, request: Request) -> None:
-        """Say what is to be done."""
+        """Start the job that `request` describes."""
         await self.call("begin", request)
 
     async def write(self, timestamp: int, boundaries: Sequence[bytes]) -> list[MadeFile]:
-        """Have the job's sorted keys written as versions of a timestamp. No file lies across a boundary."""
+        """Make the job write its sorted keys as versions at `timestamp`. No file crosses a boundary."""
         files: list[MadeFile] = await self.call("write", timestamp, boundaries, kind=list[MadeFile])
         return files
 
@@ -290,14 +290,14 @@ class Work:
         await self.close()
 
     async def close(self) -> None:
-        """The job is over, or given up."""
+        """Finish or abandon the job, and release its worker."""
         worker, self._worker = self._worker, None
         if worker is not None:
             await self._workers.release(worker, self.folder, usable=not self._busy)
 
 
 class Workers:
-    """The workers of a node. `choice` decides which jobs they get."""
+    """A node's pool of workers. `choice` decides which jobs they run."""
 
     def __init__(
         self,
@@ -308,9 +308,9 @@ class Workers:
         counts: Counter[tuple[str, str]],
         launcher: Launcher | None = None,
     ) -> None:
-        """Files are made in `folder`. Without one, they are for engines in memory, and no process is started.
+        """Files are written in `folder`. If it is None, they are for in-memory engines, and no process is started.
 
-        `setting` is the node's `bulk_work`, and `counts` has its jobs by kind and way.
+        `setting` is the node's `bulk_work`, and `counts` counts its jobs by kind and execution path.
         """
         self.blocking = blocking
         self.in_memory = folder is None
@@ -322,18 +322,21 @@ class Workers:
         self._cleared = False
         self._clearing = threading.Lock()
         self._idle: dict[Worker, asyncio.TimerHandle] = {}
-        """The workers that wait for a job, each with the timer that ends it."""
+        """The idle workers, each with the timer that stops it."""
         self._count = 0
         self._warming = asyncio.Lock()
 
     @property
     def memory(self) -> int:
-        """The bytes that are reserved for the processes."""
+        """The memory reserved for the worker processes, in bytes."""
         return (self._count + len(self._idle)) * self._launcher.worker_bytes
 
     @property
     def _most(self) -> int:
-        """How many there is room for. One may always work: row by row, a load would need more memory than it."""
+        """The maximum number of workers.
+
+        It is at least one, because a row-by-row load would need more memory than that.
+        """
         _, cores, each = self._launcher
         return min(max((self.memory + self._budget.free) // each, 1), 2 * cores) if each else 2 * cores
 
@@ -344,11 +347,11 @@ class Workers:
 
     @property
     def spare(self) -> int:
-        """How many one statement may have now, so that others find some too."""
+        """The number of workers that one statement may take now, leaving some for other statements."""
         return min(self._launcher.cores, max((self._most - self._count + 1) // 2, 1))
 
     async def take(self) -> Work:
-        """A worker, and a folder for its files."""
+        """Acquire a worker, and create a directory for its files."""
         self._count += 1
         try:
             folder = await self.blocking.run(self._new_folder)
@@ -362,15 +365,15 @@ class Workers:
         return Work(self, worker, folder)
 
     async def warm(self) -> None:
-        """Return when a worker has loaded its libraries, for a job that is to come."""
+        """Start a worker and wait until it has loaded its libraries, in preparation for a job."""
         async with self._warming:
             if not self._idle and not self._count and self.setting != "rows":
-                with suppress(StorageError):  # the job itself tries again, and reports it
+                with suppress(StorageError):  # the job itself retries, and reports the error
                     async with await self.take() as work:
                         await work.call("warm")
 
     def _woken(self) -> Worker | None:
-        """Take the living worker that has worked last, so that those that are too many end."""
+        """Take the most recently used live worker, so that surplus workers time out."""
         while self._idle:
             worker, timer = self._idle.popitem()
             timer.cancel()
@@ -382,7 +385,7 @@ class Workers:
     def _new_folder(self) -> Path:
         if self._folder is None:
             return Path(tempfile.mkdtemp(prefix="shardforge-"))
-        with self._clearing:  # no job makes its folder while another thread removes those of an earlier start
+        with self._clearing:  # no job may create its directory while another thread removes leftovers
             if not self._cleared:
                 shutil.rmtree(self._folder, ignore_errors=True)
                 self._cleared = True
@@ -390,7 +393,7 @@ class Workers:
         return Path(tempfile.mkdtemp(dir=self._folder))
 
     async def release(self, worker: Worker, folder: Path, *, usable: bool) -> None:
-        """A job is over. Unless its worker is in the middle of something, another one may have it."""
+        """Clean up after a job. The worker returns to the pool, unless it was interrupted in a call."""
 
         def clean() -> None:
             try:
@@ -409,11 +412,11 @@ class Workers:
             self._count -= 1
 
     def _end_idle(self, worker: Worker) -> None:
-        """Let one go that has had nothing to do for a while."""
+        """Stop a worker whose idle timeout has expired."""
         del self._idle[worker]
         worker.stop()
 
     def close(self) -> None:
-        """End all that wait."""
+        """Stop all idle workers."""
         while worker := self._woken():
             worker.stop()
