@@ -1,20 +1,20 @@
-"""This package answers large queries from a columnar copy of their tables, which it keeps in DuckDB.
+"""Answers large queries from a columnar copy of their tables, which is stored in DuckDB.
 
-    queries     the entry point, to which the executor hands a query
-    copy        the tables of the copy: filled in the background, then kept up by the change feed
-    filling     reads a table's rows into the copy, or compares them with what it has
-    shapes      decides whether a table of the copy can follow a change of its columns in place
-    keeper      copies large tables before anybody asks, and lets others rest or go; `known_tables` finds them
-    sharing     lets the other processes of a machine use the copy of its first one
-    database    DuckDB's file, connections and threads
-    translate   a bound query as DuckDB's SQL, or the reason why rows have to answer it
-    scalars     expressions as DuckDB's SQL; `functions` lists the functions that mean the same in both
-    answers     DuckDB's results as PostgreSQL's values
+    queries     the entry point, which the executor calls with a query
+    copy        the copied tables, which are filled in the background and then updated from the change feed
+    filling     reads a table's rows into the copy, or reconciles the copy with them
+    shapes      decides whether a copied table can apply a change of its columns in place
+    keeper      copies large tables in advance, and pauses or drops other copies; `known_tables` finds them
+    sharing     lets the other processes on a machine use the first process's copy
+    database    manages DuckDB's file, connections and threads
+    translate   translates a bound query to DuckDB's SQL, or reports why the row executor must run it
+    scalars     translates expressions; `functions` lists the functions that mean the same in both systems
+    answers     converts DuckDB's results to PostgreSQL's values
 
-A query begins with rows, and `execute.large` decides when it begins again with columns.
+A query starts in the row executor, and `execute.large` decides when to restart it on the columnar copy.
 
-Invariants: both ways see one committed state, and give the same answer to the last digit. Nothing depends on the copy:
-if it is lost, it is rebuilt, and what a file holds is compared with the rows before it is read.
+Invariants: both paths read a single committed state, and return the same result to the last digit. Nothing depends on
+the copy. If it is lost, it is rebuilt, and a copy loaded from a file is reconciled with the rows before it is used.
 """
 
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: parsing and planning yield anyway
+CALLS_MAY_YIELD = True  # the alarm may interrupt its callees, because parsing and planning yield anyway

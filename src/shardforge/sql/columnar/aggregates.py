@@ -1,4 +1,4 @@
-"""Aggregates of a bound query in DuckDB's SQL."""
+"""Translates the aggregates of a bound query to DuckDB's SQL."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _VARIANCES: Final[dict[str, tuple[Kind, int]]] = {
     "stddev_samp": ("deviation", 1),
     "stddev_pop": ("deviation", 0),
 }
-"""The kind of result of each function, and by how much its divisor is less than the number of rows."""
+"""Each function's kind of result, and the amount that its divisor subtracts from the row count."""
 _IN_ARRAYS: Final = (
     *INTEGERS,
     oids.BOOL,
@@ -47,13 +47,13 @@ CREATE MACRO most_frequent(h) AS
 
 
 def sort_key(scalars: Scalars, key: tree.SortKey) -> str:
-    """A key of ORDER BY."""
+    """Translate an ORDER BY key."""
     nulls = "FIRST" if key.nulls_first else "LAST"
     return f"{scalars.compared(key.expression).sql} {'DESC' if key.descending else 'ASC'} NULLS {nulls}"
 
 
 def aggregate(scalars: Scalars, call: tree.AggregateCall, window: str = "") -> Value:
-    """An aggregate. `window`: OVER and what is behind it. Raises UnfitError."""
+    """Translate an aggregate. `window` is its OVER clause, if any. Raises UnfitError."""
     condition = "" if call.filter is None else scalars.condition(call.filter)
     which = (f" FILTER (WHERE {condition})" if condition else "") + window
     if call.order_by:
@@ -82,7 +82,7 @@ def aggregate(scalars: Scalars, call: tree.AggregateCall, window: str = "") -> V
             return Value(over(f"arg_{call.name}", f"{value.sql}, {key.sql}"))
         return Value(over(call.name), value.scale)
     if call.name in ("sum", "avg") and type_oid == oids.FLOAT8 and not distinct:
-        if window:  # DuckDB adds parts of a frame up, not one row after the other
+        if window:  # DuckDB sums a frame in segments, not row by row
             raise UnfitError("a window that adds floats")
         scalars.computes = True
         return Value(f"finite({over(call.name)})")
@@ -116,7 +116,7 @@ def _sum(value: Value, type_oid: int, over: Callable[[str], str], *, distinct: b
 
 
 def _variance(name: str, value: Value, scale: int, over: Callable[..., str]) -> Value:
-    """From the count, the sum and the sum of squares, as PostgreSQL computes it of exact numbers."""
+    """Compute a variance from the count, sum and sum of squares, as PostgreSQL does for exact numbers."""
     kind, less = _VARIANCES[name]
     count, number = over("count"), f"({value.sql})::DECIMAL(38,{scale})"
     squares = f"{over('sum', f'{number} * {number}')} * {count}::DECIMAL(18,0)"
@@ -127,7 +127,7 @@ def _variance(name: str, value: Value, scale: int, over: Callable[..., str]) -> 
 
 
 def _ordered(scalars: Scalars, call: tree.AggregateCall, condition: str) -> Value:
-    """The translation of an aggregate that has an ORDER BY."""
+    """Translate an aggregate that has an ORDER BY."""
     value, type_oid = scalars.compared(call.args[0]), call.args[0].type
     if value.compared or value.scale_sql:
         raise UnfitError(f"aggregate {call.name} of numbers that differ in scale")

@@ -1,4 +1,6 @@
-"""DuckDB's results as PostgreSQL's values: digits after the point, blanks, quotients."""
+"""Converts DuckDB's results to PostgreSQL's values: restores numeric scales and blank padding, and divides
+quotients.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,7 @@ Writer = Callable[[Sequence[Any]], "pa.Array"]
 def columns_of(
     batch: pa.RecordBatch, answers: Sequence[Answer], schema: pa.Schema, writers: Sequence[Writer]
 ) -> pa.RecordBatch:
-    """A part of the result as columns of a schema. `writers` are for what has to be PostgreSQL's values before."""
+    """Convert a result batch to `schema`. `writers` handle the columns that must first become PostgreSQL values."""
     import pyarrow as pa
 
     arrays = []
@@ -38,7 +40,7 @@ def columns_of(
 
 
 def _as_stored(values: pa.Array, answer: Answer, target: pa.DataType) -> pa.Array | None:
-    """DuckDB's column, where only its type is another one; None for all others."""
+    """Cast DuckDB's column directly to `target`. Returns None if its values need more than a cast."""
     import pyarrow as pa
 
     type_oid = answer.column.type
@@ -54,7 +56,7 @@ def _as_stored(values: pa.Array, answer: Answer, target: pa.DataType) -> pa.Arra
 
 
 def rows_of(batch: pa.RecordBatch, answers: Sequence[Answer]) -> list[Row]:
-    """The rows of a part of the result."""
+    """Convert a result batch to rows."""
     if not answers:
         return [()] * batch.num_rows
     return list(zip(*(_column(batch, answer) for answer in answers), strict=True))
@@ -88,7 +90,7 @@ def _plain(values: pa.Array, type_oid: int, typmod: int = -1) -> Iterable[Any]:
 
 
 def _arrays(values: pa.ListArray, element: int, scale: int) -> Iterable[Array | None]:
-    """Lists of values as arrays."""
+    """Convert Arrow lists to SQL arrays."""
     inner = values.flatten()
     if element == oids.NUMERIC:
         scaled = _scaler(scale)
@@ -122,6 +124,6 @@ def _quotients(
 
 
 def _scaler(scale: int) -> Callable[[Decimal], Decimal]:
-    """Gives a number `scale` digits after the point. None is lost: there were as many, or zeros."""
+    """Return a function that sets a number's scale. It only adds or removes trailing zeros, so nothing is lost."""
     unit = Decimal(1).scaleb(-scale)
     return lambda value: value.quantize(unit, context=EXACT)

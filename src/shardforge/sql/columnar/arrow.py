@@ -1,7 +1,7 @@
-"""SQL's types and values as Arrow's. `arrow_texts` goes the other way.
+"""Converts SQL types and values to Arrow. `arrow_texts` converts in the other direction.
 
-A type whose values Arrow has exactly gets that type, every other one is text, as PostgreSQL writes it. A numeric is a
-decimal where its digits after the point are known before its values are.
+A type that Arrow can represent exactly maps to that Arrow type. Any other is written as text, in PostgreSQL's output
+format. A numeric becomes a decimal if its scale is known in advance.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from shardforge.storage.rows.rowcolumns import DAYS_TO_2000, MICROS_TO_2000
 Writer = Callable[[Sequence[Any]], pa.Array]
 
 SQL_TYPE: Final = b"postgresql"
-"""The key of a field's metadata that has its SQL type."""
+"""The field metadata key that holds the field's SQL type."""
 
 _EXACT: Final = {
     oids.BOOL: pa.bool_(),
@@ -49,12 +49,12 @@ _SHIFTED: Final = {
     oids.TIMESTAMP: (pa.int64(), MICROS_TO_2000),
     oids.TIMESTAMPTZ: (pa.int64(), MICROS_TO_2000),
 }
-"""Types that count from 2000, where Arrow counts from 1970."""
+"""Types whose epoch is 2000, whereas Arrow's is 1970."""
 _PLAIN_TEXTS: Final = (oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.JSON)
 
 
 def data_type(type_oid: int, typmod: int = -1, scale: int | None = None) -> pa.DataType:
-    """The Arrow type of a SQL type. `scale`: the digits after the point of a numeric without a typmod, if known."""
+    """Return the Arrow type for a SQL type. `scale` is the scale of a numeric without a typmod, if known."""
     element = element_of(type_oid)
     if element:
         return pa.list_(data_type(element, typmod))
@@ -67,7 +67,7 @@ def data_type(type_oid: int, typmod: int = -1, scale: int | None = None) -> pa.D
 
 
 def schema_of(columns: Sequence[OutputColumn], scales: Sequence[int | None]) -> pa.Schema:
-    """The schema of a result."""
+    """Return the Arrow schema of a result."""
     return pa.schema(
         [
             pa.field(
@@ -81,7 +81,7 @@ def schema_of(columns: Sequence[OutputColumn], scales: Sequence[int | None]) -> 
 
 
 def writer(field: pa.Field, type_oid: int, settings: TypeSettings) -> Writer:
-    """Values of a column to an array. The function raises QueryError 22003 for a value that Arrow does not have."""
+    """Return a function that converts column values to an array. It raises 22003 if Arrow cannot represent one."""
     write = _writer(field.type, type_oid, settings)
 
     def checked(values: Sequence[Any]) -> pa.Array:
@@ -122,13 +122,13 @@ def _text_writer(type_oid: int, settings: TypeSettings) -> Writer:
 
 
 def _validated(times: pa.Array) -> pa.Array:
-    """Arrow has no time 24:00, but checks that only on request."""
+    """Validate times explicitly. Arrow does not allow 24:00, but checks that only on request."""
     times.validate(full=True)
     return times
 
 
 def _shifted(numbers: pa.Array, shift: int) -> pa.Array:
-    """Days or microseconds since 1970. Infinity is the greatest number, or the least."""
+    """Shift days or microseconds to the 1970 epoch. Infinities, stored as the extreme integers, raise an error."""
     least = pc.min(numbers).as_py()
     if least is not None and least < 1 - 2 ** (numbers.type.bit_width - 1):
         raise OverflowError("-infinity")

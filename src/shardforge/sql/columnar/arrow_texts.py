@@ -1,6 +1,7 @@
-"""Arrow's columns as the texts that SQL's types read, for COPY FROM and `shardforge import`.
+"""Converts Arrow columns to the text input format of SQL types, for COPY FROM and `shardforge import`.
 
-Only the Arrow types in `sql_type_of` pass. Arrow can print others too, but not always as SQL would understand them.
+Only the Arrow types that `sql_type_of` knows are accepted. Arrow can format others too, but SQL would not always parse
+them correctly.
 """
 
 from __future__ import annotations
@@ -45,12 +46,12 @@ _INTEGERS: Final = (oids.INT2, oids.INT4, oids.INT8, oids.OID)
 _NUMBERS: Final = (*_INTEGERS, oids.NUMERIC, oids.FLOAT4, oids.FLOAT8)
 _UNITS: Final = {"s": "seconds", "ms": "milliseconds", "us": "microseconds", "ns": "microseconds"}
 _PRINTED_DAYS: Final = range(-719_162, 2_932_897)
-"""The years 1 to 9999 in days since 1970. Arrow prints other years in a way that SQL does not read."""
+"""The years 1 to 9999, in days since 1970. Arrow formats other years in a way that SQL cannot parse."""
 _MICROS_A_DAY: Final = 86_400_000_000
 
 
 def sql_type_of(found: pa.DataType) -> int:
-    """The SQL type that holds the values of an Arrow type; 0 where there is none."""
+    """Return the SQL type that can hold the values of an Arrow type, or 0 if there is none."""
     for oid, tests in _SQL_TYPES:
         if any(test(found) for test in tests):
             return oid
@@ -65,9 +66,9 @@ def sql_type_of(found: pa.DataType) -> int:
 
 
 def texts_of(found: pa.DataType, type_oid: int) -> TextsOf:
-    """How a column of an Arrow type becomes texts for a column of a SQL type. Raises QueryError 42804 if it cannot.
+    """Return a function that converts an Arrow column to input texts for a SQL type, or raise QueryError 42804.
 
-    The function raises QueryError 22003 for a value that has no such text.
+    The returned function raises QueryError 22003 for a value that it cannot convert.
     """
     convert = _converter(found, type_oid) if sql_type_of(found) else None
     if convert is None:
@@ -101,7 +102,7 @@ def _converter(found: pa.DataType, target: int) -> TextsOf | None:
         return {oids.BYTEA: partial(_hexadecimal, "\\x"), oids.UUID: partial(_hexadecimal, "")}.get(target)
     if source == oids.TIMESTAMPTZ and target in (oids.TIMESTAMP, oids.DATE):  # the zone would be lost
         return None
-    if source == oids.TIMESTAMPTZ and target == oids.TIMESTAMPTZ:  # Arrow cuts the seconds off a zone's offset
+    if source == oids.TIMESTAMPTZ and target == oids.TIMESTAMPTZ:  # Arrow drops the seconds of a zone's offset
         return lambda array: _moments(source, array.cast(pa.timestamp(found.unit, "UTC")))
     if source in (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ):
         return partial(_moments, source)
@@ -121,7 +122,7 @@ def _after(first: Callable[[pa.Array], pa.Array], then: TextsOf | None) -> Texts
 
 
 def _looked_up(values: TextsOf, array: pa.DictionaryArray) -> pa.Array:
-    """A slice of a batch has the whole dictionary. Arrow cannot take values from views."""
+    """Convert a dictionary array. A slice still carries the whole dictionary, and Arrow cannot decode view types."""
     if len(array.dictionary) > len(array) and array.type.value_type not in VIEWS:
         return values(array.dictionary_decode())
     return values(array.dictionary).take(array.indices)
@@ -144,7 +145,7 @@ def _uuids(array: pa.Array) -> pa.Array:
 
 
 def _whole_floats(array: pa.Array) -> pa.Array:
-    """pandas keeps integers with NULLs as floats, and Arrow prints large ones with an exponent."""
+    """Format whole floats as integers, without Arrow's exponent. pandas stores nullable integers as floats."""
     numbers = array.cast(pa.float64())
     whole = pc.and_(pc.equal(pc.floor(numbers), numbers), pc.less(pc.abs(numbers), 2.0**63))
     return pc.if_else(whole, _printed(pc.if_else(whole, numbers, 0.0).cast(pa.int64())), _printed(numbers))
@@ -155,8 +156,8 @@ def _whole_decimals(array: pa.Array) -> pa.Array:
 
 
 def _moments(source: int, array: pa.Array) -> pa.Array:
-    """Dates and timestamps, of whatever year."""
-    if types.is_timestamp(array.type) and array.type.unit == "ns":  # they reach from 1677 to 2262
+    """Format dates and timestamps of any year."""
+    if types.is_timestamp(array.type) and array.type.unit == "ns":  # these only range from 1677 to 2262
         return _printed(array)
     if source == oids.DATE:
         numbers, a_day, shift = array.cast(pa.date32()).cast(pa.int32()), 1, DAYS_TO_2000
@@ -177,7 +178,7 @@ def _durations(array: pa.Array) -> pa.Array:
 
 
 def _intervals(array: pa.Array) -> pa.Array:
-    """Each field has its sign, or under IntervalStyle sql_standard a first minus would count for all."""
+    """Give each field an explicit sign. Under IntervalStyle sql_standard, a leading minus would apply to all."""
     return _each(array, lambda v: f"{v.months:+} mons {v.days:+} days {Decimal(v.nanoseconds).scaleb(-3):+f} us")
 
 

@@ -1,4 +1,4 @@
-"""Averages that are compared: PostgreSQL's own rounding, written out in integers of 128 bits."""
+"""Reproduces PostgreSQL's rounding of averages in DuckDB with 128-bit integers, for averages used in comparisons."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from shardforge.sql.columnar.values import Ratio, UnfitError, Value
 
 _AVERAGE_SCALE: Final = 20
 _AVERAGE_DIGITS: Final = 16
-"""Significant digits of a quotient, at least."""
+"""The minimum number of significant digits in a quotient."""
 
 
 def average(ratio: Ratio) -> Value:
-    """An average where it is compared: PostgreSQL's `select_div_scale` and its rounding, within 128 bits.
+    """Translate an average that is compared, using PostgreSQL's `select_div_scale` and its rounding.
 
-    Raises in DuckDB what 128 bits do not hold; UnfitError for other quotients.
+    The SQL raises an error in DuckDB if the value exceeds 128 bits. Raises UnfitError for any other kind of quotient.
     """
     if ratio.kind != "average":
         raise UnfitError("a quotient that is compared")
@@ -40,4 +40,4 @@ CREATE MACRO digits_of_quotient(total, count, scale) AS greatest(scale, {_AVERAG
   - CASE WHEN trunc(total)::HUGEINT // power_of_ten(4 * groups_of_four(total))
               <= count // power_of_ten(4 * groups_of_four(count)) THEN 1 ELSE 0 END));
 """
-"""How many digits PostgreSQL gives an average: its numbers are groups of four digits."""
+"""Macros that compute the scale that PostgreSQL gives an average. Its numerics are stored in groups of four digits."""

@@ -1,4 +1,4 @@
-"""Bounds record batches by the bytes of their values, since a number of rows says nothing about memory."""
+"""Splits record batches by the size of their values, because a row count alone does not bound memory."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ VIEWS: Final = (pa.string_view(), pa.binary_view())
 
 
 def bounded(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
-    """Slices of at most BATCH_ROWS rows and BATCH_BYTES once decoded. A larger row is a slice of its own."""
+    """Yield slices of at most BATCH_ROWS rows and BATCH_BYTES decoded bytes. A larger row gets its own slice."""
     for first in range(0, batch.num_rows, BATCH_ROWS):
         part = batch.slice(first, BATCH_ROWS)
         ends = np.cumsum(sum(map(_sizes, part.columns), np.zeros(part.num_rows, np.int64)))
@@ -33,7 +33,7 @@ def bounded(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
 
 
 def _sizes(array: pa.Array) -> npt.NDArray[np.int64]:
-    """The bytes of each value. `nbytes` would count a value of a dictionary or a run only once."""
+    """Return the decoded size of each value. `nbytes` would count a dictionary entry or a run only once."""
     found = array.type
     if isinstance(found, pa.BaseExtensionType):
         return _sizes(array.storage)
@@ -49,7 +49,7 @@ def _sizes(array: pa.Array) -> npt.NDArray[np.int64]:
         return _numbers(pc.binary_length(array))
     if found in VIEWS and len(
         array
-    ):  # `binary_length` takes no views. Each is four int32s, the first being its length.
+    ):  # `binary_length` does not support views. Each view is four int32s, of which the first is the length.
         views = np.frombuffer(array.buffers()[1], np.int32, 4 * len(array), 16 * array.offset)
         return np.maximum(views[::4].astype(np.int64), 0)
     return np.full(len(array), found.byte_width if types.is_fixed_size_binary(found) else _SCALAR_BYTES, np.int64)

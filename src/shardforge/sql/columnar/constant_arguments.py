@@ -1,4 +1,4 @@
-"""Functions that mean the same in DuckDB for some constants among their arguments, and those of numerics."""
+"""Translates the functions that DuckDB matches only for certain constant arguments, and functions on numerics."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from shardforge.sql.types.datetime.timezone import Zone
 from shardforge.sql.types.values import Interval
 
 Known = Sequence[Any]
-"""The arguments' values, as far as they are constants."""
+"""The value of each constant argument, and None for the others."""
 Translated = Callable[[int], Value]
-"""An argument's place to its SQL."""
+"""Returns the SQL of the argument at a position."""
 
 EXACT_IN_DOUBLES: Final = 1 << 53
 
@@ -33,7 +33,7 @@ MATCHES: Final = {
     "texticregexeq": ("", "i"),
     "texticregexne": ("NOT ", "i"),
 }
-"""Regular expressions: a word before, and PostgreSQL's options."""
+"""The regular expression operators, each with its SQL prefix and its PostgreSQL flags."""
 _OF_LOCAL_TIME: Final = {
     "timestamptz_date": ("timestamp_date", 0),
     "extract_timestamptz": ("extract_timestamp", 1),
@@ -41,14 +41,14 @@ _OF_LOCAL_TIME: Final = {
     "timestamptz_to_char": ("timestamp_to_char", 0),
     "timestamptz_timestamp": ("moment", 0),
 }
-"""The equivalent function of the session's local time, and the place of that argument. The copy has moments in UTC."""
+"""Maps a timestamptz function to its local-time equivalent and that argument's position. The copy stores UTC."""
 _WITHIN_A_DAY: Final = ("hour", "minute", "second")
 
 
 def translated(proc: int, known: Known, argument: Translated, zone: Zone, name: str = "") -> Value | None:
-    """A call's SQL; None where the function, or what is constant, is not among those that mean the same.
+    """Translate a call. Returns None if the function, or one of its constant arguments, has no exact equivalent.
 
-    `zone`: the session's. `name`: another function that it comes to here. Raises UnfitError.
+    `zone` is the session's time zone. `name`, if given, overrides the function to translate. Raises UnfitError.
     """
     if any(isinstance(value, Interval) and value.infinity for value in known):
         return None
@@ -84,7 +84,7 @@ def translated(proc: int, known: Known, argument: Translated, zone: Zone, name: 
 
 
 def _in_zone(name: str, known: Known, argument: Translated, zone: Zone) -> str | None:
-    """A function that goes from local time to UTC, or names its zone."""
+    """Translate a function that converts local time to UTC, or that names its time zone."""
     if name == "timestamptz_zone":
         return zones.local_time(zones.named_zone(known[0]), argument(1).sql)
     if name == "timestamp_zone":
@@ -100,7 +100,7 @@ def _in_zone(name: str, known: Known, argument: Translated, zone: Zone) -> str |
     if name in ("timestamptz_pl_interval", "timestamptz_mi_interval") and known[1] is not None:
         months, days, micros = known[1]
         sign, sql = -1 if "_mi_" in name else 1, argument(0).sql
-        if months and days and zone.fixed_offset is None:  # each step through local time multiplies the text
+        if months and days and zone.fixed_offset is None:  # each conversion to local time multiplies the SQL's length
             return None
         if months or days:
             sql = zones.utc_time(zone, _moved(Value(zones.local_time(zone, sql)), Interval(months, days, 0), sign).sql)
@@ -112,7 +112,7 @@ def _match(name: str, pattern: object, text: Value) -> Value | None:
     word, options = MATCHES[name]
     try:
         source = for_re2(pattern, options) if isinstance(pattern, str) else None
-    except DatabaseError:  # that is told with the first row
+    except DatabaseError:  # the row executor reports it at the first row
         return None
     return None if source is None else Value(f"({word}regexp_matches({text.sql}, {quoted(source)}))")
 
@@ -121,12 +121,12 @@ def _like(word: str, pattern: object, text: Value) -> Value | None:
     if not isinstance(pattern, str) or (word.endswith("ILIKE") and not pattern.isascii()):
         return None
     sql = f"plain({text.sql})" if word.endswith("ILIKE") else text.sql
-    escape = " ESCAPE '\\'" if "\\" in pattern else ""  # with it, DuckDB neither simplifies nor moves the condition
+    escape = " ESCAPE '\\'" if "\\" in pattern else ""  # ESCAPE stops DuckDB from simplifying or moving it
     return Value(f"({sql} {word} {quoted(pattern)}{escape})")
 
 
 def _moved(moment: Value, interval: Interval, sign: int) -> Value:
-    """Months first, then days, then the rest, as PostgreSQL adds them."""
+    """Add an interval as PostgreSQL does: first the months, then the days, then the microseconds."""
     sql = f"{moment.sql}::TIMESTAMP"
     for function, count in zip(("to_months", "to_days", "to_microseconds"), interval, strict=True):
         if count:
@@ -146,7 +146,7 @@ def _of_numerics(name: str, known: Known, argument: Translated) -> Value | None:
         return Value(f"{name.removeprefix('numeric_')}({value.sql})::DECIMAL(38,0)", 0)
     if name == "numeric_int4":
         return Value(f"{value.sql}::INTEGER")
-    if name == "numeric_float8":  # a quotient of two numbers that a double holds exactly is rounded right
+    if name == "numeric_float8":  # the division rounds correctly if both operands are exact in a double
         most = EXACT_IN_DOUBLES // 10 ** (value.scale or 0)
         return Value(f"CASE WHEN abs({value.sql}) > {most} THEN error('many digits') ELSE ({value.sql})::DOUBLE END")
     digits = known[1]

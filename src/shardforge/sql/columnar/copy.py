@@ -1,15 +1,14 @@
-"""The tables of the columnar copy: each is filled in the background, and then kept current by a change feed.
+"""Manages the tables of the columnar copy. Each is filled in the background, then kept current by a change feed.
 
-A *watched* table is at one timestamp. Before a query reads it, what has changed since then is *folded* in: the old
-rows go, the new ones come, in one transaction of DuckDB. A query that has begun keeps the state that it saw.
+A *watched* table has an open feed, and reflects one timestamp. Before a query reads it, the changes since then are
+*folded* in: one DuckDB transaction deletes the old rows and inserts the new ones. A running query keeps its snapshot.
+Added and dropped columns are applied in place (`shapes`), whether or not the table is watched.
 
-Added and dropped columns are followed in place (`shapes`), whether the table is watched or not.
+A table that is not watched *rests*: it stays in DuckDB's file, costs nothing, and retains no row versions. All tables
+rest after a restart. A table *resumes* by folding in the changes since its bookmark, its saved feed position. If the
+shards reject the bookmark, or much has changed, it is refilled (`filling`), which keeps the rows that are still valid.
 
-A table that is not watched *rests*: it lies in DuckDB's file, costs nothing, and keeps no row versions. All tables
-rest after a restart. A table *resumes* by folding in the changes since its bookmark. Where the shards refuse that, or
-much has changed, it is filled again (`filling`), which keeps the rows that are right.
-
-Invariant: whoever reads a table of the copy at timestamp T sees what a scan of its rows at T gives.
+Invariant: reading a table of the copy at timestamp T returns the same rows as a scan of the table at T.
 """
 
 from __future__ import annotations
@@ -48,29 +47,29 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 QUERIES_MAX = 4
-"""Queries that run at once; others wait."""
+"""The maximum number of concurrent queries. Others wait."""
 QUERY_BYTES = 128 << 20
-"""Fewer run where `columns.memory` has less than this for each."""
+"""The memory per query. Fewer queries run concurrently if `columns.memory` cannot provide this for each."""
 OVERHEAD_BYTES = 128 << 20
-"""DuckDB's limit leaves out the libraries themselves, and results while they are being made."""
+"""Memory outside DuckDB's limit: the libraries themselves, and results that are being produced."""
 LEAST_BYTES = 64 << 20
-"""Where the budget leaves DuckDB less than this, there is no copy."""
+"""If the memory budget leaves DuckDB less than this, the copy is disabled."""
 FILLINGS_MAX = 2
-"""Tables that are filled at once; others wait."""
+"""The maximum number of tables that are filled concurrently. Others wait."""
 RESUMED_BYTES_MAX = 64 << 20
-"""A resting table whose changed rows are larger is filled instead, because a fold holds them all in memory."""
+"""A resting table with more changed data than this is refilled, because a fold holds all changes in memory."""
 RETRY_SECONDS = 10.0
-"""A table that could not be filled is left alone for so long."""
+"""The backoff after a table could not be filled."""
 SMALL_FILE_BYTES = 16 << 20
-"""A file up to this size stays, however little of it is used."""
+"""A file up to this size is kept, however little of it is used."""
 SHRUNK = 4
-"""A table or the file has shrunk when less than one part in this many is left."""
+"""A table or the file counts as shrunk when less than 1/SHRUNK of it remains."""
 
 log = logging.getLogger("shardforge.columns")
 
 
 class ColumnarCopy:
-    """The copy as one membership of its process uses it. `directory` None: in memory."""
+    """The columnar copy, for one cluster membership of its process. It is in memory if `directory` is None."""
 
     def __init__(
         self,
@@ -83,19 +82,19 @@ class ColumnarCopy:
         spill: SpillSpace,
         budget: Budget,
     ) -> None:
-        """`spill`: where results wait that are large. When its disk is nearly full, there is no copy."""
+        """`spill` buffers large results. The copy is disabled while its disk is nearly full."""
         self.config = config
         self.was_stored = directory is not None and directory.exists()
-        """Whether an earlier run has left a copy."""
+        """Whether an earlier run left a copy on disk."""
         self._directory = directory
         self.lacks_space = spill.lacks_space
         self.watched: dict[int, TableCopy] = {}
         self.stored: dict[int, Stored] = {}
-        """The tables in the database, whether they are watched or rest."""
+        """The tables in the database, both watched and resting."""
         self.asked_at: dict[int, float] = {}
-        """When a query has last asked for each table."""
+        """The time at which a query last requested each table."""
         self._used: dict[int, frozenset[int]] = {}
-        """The columns of each table that queries have asked for."""
+        """The columns of each table that queries have requested."""
         self._spill = spill
         self._budget = budget
         self._catalog = catalog
@@ -113,24 +112,27 @@ class ColumnarCopy:
         self._failed_at: dict[int, float] = {}
         self._answering = 0
         self._freed = self.was_stored
-        """Whether many rows may have left the file since it was last measured."""
+        """Whether many rows may have been removed from the file since it was last measured."""
 
     def now(self) -> float:
-        """Seconds of the monotonic clock."""
+        """Return the monotonic clock in seconds."""
         return self._clock.monotonic_ns() / 1e9
 
     @property
     def is_open(self) -> bool:
-        """Whether DuckDB is loaded, and has the database."""
+        """Whether DuckDB is loaded and the database is open."""
         return self._database is not None
 
     @property
     def memory(self) -> int:
-        """The bytes that DuckDB may take, and those of its results."""
+        """The bytes reserved for DuckDB and for its results."""
         return 0 if self._database is None else self._database.memory + OVERHEAD_BYTES + self._database.result_bytes
 
     def _allowed_memory(self) -> int:
-        """The limit for DuckDB that fits the budget, or 0. It goes by halves, as a new limit takes a new start."""
+        """Return a DuckDB memory limit within the budget, or 0.
+
+        It moves in halves, since each change needs a reopen.
+        """
         size, room = self.config.memory, self._budget.room_for_columns - OVERHEAD_BYTES
         while size > room:
             size //= 2
@@ -140,16 +142,16 @@ class ColumnarCopy:
 
     @property
     def is_too_large(self) -> bool:
-        """Whether others need the memory with which it was opened."""
+        """Whether the memory limit with which DuckDB was opened now exceeds the budget."""
         return self._database is not None and self._database.memory > self._allowed_memory()
 
     @property
     def damaged(self) -> bool:
-        """Whether the database is to be removed before anything else happens."""
+        """Whether the database may be corrupt, and must be removed before any further use."""
         return self._database is not None and self._database.damaged
 
     async def open(self) -> Database:
-        """The database. Raises NotCopiedError."""
+        """Return the database, opening it if necessary. Raises NotCopiedError."""
         async with self._opening:
             if self._database is None:
                 config = replace(self.config, memory=self._allowed_memory())
@@ -159,7 +161,7 @@ class ColumnarCopy:
             return self._database
 
     async def close(self, *, remove: bool = False) -> None:
-        """Give back the memory, and with `remove` the disk space."""
+        """Close the database to release its memory. With `remove`, also delete its file."""
         async with self._opening, AsyncExitStack() as held:
             await cancel_all(self._preparing.values())
             for _ in range(self._queries_max):
@@ -173,13 +175,13 @@ class ColumnarCopy:
                 await database.close(remove=remove)
 
     async def takes_space(self) -> bool:
-        """Whether its file is large enough to be looked after."""
+        """Whether the file is large enough to be worth shrinking."""
         return self._database is not None and await self._database.file_bytes() > SMALL_FILE_BYTES
 
     async def shrink(self) -> None:
-        """Remove a file that is mostly unused, at a moment when nobody needs it. Its tables are copied again.
+        """Delete the file if it is mostly empty and not in use. Its tables are then copied again.
 
-        DuckDB fills free blocks again, but gives back only those at the file's end.
+        DuckDB reuses free blocks, but returns only those at the end of the file to the file system.
         """
         database = self._database
         if database is None or not self._freed or self._is_in_use():
@@ -190,45 +192,45 @@ class ColumnarCopy:
         except Exception as error:
             if not is_expected(error):
                 raise
-            log.debug("the columnar copy is not measured now: %s", logged(error))
+            log.debug("could not measure the columnar copy: %s", logged(error))
             self._freed = True
             return
         if await database.file_bytes() > max(SMALL_FILE_BYTES, SHRUNK * used):
             self._freed = self._is_in_use()
             if not self._freed:
-                log.info("the columnar copy is given up, because most of its rows are gone")
+                log.info("discarding the columnar copy because most of its rows are gone")
                 await self.close(remove=True)
 
     def _is_in_use(self) -> bool:
         return bool(self._answering or self._preparing)
 
     def _lock(self, number: int) -> asyncio.Lock:
-        """Held while a table is folded, put to rest or dropped, and while a reader of it begins."""
+        """Return the lock that is held while a table is folded, paused or dropped, and while a reader starts."""
         return self._locks.setdefault(number, asyncio.Lock())
 
     # ---- preparing tables ------------------------------------------------------------------------
 
     def asked(self, table: Table, columns: Iterable[int]) -> None:
-        """Note that a query wants some columns of a table."""
+        """Record that a query uses some columns of a table."""
         number = number_of(table)
         self.asked_at[number] = self.now()
         self._used[number] = self._used.get(number, frozenset()).union(columns)
 
     def rows_of(self, table: Table) -> int:
-        """How many rows a table has, by its copy or by its statistics; 0: nobody knows."""
+        """Return a table's row count from its copy or its statistics, or 0 if it is unknown."""
         copy = self.watched.get(number_of(table))
         if copy is not None:
             return copy.rows
         return int(max(0, self._catalog.estimated_rows(table)))
 
     def may_have(self, table: Table) -> bool:
-        """Whether a table lies in the database, or may lie in a file that is not open yet."""
+        """Whether a table is in the database, or may be in a file that is not open yet."""
         if self._database is None:
             return self.was_stored
         return number_of(table) in self.stored
 
     def is_alterable(self, table: Table) -> bool:
-        """Whether a table is watched under an earlier definition, so that it is ready a moment after `prepare`."""
+        """Whether a table is watched under an earlier definition that `prepare` can quickly alter in place."""
         number = number_of(table)
         copy = self.watched.get(number)
         if copy is None or copy.holds(table) or not copy.unused.isdisjoint(self._used.get(number, ())):
@@ -236,16 +238,16 @@ class ColumnarCopy:
         return self.stored[number].shape.becomes(table)
 
     def backlog(self, table: Table) -> int | None:
-        """How many changes a query of the table has to fold in first; None: it cannot be read."""
+        """Return the number of changes that a query must fold in first, or None if the table is not readable."""
         copy = self.watched.get(number_of(table))
         if copy is None or copy.changes is None or not copy.holds(table) or self.damaged:
             return None
         return copy.changes.backlog if copy.unused.isdisjoint(self._used.get(number_of(table), ())) else None
 
     def prepare(self, table: Table, snapshot: Timestamp | None = None) -> asyncio.Task[None] | None:
-        """The task that brings a table up to date in the background; None: it cannot be now.
+        """Return the background task that brings a table up to date, or None if that is not possible now.
 
-        `snapshot`: that of a transaction which would like to read it.
+        `snapshot` is the snapshot of a transaction that wants to read the table.
         """
         number = number_of(table)
         if number in self._preparing:
@@ -269,7 +271,7 @@ class ColumnarCopy:
         return task
 
     def committed(self, table: Table) -> Table | None:
-        """The table as the catalog has it, unless its rows are read otherwise there."""
+        """Return the table's committed descriptor, or None if that decodes the rows differently."""
         found = [one for one in self._catalog.tables_by(table.id) if number_of(one) == number_of(table)]
         return next((one for one in found if one is table or definition_of(one) == definition_of(table)), None)
 
@@ -286,14 +288,14 @@ class ColumnarCopy:
             self._failed_at[number] = self.now()
             if not is_expected(error):
                 raise
-            log.info("table %s was not copied to columns: %s", table.name, logged(error))
+            log.info("could not build the columnar copy of table %s: %s", table.name, logged(error))
 
     async def follow(self, table: Table) -> bool:
-        """Alter a table of the database for its committed definition. Return False if it has to be made anew."""
+        """Alter a copied table to match its committed definition. Returns False if it has to be rebuilt."""
         return number_of(table) in self._preparing or await self._alter(table)
 
     async def _alter(self, table: Table) -> bool:
-        """Return whether the database has the table with that definition now. One that is watched stays so."""
+        """Alter a table, and return whether it now has this definition. A watched table stays watched."""
         number = number_of(table)
         async with self._lock(number):
             stored, database = self.stored.get(number), self._database
@@ -307,11 +309,11 @@ class ColumnarCopy:
             try:
                 self.stored[number] = await database.write(partial(copy.alter, stored))
             except BaseException as error:
-                self._release(number)  # nobody knows which columns it has
+                self._release(number)  # its columns are now unknown
                 self.stored.pop(number, None)
                 if not isinstance(error, Exception) or not (is_expected(error) or _unfit_columns(table, error)):
                     raise
-                log.info("the columns of table %s are not altered: %s", table.name, logged(error))
+                log.info("could not alter the columnar copy of table %s: %s", table.name, logged(error))
                 return False
             self._freed |= not stored.shape.columns.keys() <= self.stored[number].shape.columns.keys()
             if (before := self.watched.get(number)) is not None:
@@ -320,7 +322,7 @@ class ColumnarCopy:
             return True
 
     async def _resume(self, table: Table, snapshot: Timestamp | None) -> bool:
-        """Watch a resting table from its bookmark on. Return False if it has to be filled instead."""
+        """Resume watching a resting table from its bookmark. Returns False if it has to be refilled instead."""
         number, database = number_of(table), await self.open()
         if not await self._alter(table):
             return False
@@ -338,7 +340,7 @@ class ColumnarCopy:
             filling_helps = is_refusal(error) if isinstance(error, DatabaseError) else is_expected(error)
             if not filling_helps or database.damaged:
                 raise
-            log.debug("the columns of table %s do not resume: %s", table.name, logged(error))
+            log.debug("could not resume the columnar copy of table %s: %s", table.name, logged(error))
             return False
         return True
 
@@ -350,23 +352,23 @@ class ColumnarCopy:
         try:
             copy.changes, copy.recent = changes, RecentChanges(bookmark.timestamp)
             now = await self._while_defined(copy)
-            # One fold past the snapshot would put all changes since the bookmark into its overlay.
+            # A single fold past the snapshot would put all changes since the bookmark into the reader's overlay.
             for at in (snapshot, now) if snapshot else (now,):
                 await self._fold(database, copy, at, renew=True, bytes_max=RESUMED_BYTES_MAX)
         except BaseException:
             changes.close()
             raise
         self.watched[number_of(copy.table)] = copy
-        log.info("the columns of table %s have caught up with its changes", copy.table.name)
+        log.info("the columnar copy of table %s has caught up with its changes", copy.table.name)
 
     async def _fill(self, table: Table, snapshot: Timestamp | None) -> None:
         number, began = number_of(table), self.now()
-        TableCopy(table, (), ())  # nothing is loaded for a table whose key cannot be in the copy
+        TableCopy(table, (), ())  # raises before anything is loaded if the key cannot be copied
         by_worker = await is_for_worker(self._coordinator, self._workers, table)
         if by_worker:
             await asyncio.gather(self.open(), self._workers.warm())  # both load their libraries
         database = await self.open()
-        await self._alter(table)  # the file may have been closed until now
+        await self._alter(table)  # the file may only just have been opened
         stored = self.stored.get(number)
         absent, since = frozenset[int](), Timestamp(0)
         unused = wide_columns(table, self._catalog.statistics_of(table))
@@ -381,19 +383,19 @@ class ColumnarCopy:
                 await self._watch(database, copy, since if by_worker else None, snapshot)
                 break
             except ForeignRowsError:
-                log.info("the columns of table %s were made of other rows, and are made anew", table.name)
+                log.info("rebuilding the columnar copy of table %s, which does not match its rows", table.name)
             except Exception as error:
                 if (unfit := _unfit_columns(table, error)) <= absent:
                     raise
                 absent |= unfit
             since = Timestamp(0)
-        done = "were compared with their columns" if since and by_worker else "were copied to columns"
+        done = "were reconciled with the columnar copy" if since and by_worker else "were loaded into the columnar copy"
         log.info("%d rows of table %s %s in %.1f s", copy.rows, table.name, done, self.now() - began)
 
     async def _watch(
         self, database: Database, copy: TableCopy, since: Timestamp | None, snapshot: Timestamp | None
     ) -> None:
-        """Fill a table, and watch its changes from there on. `since`: see `Filling.by_worker`; None: by the node."""
+        """Fill a table and start watching it. See `Filling.by_worker` for `since`. If None, the node reads the rows."""
         coordinator, number = self._coordinator, number_of(copy.table)
         feed = await Feed.open(coordinator, copy.space, self._spill, (snapshot or None) if since is None else None)
         changes, at = NetChanges(feed), feed.position
@@ -417,8 +419,8 @@ class ColumnarCopy:
         self.watched[number] = copy
 
     async def _while_defined(self, copy: TableCopy) -> Timestamp:
-        """A timestamp for work that holds no lock on the table. Raises NotCopiedError if it is defined otherwise."""
-        at = await self._coordinator.oracle.next()  # first: rows up to it have no newer definition than is seen next
+        """Allocate a timestamp for work without a table lock. Raises NotCopiedError if the definition has changed."""
+        at = await self._coordinator.oracle.next()  # first, so the catalog read below covers all rows up to it
         await self._catalog.catch_up()
         if self.committed(copy.table) is None:
             raise NotCopiedError("a table that is defined anew")
@@ -427,7 +429,7 @@ class ColumnarCopy:
     # ---- watching --------------------------------------------------------------------------------
 
     async def catch_up(self, number: int) -> bool:
-        """Fold in what has changed. False: the table rests instead."""
+        """Fold in the pending changes. Returns False if the table rests instead."""
         async with self._lock(number):
             copy, database = self.watched.get(number), self._database
             if copy is None or database is None:
@@ -437,7 +439,7 @@ class ColumnarCopy:
             except Exception as error:
                 if not is_expected(error):
                     raise
-                log.debug("the columns of table %s rest: %s", copy.table.name, logged(error))
+                log.debug("pausing the columnar copy of table %s: %s", copy.table.name, logged(error))
                 self._release(number)
             return number in self.watched
 
@@ -451,9 +453,9 @@ class ColumnarCopy:
         renew: bool = False,
         bytes_max: float = math.inf,
     ) -> Timestamp:
-        """Bring a table of the copy to a timestamp, unless it is there or further: where it is then.
+        """Advance a table to at least timestamp `at`, and return the timestamp that it has reached.
 
-        Changed rows are written with their bookmark. `renew` writes one in any case, as an old one would be refused.
+        Changed rows are written with their bookmark. `renew` writes one even without changes, as old ones are rejected.
         """
         changes = copy.changes
         assert changes is not None, "it is watched"
@@ -469,7 +471,7 @@ class ColumnarCopy:
             try:
                 await database.write(partial(copy.replace, found.old, found.new, bookmark))
             except BaseException as error:
-                self._release(number_of(copy.table))  # nobody knows in which state it is
+                self._release(number_of(copy.table))  # its state is now unknown
                 if _unfit_columns(copy.table, error):
                     raise NotCopiedError(str(error), "a value that is not in the copy") from error
                 raise
@@ -487,7 +489,7 @@ class ColumnarCopy:
             self._freed |= shrunk
 
     async def rest(self, number: int) -> None:
-        """Watch a table no more."""
+        """Stop watching a table."""
         async with self._lock(number):
             self._release(number)
 
@@ -511,19 +513,19 @@ class ColumnarCopy:
             except Exception as error:
                 if not is_expected(error):
                     raise
-                log.info("table %d stays in the columnar copy: %s", number, logged(error))
+                log.info("could not drop table %d from the columnar copy: %s", number, logged(error))
             finally:
-                self._freed = True  # only now, or a measurement meanwhile would count the table, and be the last
+                self._freed = True  # set last, or a concurrent measurement would count the table and clear it
 
     # ---- reading ---------------------------------------------------------------------------------
 
     async def answer(
         self, tables: Sequence[Table], viewer: Viewer, sql: str, *, surely: bool = False
     ) -> AsyncGenerator[pa.RecordBatch]:
-        """The result of a query of the copy, in a transaction's view.
+        """Run a query on the copy in a transaction's view. Raises NotCopiedError or DuckDB's errors.
 
-        It is complete before its first part comes, so that rows can still answer after an error; with `surely` there
-        is none to come. Raises NotCopiedError, and what DuckDB raises.
+        The result is complete before its first batch is yielded, so the row executor can take over after an error. With
+        `surely`, no error is possible and the result is streamed.
         """
         async with AsyncExitStack() as resources:
             self._answering += 1
@@ -540,7 +542,7 @@ class ColumnarCopy:
         self._answering -= 1
 
     async def _begun(self, tables: Sequence[Table], viewer: Viewer) -> tuple[Database, Reader]:
-        """A connection to the copy whose state is a transaction's view."""
+        """Open a connection to the copy that sees exactly a transaction's view."""
         async with AsyncExitStack() as locks:
             copies = []
             for table in sorted(tables, key=number_of):
@@ -560,7 +562,7 @@ class ColumnarCopy:
 
 
 def is_expected(error: Exception) -> bool:
-    """Whether an error is one that the copy may meet, and no bug."""
+    """Whether an error can occur in normal operation of the copy, and is therefore not a bug."""
     if isinstance(error, DatabaseError | NotCopiedError):
         return True
     import duckdb
@@ -569,7 +571,7 @@ def is_expected(error: Exception) -> bool:
 
 
 def _unfit_columns(table: Table, error: BaseException) -> frozenset[int]:
-    """The columns that may have a value which DuckDB cannot hold, if that is the error."""
+    """Return the columns that may hold a value which DuckDB cannot represent, if that caused the error."""
     import duckdb
 
     from shardforge.storage.rows.rowcolumns import OutOfRangeError

@@ -1,4 +1,4 @@
-"""The DuckDB database of the columnar copy: its file, its connections, and the threads on which it is used."""
+"""Wraps the DuckDB database of the columnar copy: its file, its connections, and the threads that call it."""
 
 from __future__ import annotations
 
@@ -31,68 +31,68 @@ if TYPE_CHECKING:
 type Cursor = duckdb.DuckDBPyConnection
 
 FORMAT: Final = 1
-"""Raise it when rows get into the copy otherwise, or fingerprints change: the files of other formats are removed."""
+"""Increment this when the conversion of rows or the fingerprints change. Files of other formats are deleted."""
 BATCH_ROWS = limits.declare(__name__, "BATCH_ROWS", 8192, small=5)
-"""Rows of a result that come at once."""
+"""The number of result rows per batch."""
 RESULT_BYTES = limits.declare(__name__, "RESULT_BYTES", 32 * 1024 * 1024, small=200)
-"""So much of a result is kept in memory, the rest on disk, until all is there."""
+"""The part of a result that is buffered in memory. The rest is spilled to disk until the result is complete."""
 SMALL_RESULT_BYTES = 1024 * 1024
-"""Such a result is never refused: a batch of rows would take as much."""
+"""A result up to this size is always admitted, because a batch in the row executor would need as much memory."""
 RESULTS_PART: Final = 4
-"""Results are outside DuckDB's own limit. Those that wait for clients may take a quarter of it besides."""
+"""Results are outside DuckDB's memory limit. Those waiting for clients may use an extra quarter of that limit."""
 LACKS_MEMORY: Final = "a lack of memory"
 INTERRUPT_SECONDS = 0.01
-"""How often a cancelled query is interrupted, until it has ended."""
+"""The interval at which a cancelled query is interrupted until it stops."""
 READERS_KEPT: Final = 4
 _SCHEMA: Final = averages.MACROS + constant_arguments.MACROS + functions.MACROS + aggregates.MACROS + CATALOG
 _DAMAGE: Final = ("Corrupt database", "IO Error", "FATAL Error", "INTERNAL Error", "Serialization Error")
-"""DuckDB's messages have one of these in their first words when its file or its state is not to be trusted."""
+"""A DuckDB error message that has one of these near its start means that the file or state may be corrupt."""
 
 log = logging.getLogger("shardforge.columns")
 
 
 class Reader(NamedTuple):
-    """A connection that keeps one state of the database."""
+    """A connection that holds one snapshot of the database."""
 
     cursor: Cursor
     writes: int
-    """The number of writes before that state; -1 for a connection that no other query may have."""
+    """The number of writes before the snapshot, or -1 if no other query may reuse the connection."""
 
 
 class Database:
-    """An open database. Made by `open`."""
+    """An open DuckDB database. Create it with `open`."""
 
     def __init__(self, connection: Cursor, blocking: Blocking, directory: Path | None, memory: int) -> None:
         self.memory = memory
-        """DuckDB's own limit."""
+        """DuckDB's memory limit."""
         self.damaged = False
-        """Whether DuckDB has met an error after which nothing of it is used."""
+        """Whether DuckDB has raised an error after which the database must not be used."""
         self.result_bytes = 0
-        """The memory of the results that are being read."""
+        """The memory used by results that are being read."""
         self._result_bytes_max = memory // RESULTS_PART
         self._connection = connection
         self._blocking = blocking
         self._directory = directory
         self._writes = 0
         self._idle: list[Cursor] = []
-        """Connections that keep the present state. A query that takes one needs a single trip to a thread."""
+        """Pooled connections on the current snapshot. A query that reuses one needs only one handoff to a thread."""
 
     @classmethod
     async def open(
         cls, blocking: Blocking, directory: Path | None, config: ColumnsConfig
     ) -> tuple[Database, dict[int, Stored]]:
-        """The database in a directory or in memory, and the tables that it has. Raises NotCopiedError."""
+        """Open the database in a directory or in memory, and return it with its tables. Raises NotCopiedError."""
         connection, stored = await _finished(blocking, partial(_open, directory, config), lambda made: made[0].close())
         return cls(connection, blocking, directory, config.memory), stored
 
     async def close(self, *, remove: bool) -> None:
-        """Give back the memory, and with `remove` the disk space."""
+        """Close the database to release its memory. With `remove`, also delete its file."""
         self._idle = []
         self._writes += 1
         await _finished(self._blocking, partial(_close, self._connection, self._directory if remove else None))
 
     async def run[T](self, call: Callable[[], T]) -> T:
-        """The result of a call on a thread, which has ended when this does, cancelled or not."""
+        """Run a call on a thread. The call has finished when this returns or raises, even on cancellation."""
         return await _finished(self._blocking, partial(self._watched, call))
 
     def _watched[T](self, call: Callable[[], T]) -> T:
@@ -105,21 +105,21 @@ class Database:
     # ---- writing ---------------------------------------------------------------------------------
 
     async def write[T](self, work: Callable[[Cursor], T]) -> T:
-        """Change the copy, in one transaction."""
+        """Run `work` in a write transaction."""
         with await self.begin() as cursor:
             return await self.commit(cursor, work)
 
     async def begin(self) -> Cursor:
-        """A connection with a transaction for changes. The caller closes it."""
+        """Open a connection with a write transaction. The caller must close it."""
         return await self.run(lambda: self._connection.cursor().execute("BEGIN"))
 
     async def commit[T](self, cursor: Cursor, work: Callable[[Cursor], T]) -> T:
-        """Do the last work of a transaction, and commit it."""
+        """Run the final `work` of a transaction, and commit it."""
         idle, self._idle = self._idle, []
 
         def last() -> T:
             with cursor:
-                for reader in idle:  # DuckDB keeps old rows for them
+                for reader in idle:  # they would make DuckDB retain old row versions
                     reader.close()
                 found = work(cursor)
                 cursor.execute("COMMIT")
@@ -132,28 +132,28 @@ class Database:
             self._idle = []
 
     async def file_bytes(self) -> int:
-        """The size of its file and of that file's log; 0 in memory."""
+        """Return the size of the database file and its log, or 0 in memory."""
         return 0 if self._directory is None else await self.run(partial(_file_bytes, self._directory))
 
     async def used_bytes(self) -> int:
-        """Free the blocks of removed rows, and return the bytes of the others. Raises what DuckDB raises."""
+        """Free the blocks of deleted rows, and return the bytes still in use. Propagates DuckDB's errors."""
         idle, self._idle = self._idle, []
         return await self.run(partial(_used_bytes, self._connection, idle))
 
     # ---- reading ---------------------------------------------------------------------------------
 
     async def reader(self, overlays: Sequence[Overlay]) -> Reader:
-        """A connection that keeps the present state, under overlays. It is for one call of `answer`."""
+        """Return a connection on the current snapshot with overlays applied. It is valid for one call of `answer`."""
         writes = -1 if overlays else self._writes
         if self._idle and not overlays:
             return Reader(self._idle.pop(), writes)
         return Reader(await self.run(partial(_begin, self._connection, overlays)), writes)
 
     async def answer(self, reader: Reader, sql: str, spill: SpillSpace | None) -> AsyncGenerator[pa.RecordBatch | None]:
-        """A single None when DuckDB has done its work, and then the result.
+        """Run a query. Yields a single None once DuckDB has executed it, and then the result batches.
 
-        With `spill` the result is complete by then, and waits there if it is large.
-        Raises NotCopiedError, and what DuckDB raises.
+        With `spill`, the result is complete by then, and is spilled there if it is large. Raises NotCopiedError or
+        DuckDB's errors.
         """
         cursor, reusable, counted = reader.cursor, False, 0
         try:
@@ -182,7 +182,10 @@ class Database:
                 await self._blocking.run(cursor.close)
 
     def _admit(self, batches: deque[pa.RecordBatch]) -> int:
-        """Count the bytes of a result, and return them. Raises NotCopiedError if other results leave no room."""
+        """Account for a result's memory, and return the amount.
+
+        Raises NotCopiedError if other results leave no room.
+        """
         size: int = sum(batch.nbytes for batch in batches)
         if size <= SMALL_RESULT_BYTES:
             return 0
@@ -192,26 +195,26 @@ class Database:
         return size
 
     async def _interruptible[T](self, cursor: Cursor, call: Callable[[], T]) -> T:
-        """The result of a call on a thread, which ends soon when the caller is cancelled."""
+        """Run a call on a thread, and interrupt it if the caller is cancelled."""
         running = asyncio.ensure_future(self._blocking.run(partial(self._watched, call)))  # noqa: TID251
         try:
             return await shielded(running)
         except asyncio.CancelledError:
-            while not running.done():  # DuckDB forgets an interrupt that comes before a query begins to execute
+            while not running.done():  # DuckDB ignores an interrupt that arrives before execution starts
                 cursor.interrupt()
-                with suppress(asyncio.CancelledError):  # the first one is raised below
+                with suppress(asyncio.CancelledError):  # the first cancellation is re-raised below
                     await asyncio.wait([running], timeout=INTERRUPT_SECONDS)
             await outlast(running)
             raise
 
 
 async def _finished[T](blocking: Blocking, call: Callable[[], T], unwanted: Callable[[T], None] | None = None) -> T:
-    """The result of a call on a thread. DuckDB refuses to close what is being used, so a cancel waits for its end."""
+    """Run a call on a thread. Cancellation waits for it, because DuckDB cannot close a connection that is in use."""
     running = asyncio.ensure_future(blocking.run(call))  # noqa: TID251
     try:
         return await shielded(running)
     except asyncio.CancelledError:
-        with suppress(asyncio.CancelledError):  # the first one is raised below
+        with suppress(asyncio.CancelledError):  # the first cancellation is re-raised below
             await outlast(running)
         if unwanted is not None and not running.cancelled() and running.exception() is None:
             unwanted(running.result())
@@ -222,7 +225,7 @@ async def _finished[T](blocking: Blocking, call: Callable[[], T], unwanted: Call
 
 
 def _open(directory: Path | None, config: ColumnsConfig) -> tuple[Cursor, dict[int, Stored]]:
-    # Most nodes never need these. They take a third of a second, in which others have their turns.
+    # Most nodes never need these imports. They take a third of a second, during which other tasks keep running.
     import duckdb
 
     import shardforge.storage.rows.rowcolumns  # noqa: F401
@@ -239,7 +242,7 @@ def _open(directory: Path | None, config: ColumnsConfig) -> tuple[Cursor, dict[i
                     connection = failing.enter_context(connect(file, config, new=False))
                     stored = stored_tables(connection)
                 except duckdb.Error as error:
-                    log.info("the columnar copy is made anew, as its file cannot be read: %s", type(error).__name__)
+                    log.info("rebuilding the columnar copy because its file is unreadable: %s", type(error).__name__)
                 else:
                     failing.pop_all()
                     return connection, stored
@@ -251,7 +254,7 @@ def _open(directory: Path | None, config: ColumnsConfig) -> tuple[Cursor, dict[i
 
 
 def connect(file: Path | None, config: ColumnsConfig, *, new: bool = True) -> Cursor:
-    """A connection to the database in a file, or in memory."""
+    """Connect to the database in a file, or in memory."""
     import duckdb
     from duckdb.func import ARROW
 
@@ -263,14 +266,14 @@ def connect(file: Path | None, config: ColumnsConfig, *, new: bool = True) -> Cu
         "autoload_known_extensions": False,
     }
     if file is not None:
-        shutil.rmtree(file.with_name("spill"), ignore_errors=True)  # what a killed process left
+        shutil.rmtree(file.with_name("spill"), ignore_errors=True)  # left over from a killed process
         settings["temp_directory"] = str(file.with_name("spill"))
         settings["max_temp_directory_size"] = f"{config.spill_size // 1024}KiB"
     database = duckdb.connect(":memory:" if file is None else str(file), config=settings)
     if new:
         database.execute(f"BEGIN; {_SCHEMA} COMMIT")
     database.create_function("sort_key", _sort_keys, ["VARCHAR", "VARCHAR"], "BLOB", type=ARROW)
-    # It makes sum(a) + b * count(*) of sum(a + b), in which an integer out of range goes unnoticed.
+    # This optimizer rewrites sum(a + b) to sum(a) + b * count(*), which hides an integer overflow.
     database.execute("SET disabled_optimizers = 'aggregate_function_rewriter'")
     database.execute("SET enable_external_access = false")
     database.execute("SET lock_configuration = true")
@@ -278,7 +281,7 @@ def connect(file: Path | None, config: ColumnsConfig, *, new: bool = True) -> Cu
 
 
 def _sort_keys(texts: Any, orders: Any) -> Any:
-    """DuckDB calls this for Arrow columns of texts that have one order. It evaluates the annotations."""
+    """Compute collation keys for DuckDB, for texts that share one collation. DuckDB evaluates the annotations."""
     from shardforge.sql.types.collation.columns import column_keys
 
     return column_keys(texts.combine_chunks(), orders[0].as_py() if len(orders) else WEIGHTS)
@@ -293,7 +296,7 @@ def _close(connection: Cursor, removed: Path | None) -> None:
 def _file_bytes(directory: Path) -> int:
     size = 0
     for file in directory.glob("copy-*"):
-        with suppress(OSError):  # the log comes and goes
+        with suppress(OSError):  # the log may be deleted at any time
             size += file.stat().st_size
     return size
 
@@ -308,7 +311,7 @@ def _used_bytes(connection: Cursor, idle: Sequence[Cursor]) -> int:
 
 def _begin(connection: Cursor, overlays: Sequence[Overlay]) -> Cursor:
     cursor = connection.cursor()
-    cursor.execute("BEGIN; SELECT 1 FROM copied LIMIT 0")  # the first look at a table decides the state of all
+    cursor.execute("BEGIN; SELECT 1 FROM copied LIMIT 0")  # the first read fixes the snapshot for all tables
     if overlays:
         ((name,),) = cursor.execute("SELECT current_database()").fetchall()
         for overlay in overlays:
@@ -317,7 +320,7 @@ def _begin(connection: Cursor, overlays: Sequence[Overlay]) -> Cursor:
 
 
 def _first(cursor: Cursor, sql: str) -> tuple[deque[pa.RecordBatch], Any]:
-    """The first part of a result, and what reads the rest, if there is any."""
+    """Run a query. Returns its first batches, and a reader for the rest if there is more."""
     import duckdb
 
     try:
@@ -336,12 +339,12 @@ def _first(cursor: Cursor, sql: str) -> tuple[deque[pa.RecordBatch], Any]:
 
 
 def _next(reader: pa.RecordBatchReader) -> pa.RecordBatch | None:
-    """The next part of a result; None: there is none. Raises NotCopiedError."""
+    """Return the next batch of a result, or None at its end. Raises NotCopiedError."""
     try:
         return reader.read_next_batch()
     except StopIteration:
         return None
-    except OSError as error:  # what DuckDB raises in the midst of a result
+    except OSError as error:  # DuckDB's errors in the middle of a result have this type
         kind = LACKS_MEMORY if str(error).startswith("Out of Memory") else "an error in DuckDB"
         raise NotCopiedError(str(error), kind) from error
 

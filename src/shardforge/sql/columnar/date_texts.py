@@ -1,4 +1,4 @@
-"""to_char of dates and timestamps in DuckDB's SQL, for templates of the usual fields."""
+"""Translates to_char on dates and timestamps to DuckDB's SQL, for templates that use only common fields."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _OF_DATES: Final = {
     "WW": (2, "(part_of_date('doy', {0}) - 1) // 7 + 1"),
     "W": (1, "(part_of_date('day', {0}) - 1) // 7 + 1"),
 }
-"""Digits and number of each field."""
+"""The width in digits and the SQL expression of each field."""
 _OF_MOMENTS: Final = {
     "HH24": (2, "part_of_date('hour', {0})"),
     "HH12": (2, "(part_of_date('hour', {0}) + 11) % 12 + 1"),
@@ -42,9 +42,9 @@ _NAMES: Final = {
 
 
 def written(moment: str, template: str, *, is_date: bool = False) -> str | None:
-    """The moment's text; None for other fields. `is_date`: only for those that a date has."""
+    """Translate to_char, or return None for an unsupported field. If `is_date`, time fields are unsupported."""
     nodes = parse_template(template)
-    if not any(node.kind is NodeKind.FIELD for node in nodes):  # only a field makes the text of NULL NULL
+    if not any(node.kind is NodeKind.FIELD for node in nodes):  # without a field, NULL input would not give NULL
         return None
     parts: list[str] = []
     for node in nodes:

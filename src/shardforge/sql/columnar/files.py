@@ -1,4 +1,4 @@
-"""Record batches as the bytes of an Arrow stream or a Parquet file, and back."""
+"""Writes record batches as an Arrow stream or a Parquet file, and reads them back."""
 
 from __future__ import annotations
 
@@ -16,53 +16,53 @@ from shardforge.sql.columnar.arrow_texts import TextsOf, sql_type_of
 from shardforge.sql.columnar.batches import BATCH_BYTES, BATCH_ROWS, LISTS, bounded
 
 GROUP_BYTES: Final = 32 * 1024 * 1024
-"""A row group of a Parquet file is written when it has this many bytes in memory."""
+"""A Parquet row group is written once this many bytes are buffered."""
 STEP_ROWS: Final = 500
-"""Parquet is decoded in steps of at most this many rows, which bounds the memory where rows suddenly get wider."""
+"""The maximum rows per Parquet decoding step, which bounds memory if rows suddenly become wider."""
 _BUFFER_BYTES: Final = 64 << 10
 _WRAPPING_MICROS: Final = (1 << 63) // 1000
 _END_OF_STREAM: Final = b"\xff\xff\xff\xff\0\0\0\0"
 _LEGACY_END: Final = b"\0\0\0\0"
 _MAGIC: Final = b"ARROW1\0\0"
-"""Arrow's file format begins with this. It is read by its index: what polars writes before that is no stream."""
+"""The magic of Arrow's file format. Such a file is read by its footer, as polars writes no valid stream before it."""
 
 
 class BatchWriter(Protocol):
-    """Makes the bytes of a file, as far as they are due."""
+    """Serializes batches incrementally. Each call returns the bytes that are ready."""
 
     def write(self, batch: pa.RecordBatch) -> bytes: ...
     def end(self) -> bytes: ...
 
 
 class ArrowWriter:
-    """An Arrow stream."""
+    """Writes an Arrow stream."""
 
     def __init__(self, schema: pa.Schema) -> None:
         self._due = bytes(schema.serialize())
 
     def write(self, batch: pa.RecordBatch) -> bytes:
-        """The bytes of a batch."""
+        """Serialize a batch, preceded by the schema on the first call."""
         due, self._due = self._due, b""
         return due + bytes(batch.serialize())
 
     def end(self) -> bytes:
-        """The end."""
+        """Return the final bytes of the stream."""
         return self._due + _END_OF_STREAM
 
 
 class ParquetWriter:
-    """A Parquet file."""
+    """Writes a Parquet file."""
 
     def __init__(self, schema: pa.Schema) -> None:
         self._schema = schema
         self._sink = _Sink()
-        # By default pyarrow writes data pages of version 2, which not all readers know.
+        # By default, pyarrow writes version 2 data pages, which not all readers support.
         self._writer = pq.ParquetWriter(self._sink, schema, write_page_checksum=True, data_page_version="1.0")
         self._batches: list[pa.RecordBatch] = []
         self._size = 0
 
     def write(self, batch: pa.RecordBatch) -> bytes:
-        """The bytes of a row group, when there are rows enough."""
+        """Buffer a batch, and return the bytes of a row group once enough rows are buffered."""
         self._batches.append(batch)
         self._size += batch.nbytes
         if self._size >= GROUP_BYTES:
@@ -75,14 +75,14 @@ class ParquetWriter:
             self._writer.write_table(pa.Table.from_batches(batches, self._schema))
 
     def end(self) -> bytes:
-        """The remaining bytes of the file, and its index."""
+        """Return the remaining bytes of the file, including its footer."""
         self._write_group()
         self._writer.close()
         return self._sink.take()
 
 
 class _Sink(io.RawIOBase):
-    """Keeps what is written until it is taken."""
+    """An output file that buffers its bytes until `take` is called."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -110,14 +110,14 @@ WRITERS: Final[dict[str, Callable[[pa.Schema], BatchWriter]]] = {"arrow": ArrowW
 
 
 class FileReader:
-    """A whole file's schema and batches. Raises QueryError 22P04 for what is no such file."""
+    """Reads the schema and batches of a complete file. Raises QueryError 22P04 if the file is invalid."""
 
     def __init__(self, form: str, file: Any) -> None:
         self._form = form
         self.truncated: set[str] = set()
-        """The INT96 columns whose nanoseconds the batches lack."""
+        """The INT96 columns whose nanoseconds were truncated."""
         self.lacks_end = False
-        """Whether the batches were those of a stream without its end marker. The format allows that."""
+        """Whether the stream had no end marker, which the format allows."""
         try:
             if form == "parquet":
                 unit, self.truncated = _int96_unit(file)
@@ -166,7 +166,7 @@ def _opened_parquet(file: Any, int96_unit: str) -> tuple[pa.Schema, Iterable[pa.
 
 
 def _parquet(file: Any, int96_unit: str) -> pq.ParquetFile:
-    """By default pyarrow ignores checksums, and buffers whole row groups."""
+    """Open a Parquet file. By default, pyarrow would ignore checksums and buffer whole row groups."""
     return pq.ParquetFile(
         file,
         coerce_int96_timestamp_unit=int96_unit,
@@ -177,7 +177,7 @@ def _parquet(file: Any, int96_unit: str) -> pq.ParquetFile:
 
 
 def _parquet_batches(parquet: pq.ParquetFile) -> Iterator[pa.RecordBatch]:
-    """The metadata has only encoded sizes, so the size of each step follows from the rows of the previous one."""
+    """Yield bounded batches. The metadata has only encoded sizes, so each step is sized from the previous one."""
     missing = sum(parquet.metadata.row_group(number).num_rows for number in range(parquet.num_row_groups))
     held: list[pa.RecordBatch] = []
     rows = size = 0
@@ -193,7 +193,7 @@ def _parquet_batches(parquet: pq.ParquetFile) -> Iterator[pa.RecordBatch]:
             held, rows, size = [], 0, 0
         held.append(_with_wide_indices(batch))
         rows, size = rows + batch.num_rows, size + whole
-    if missing:  # checksums do not cover the headers of pages, and pyarrow skips a page of an unknown type
+    if missing:  # checksums do not cover page headers, and pyarrow skips pages of unknown type
         raise pa.ArrowInvalid("The pages and the footer disagree about the number of rows.")
     if held:
         yield pa.concat_batches(held)
@@ -209,9 +209,9 @@ def _with_wide_indices(batch: pa.RecordBatch) -> pa.RecordBatch:
 
 
 def _int96_unit(file: Any) -> tuple[str, set[str]]:
-    """The unit in which to read a file's INT96 timestamps, and the columns that lose nanoseconds by it.
+    """Choose the unit for a file's INT96 timestamps. Also returns the columns that lose nanoseconds in that unit.
 
-    pyarrow has one unit for the whole file. Nanoseconds reach only from 1677 to 2262, and wrap outside that range.
+    pyarrow uses one unit for the whole file. Nanoseconds cover only 1677 to 2262, and overflow outside that range.
     """
     micros, nanos = _parquet(file, "us"), _parquet(file, "ns")
     finer: set[str] = set()
@@ -223,13 +223,13 @@ def _int96_unit(file: Any) -> tuple[str, set[str]]:
             arrays = (batch[0].flatten() if isinstance(field.type, LISTS) else batch[0] for batch in pair)
             coarse, fine = (array.cast(pa.int64()) for array in arrays)
             wraps = wraps or (pc.max(pc.abs(coarse)).as_py() or 0) >= _WRAPPING_MICROS
-            if not pc.multiply(coarse, 1000).equals(fine):  # both sides wrap alike
+            if not pc.multiply(coarse, 1000).equals(fine):  # both sides overflow identically
                 finer.add(field.name)
     return ("ns", set()) if finer and not wraps else ("us", finer)
 
 
 def as_csv(batch: pa.RecordBatch, columns: Sequence[tuple[int, TextsOf]]) -> bytes:
-    """The rows as COPY's CSV: texts in quotes, NULL as nothing. `columns`: the place of each, and its conversion."""
+    """Format rows as COPY's CSV, with quoted texts and empty NULLs. `columns` has (position, converter) pairs."""
     texts = [convert(batch.column(place)) for place, convert in columns]
     sink = pa.BufferOutputStream()
     csv.write_csv(pa.record_batch(texts, [""] * len(texts)), sink, csv.WriteOptions(include_header=False))

@@ -1,10 +1,10 @@
-"""Fills one table of the columnar copy with its rows as of a timestamp, in one transaction of DuckDB.
+"""Fills one table of the columnar copy with its rows as of a timestamp, in a single DuckDB transaction.
 
-A worker reads a large table from the engines' files. The node itself reads a small one, and one that has a shard
-which another node leads.
+A worker reads a large table from copies of its shards (`bulk.sources`). The node itself reads a small one.
 
-A table that is in DuckDB's file already comes here when its bookmark is refused, or when much has changed. Its rows
-stay only if the worker finds their fingerprints among the stored rows, and the worker sends all rows that are newer.
+A table that is already in DuckDB's file is refilled when its bookmark is rejected, or when much has changed. An
+existing row is kept only if the worker finds its fingerprint among the stored rows, and the worker sends all newer
+rows.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 BLOCK_ROWS: Final = limits.declare(__name__, "BLOCK_ROWS", 60_000, small=50)
 BLOCK_BYTES: Final = 32 << 20
-"""This many rows or bytes that the node has read go into DuckDB at once."""
+"""The row and byte limits of one insert into DuckDB, when the node reads the rows itself."""
 
 Step = Callable[[Cursor], None]
 
@@ -45,25 +45,25 @@ class Filled(NamedTuple):
 
     stored: Stored
     unchanged_since: Timestamp
-    """A reader whose snapshot is this or a later one, up to that of the copy, sees the same rows."""
+    """Any snapshot between this timestamp and that of the copy sees the same rows."""
 
 
 class ForeignRowsError(NotCopiedError):
-    """The table in DuckDB's file lacks rows that it must have: it is of another cluster or of another history."""
+    """Raised when a table in DuckDB's file lacks rows that it must have, so it is from another cluster or history."""
 
     def __init__(self) -> None:
         super().__init__("a copy of other rows")
 
 
 async def is_for_worker(coordinator: Coordinator, workers: Workers, table: Table) -> bool:
-    """Whether a worker is to read a table."""
+    """Decide whether a worker should read a table."""
     chooser = Chooser(workers)
     rows = await estimated_rows(coordinator, table, enough=chooser.threshold("columns"))
     return chooser.choose("columns", rows or 0) is not None
 
 
 class Filling:
-    """One attempt. The caller keeps the versions of the timestamp."""
+    """One attempt to fill a table. The caller must protect the versions at `at` from garbage collection."""
 
     def __init__(self, database: Database, coordinator: Coordinator, copy: TableCopy, at: Timestamp) -> None:
         self._database = database
@@ -73,13 +73,13 @@ class Filling:
         self._newest = at
 
     async def by_node(self) -> Filled:
-        """Make the table anew. Raises OutOfRangeError, and what DuckDB raises."""
+        """Rebuild the table from scratch, reading its rows in the node. Raises OutOfRangeError or DuckDB's errors."""
         return await self._fill(self._read_here(), Timestamp(0))
 
     async def by_worker(self, work: Work, since: Timestamp) -> Filled:
-        """`since`: up to when the table's rows have fingerprints; 0 makes it anew.
+        """Fill the table using a worker. Its rows up to `since` have fingerprints. If that is 0, it is rebuilt.
 
-        Raises as `by_node`, and NotCopiedError, StorageError.
+        Raises the same errors as `by_node`, and also NotCopiedError and StorageError.
         """
         table, spans = self._copy.table, tuple(self._copy.space.whole())
         copies = await engine_copies(self._coordinator, table, spans, self._at, work)
@@ -99,7 +99,7 @@ class Filling:
             await database.run(cursor.close)
 
     async def _take(self, steps: AsyncIterable[Step], cursor: Cursor) -> None:
-        """Do each step on a thread while the next one is being read."""
+        """Run each step on a thread while the next one is being read."""
         running: asyncio.Future[None] | None = None
         try:
             async for step in steps:
@@ -125,7 +125,7 @@ class Filling:
                     if len(rows) >= BLOCK_ROWS or size >= BLOCK_BYTES:
                         yield partial(self._copy.insert, rows)
                         rows, size = [], 0
-                    await unpatched.sleep(0.001)  # a commit is a chain of turns: each would wait for a chunk otherwise
+                    await unpatched.sleep(0.001)  # otherwise each step of a commit would wait for a chunk
         finally:
             await transaction.rollback()
         if rows:
@@ -147,7 +147,7 @@ class Filling:
             if found.kept:
                 kept.append(found.kept)
             if found.added and since:
-                added.append(found.added)  # they wait until the old rows are sorted out
+                added.append(found.added)  # added after the stale rows are removed
             elif found.added:
                 yield partial(_add, copy, found.added)
         self._newest = Timestamp(found.newest)
@@ -161,7 +161,7 @@ class Filling:
 
 
 def _mapped(path: str) -> pa.Table:
-    """The contents of a worker's file, which is removed. They stay on disk until they are let go."""
+    """Memory-map a worker's file and unlink it. Its data stays on disk until the table is released."""
     import pyarrow as pa
 
     try:
@@ -170,7 +170,7 @@ def _mapped(path: str) -> pa.Table:
     except (OSError, pa.ArrowException) as error:
         raise NotCopiedError("a worker's file that cannot be read") from error
     finally:
-        with suppress(OSError):  # it goes with the worker's folder then
+        with suppress(OSError):  # it is then removed with the worker's directory
             Path(path).unlink()
 
 
@@ -179,7 +179,7 @@ def _add(copy: TableCopy, path: str, cursor: Cursor) -> None:
 
 
 def _keep_only(copy: TableCopy, paths: Sequence[str], cursor: Cursor) -> None:
-    """Remove all rows but those with the fingerprints in some files. Raises ForeignRowsError if one is missing."""
+    """Delete all rows whose fingerprints are not in the files. Raises ForeignRowsError if a listed row is missing."""
     import pyarrow as pa
 
     if not paths:

@@ -1,9 +1,10 @@
-"""The functions that mean the same in DuckDB, by pg_proc oid. What is not here, rows answer.
+"""Lists the functions that have an exact equivalent in DuckDB, by pg_proc oid. Any other needs the row executor.
 
-A template names the arguments {0}, {1} ...; DuckDB raises an error where PostgreSQL does (an integer out of range), and
-any error sends the query back to rows. Numerics have rules of their own, for the digits that PostgreSQL shows.
+A template refers to the arguments as {0}, {1} and so on. DuckDB raises an error wherever PostgreSQL does, as on integer
+overflow, and any error makes the query fall back to the row executor. Numerics are handled separately, to reproduce the
+scale that PostgreSQL displays.
 
-`tests/unit/sql/columnar/test_functions.py` compares every template with the Python function over edge values.
+`tests/unit/sql/columnar/test_functions.py` compares every template with the Python function on edge values.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=")
 _ARITHMETIC: Final = {"+": "+", "-": "-", "*": "*", "/": "//", "%": "%"}
 
 ADD, SUBTRACT, MULTIPLY, DIVIDE = "numeric_add", "numeric_sub", "numeric_mul", "numeric_div"
-"""Functions of numerics that have rules of their own, by PostgreSQL's internal names."""
+"""The numeric functions that are handled separately, by PostgreSQL's internal names."""
 
 _TEMPLATES: Final = {
     "int2um": "checked(-{0})",
@@ -88,7 +89,7 @@ _TEMPLATES: Final = {
     "date_timestamp": "{0}::TIMESTAMP",
     "timestamp_date": "{0}::DATE",
 }
-"""By PostgreSQL's internal names."""
+"""The SQL templates, by PostgreSQL's internal function names."""
 
 MACROS: Final = """
 -- The plus keeps DuckDB from making i > 4 of i + 1 > 5, in which an integer out of range goes unnoticed.
@@ -125,27 +126,27 @@ def _comparable(left: int, right: int) -> bool:
 
 @cache
 def templates() -> dict[int, str]:
-    """By pg_proc oid: SQL over the arguments."""
+    """Return the SQL template of each supported function, by pg_proc oid."""
     found = {row.oid: _TEMPLATES[row.prosrc] for row in pgdata.procs() if row.prosrc in _TEMPLATES}
     for row in pgdata.operators():
         if row.oprname in _COMPARISONS and _comparable(row.oprleft, row.oprright):
             found[row.oprcode] = f"({{0}} {row.oprname} {{1}})"
         elif row.oprname in _ARITHMETIC and row.oprleft in INTEGERS and row.oprright in INTEGERS:
             found[row.oprcode] = f"checked({{0}} {_ARITHMETIC[row.oprname]} {{1}})"
-    for name in ("text", "bpchar"):  # both are without trailing blanks
+    for name in ("text", "bpchar"):  # neither has trailing blanks in the copy
         found.update({row.oid: "{0}" for row in pgdata.procs_named(name) if row.proargtypes == (oids.BPCHAR,)})
     return found
 
 
 @cache
 def equalities() -> Collection[int]:
-    """The pg_proc oids of = among them."""
+    """Return the pg_proc oids of the supported `=` operators."""
     return _comparisons("=")
 
 
 @cache
 def inequalities() -> Collection[int]:
-    """The pg_proc oids of <> among them."""
+    """Return the pg_proc oids of the supported `<>` operators."""
     return _comparisons("<>")
 
 
@@ -157,7 +158,7 @@ def _comparisons(name: str) -> Collection[int]:
 
 @cache
 def numeric_functions() -> dict[int, str]:
-    """ADD and its like, by pg_proc oid."""
+    """Map pg_proc oids to ADD, SUBTRACT, MULTIPLY and DIVIDE."""
     return {
         row.oid: row.prosrc
         for row in pgdata.procs()
@@ -170,7 +171,7 @@ _LIKES: Final = {"~~": "LIKE", "!~~": "NOT LIKE", "~~*": "ILIKE", "!~~*": "NOT I
 
 @cache
 def likes() -> dict[int, str]:
-    """LIKE, ILIKE and their opposites over text and char(n), by pg_proc oid."""
+    """Map the pg_proc oids of LIKE, ILIKE and their negations on text and char(n) to their keywords."""
     return {
         row.oprcode: _LIKES[row.oprname]
         for row in pgdata.operators()
@@ -180,7 +181,7 @@ def likes() -> dict[int, str]:
 
 @cache
 def integer_casts() -> dict[int, int]:
-    """Casts from integers to numeric, by pg_proc oid: how many digits they need."""
+    """Map the pg_proc oids of integer-to-numeric casts to the number of digits that they need."""
     digits = {oids.INT2: 5, oids.INT4: 10, oids.INT8: 19}
     return {
         row.oid: digits[row.proargtypes[0]]

@@ -1,7 +1,7 @@
-"""The background work of the columnar copy: it copies large tables before anybody asks, and lets others rest or go.
+"""Background maintenance of the columnar copy: copies large tables in advance, and pauses or drops other copies.
 
-Only a node that is alone copies ahead, because in a cluster most nodes are never asked for a report. While nothing is
-committed, such a node only compares two numbers now and then.
+Only a single-node cluster copies in advance, because in a larger cluster most nodes never receive an analytical query.
+While nothing is committed, such a node only compares two counters periodically.
 """
 
 from __future__ import annotations
@@ -26,31 +26,31 @@ from shardforge.sql.columnar.overlays import NotCopiedError, logged
 from shardforge.telemetry.usage import Usage
 
 AHEAD_ROWS = 100_000
-"""A table of this many rows is copied before a query asks for it. Rows answer a smaller one in a moment."""
+"""A table of at least this many rows is copied before a query needs it. The row executor is fast on smaller ones."""
 UNASKED_COMPARISON_ROWS = 5_000_000
-"""A resting copy of more rows waits for a query, because waking it may read the whole table."""
+"""A resting copy with more rows is resumed only for a query, because resuming may read the whole table."""
 TICK_SECONDS = 0.25
-"""The node is quiet when nothing was committed for so long, and no transaction is open."""
+"""The interval between rounds. The node is quiet if nothing was committed for one, and no transaction is open."""
 FOLD_SECONDS = 10.0
-"""After a commit, tables are folded within this time, so that old versions of their rows can go."""
+"""After a commit, tables are folded within this time, so that their old row versions can be collected."""
 SHRINK_SECONDS = 30.0
 SHRINK_BUSY_SECONDS = 600.0
-"""How often it looks for space to give back: when the node is quiet, and when it never is."""
+"""The intervals between attempts to reclaim space, on a quiet node and on a busy one."""
 SAMPLE_SECONDS = 30.0
-"""A copy that nobody has asked for waits at most so long for its table's statistics."""
+"""The maximum time that an advance copy waits for its table's statistics."""
 ASKED_SECONDS = 3600.0
-"""For so long after a query has asked for a table, it is watched whatever that costs."""
+"""After a query has used a table, the table stays watched for this long, whatever the cost."""
 UNASKED_CHANGES: Final = 1000
-"""A table that nobody has asked for rests when it has more changes than this between two folds."""
+"""A table that no query has used is paused if it has more changes than this between two folds."""
 _ROW_BYTES_MIN: Final = 8
 _BYTES_A_COUNT: Final = 1000
-"""The counters of all tables are read again when the data has changed by this much for each. So writes pay for it."""
+"""All tables' counters are reread after this many changed bytes per table, which amortizes the cost over writes."""
 
 log = logging.getLogger("shardforge.columns")
 
 
 class Keeper:
-    """Looks after the copy of one process."""
+    """Maintains the columnar copy of one process."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class Keeper:
         commits: Callable[[], int],
         sampled: asyncio.Event,
     ) -> None:
-        """`commits` counts those at this node's leaders. `sampled` is set while no table waits for statistics."""
+        """`commits` counts the commits at this node's leaders. `sampled` is set while no table awaits statistics."""
         self._sampled = sampled
         self._catalog = catalog
         self._commits = commits
@@ -74,19 +74,19 @@ class Keeper:
         self._clock = clock
         self._tables = KnownTables(catalog)
         self._counted_size = 0
-        """The bytes of all replicas when the inserts of all tables were last looked through."""
+        """The total size of all replicas when the tables' insert counters were last checked."""
         self._ahead: asyncio.Task[None] | None = None
         self._measured = (0, 0)
-        """The last timestamp, and the entries applied here, when the resting tables were last measured."""
+        """The last timestamp and the number of locally applied entries when the resting tables were last measured."""
         self._seen = self._folded = commits()
         self._surveyed = -1
-        """The counts of commits at the last round, fold and survey."""
+        """The commit counts at the last round, the last fold and the last survey for large tables."""
         self._fold_at, self._shrunk_at = copy.now() + FOLD_SECONDS, copy.now()
         self._was_quiet = False
-        """Whether a round since the last fold has seen no commit."""
+        """Whether some round since the last fold saw no commit."""
 
     def start(self, owner: Tasks) -> None:
-        """Take up a stored copy, and look after it until the owner ends."""
+        """Reopen a stored copy, and maintain it until `owner` stops."""
         if self._copy.was_stored:
             self._ahead = owner.spawn(self._resume(), "columnar copy")
         job = Job("columnar copy", Lifetime.INCARNATION, self._round, TICK_SECONDS, end=self._stop_survey)
@@ -101,12 +101,12 @@ class Keeper:
         quiet, self._seen = last == self._seen, last
         self._was_quiet |= quiet
         due = copy.now() >= self._fold_at
-        # A node that has just begun copies its tables however busy it is.
+        # A node that has just started copies its tables however busy it is.
         may_survey = (quiet and not self._coordinator.active) or (due and (quiet or self._surveyed < 0))
         if last != self._surveyed and may_survey and self._begin_survey():
             self._surveyed = last
         if due:
-            if last != self._folded or not self._is_alone():  # its tables keep old versions at all nodes
+            if last != self._folded or not self._is_alone():  # its feeds retain old versions on all nodes
                 await self._fold(busy=not self._was_quiet)
             self._folded, self._fold_at, self._was_quiet = last, copy.now() + FOLD_SECONDS, False
         if copy.is_open and copy.now() - self._shrunk_at >= (SHRINK_SECONDS if quiet else SHRINK_BUSY_SECONDS):
@@ -117,7 +117,7 @@ class Keeper:
         why = "vector indexes need its memory"
         if self._copy.damaged or self._copy.lacks_space():
             why = "it cannot be read" if self._copy.damaged else "the disk is nearly full"
-        log.info("the columnar copy is given up, because %s", why)
+        log.info("discarding the columnar copy because %s", why)
         await self._stop_survey()
         await self._copy.close(remove=True)
         self._tables.forget_looks()
@@ -125,7 +125,7 @@ class Keeper:
     # ---- watching --------------------------------------------------------------------------------
 
     async def _fold(self, *, busy: bool) -> None:
-        """Fold the tables, or let them rest: each that is watched costs every commit a moment."""
+        """Fold or pause each watched table. Every watched table adds a small cost to each commit."""
         copy = self._copy
         await self._drop_outdated()
         for number, one in list(copy.watched.items()):
@@ -147,7 +147,7 @@ class Keeper:
                 self._tables.forget_look(number)
 
     async def _shrink(self) -> bool:
-        """Give back the space of rows that are gone; whether the whole copy went with it."""
+        """Reclaim the space of deleted rows. Returns whether the whole copy was discarded."""
         if await self._copy.takes_space():
             await self._drop_emptied()
             await self._copy.shrink()
@@ -156,7 +156,7 @@ class Keeper:
         return not self._copy.is_open
 
     async def _drop_emptied(self) -> None:
-        """Remove the resting tables that have lost most of their rows: no feed tells them."""
+        """Drop the resting tables that have lost most of their rows. They have no feed that would report this."""
         copy, coordinator = self._copy, self._coordinator
         state = coordinator.oracle.last, sum(replica.machine.applied for replica in coordinator.client.host.live)
         if state == self._measured:
@@ -171,15 +171,15 @@ class Keeper:
                     await copy.drop(number)
                     self._tables.forget_look(number)
 
-    # ---- copying ahead ---------------------------------------------------------------------------
+    # ---- copying in advance ----------------------------------------------------------------------
 
     async def _resume(self) -> None:
-        """Take up what an earlier run has left."""
+        """Reopen the copy that an earlier run left."""
         copy = self._copy
         try:
             await asyncio.gather(copy.open(), self._workers.warm())
         except (DatabaseError, NotCopiedError) as error:
-            log.info("the columnar copy is not opened: %s", logged(error))
+            log.info("could not open the columnar copy: %s", logged(error))
             return
         await self._drop_outdated()
         await self._survey()
@@ -209,10 +209,10 @@ class Keeper:
         await cancel_all([self._ahead])
 
     async def _survey(self) -> None:
-        """Copy the large tables that are new or have grown much, one after the other."""
+        """Copy the large tables that are new or have grown substantially, one at a time."""
         tables = self._tables
         numbers = [one for one in tables.unlooked if self._is_alone() or one in self._copy.stored]
-        # Beside an open transaction, the counters include rows that no estimate sees. Such a look does not count.
+        # During an open transaction, the counters include rows that the estimate misses, so the check is not recorded.
         is_quiet = not self._coordinator.active
         found = [(number, table, self._inserted(table)) for number in numbers if (table := tables.get(number))]
         for number, table, inserted in found:
@@ -234,7 +234,7 @@ class Keeper:
         return not table.temporary_session and self._copy.backlog(table) is None
 
     async def _statistics_of(self, table: Table) -> None:
-        """Wait for the first sample of a table's rows. Without one, its wide columns would be copied too."""
+        """Wait for a table's first statistics. Without them, its wide columns would be copied too."""
         end = self._copy.now() + SAMPLE_SECONDS
         while self._is_alone() and not self._sampled.is_set() and self._copy.now() < end:
             found = self._catalog.statistics_of(table)
@@ -250,5 +250,5 @@ class Keeper:
         try:
             return await estimated_rows(self._coordinator, table, enough=enough)
         except DatabaseError as error:
-            log.debug("the size of table %s is not known: %s", table.name, logged(error))
+            log.debug("could not estimate the size of table %s: %s", table.name, logged(error))
             return None

@@ -1,4 +1,4 @@
-"""The tables that the columnar copy could have, by their numbers in keys. They follow the catalog's changes."""
+"""Tracks the tables that the columnar copy could hold, by table number, as the catalog changes."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from shardforge.sql.columnar.layout import number_of
 
 
 class KnownTables:
-    """Each table is either in `looked` or in `unlooked`."""
+    """The candidate tables. Each is either in `looked`, if its size has been checked, or in `unlooked`."""
 
     def __init__(self, catalog: CatalogStore) -> None:
         self.looked: dict[int, int] = {}
-        """For each table whose size was looked at: how many rows had been inserted by then."""
+        """For each table whose size was checked, the number of rows that had been inserted by then."""
         self.unlooked: dict[int, None] = {}
         self._catalog = catalog
         self._places: dict[int, TablePlace] = {}
@@ -25,22 +25,22 @@ class KnownTables:
         catalog.listeners.append(self._published)
 
     def get(self, number: int) -> Table | None:
-        """The table that has this number now."""
+        """Return the table that currently has this number."""
         place = self._places.get(number)
         return None if place is None else self._at(place)
 
     def note_look(self, number: int, inserted: int) -> None:
-        """A table's size is being looked at."""
+        """Record that a table's size is being checked."""
         self.unlooked.pop(number, None)
         self.looked[number] = inserted
 
     def forget_look(self, number: int) -> None:
-        """Have a table looked at again."""
+        """Mark a table to be checked again."""
         if self.looked.pop(number, None) is not None:
             self.unlooked[number] = None
 
     def forget_looks(self) -> None:
-        """Have all tables looked at again."""
+        """Mark all tables to be checked again."""
         self.unlooked.update(dict.fromkeys(self.looked))
         self.looked.clear()
 

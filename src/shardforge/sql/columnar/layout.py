@@ -1,4 +1,4 @@
-"""How a table and its columns look in the columnar copy."""
+"""Defines the names and types that a table and its columns have in the columnar copy."""
 
 from __future__ import annotations
 
@@ -12,7 +12,9 @@ from shardforge.sql.types import oids
 
 NUMERIC_DIGITS_MAX: Final = 38
 WIDE_BYTES: Final = 128
-"""Values that are wider on average are prose or documents, which few reports read and which fill most of a copy."""
+"""Columns with a larger mean width hold prose or documents, which few queries read but which would dominate
+the copy.
+"""
 
 _TYPES: Final = {
     **PLAIN_TYPES,
@@ -27,17 +29,17 @@ _TYPES: Final = {
 
 
 def name_in_copy(table: Table) -> str:
-    """The name of a table in the copy. One that was rewritten or truncated has another name."""
+    """Return a table's name in the copy. Rewriting or truncating the table changes it."""
     return f"t{number_of(table)}"
 
 
 def number_of(table: Table) -> int:
-    """The table's number in keys."""
+    """Return the number that identifies the table's storage in its keys."""
     return table.storage_id or table.id
 
 
 def wide_columns(table: Table, statistics: TableStatistics | None) -> frozenset[int]:
-    """The columns that get into the copy only when a query uses them."""
+    """Return the columns that are copied only once a query uses them."""
     if statistics is None:
         return frozenset()
     wide = (column for column, found in statistics.columns.items() if found.width > WIDE_BYTES)
@@ -45,20 +47,20 @@ def wide_columns(table: Table, statistics: TableStatistics | None) -> frozenset[
 
 
 def scale_of(typmod: int) -> int:
-    """Digits after the point of numeric(p, s)."""
+    """Return the scale s of numeric(p, s)."""
     return (typmod - 4) & 0x7FF
 
 
 def numeric_in_copy(typmod: int) -> str | None:
-    """The DuckDB type that holds numeric(p, s); None for what has no limit, or too high a one."""
+    """Return the DuckDB type for numeric(p, s), or None if the precision is unlimited or too large."""
     digits, scale = (typmod - 4) >> 16, scale_of(typmod)
     return f"DECIMAL({digits},{scale})" if typmod >= 0 and 0 <= scale <= digits <= NUMERIC_DIGITS_MAX else None
 
 
 def type_in_copy(column: Column) -> str | None:
-    """The DuckDB type that holds a column; None: the copy does without it."""
+    """Return the DuckDB type for a column, or None if the column is not copied."""
     if column.type_oid == oids.NUMERIC:
         return numeric_in_copy(column.typmod)
-    if kind_of(column.type_oid) == "enum":  # by its place in the order
+    if kind_of(column.type_oid) == "enum":  # stored as its sort position
         return "DOUBLE"
     return _TYPES.get(column.type_oid)

@@ -1,7 +1,7 @@
-"""The differences between a transaction's view and the columnar copy: its own writes, and its older snapshot.
+"""Adapts the columnar copy to a transaction's view, which may include its own writes or have an older snapshot.
 
-An overlay is a view of DuckDB that has a table's name, on the connection of one query. It leaves out the rows that are
-another one's, and adds those that the transaction sees.
+An *overlay* is a temporary DuckDB view that shadows a table on one query's connection. It hides the rows that the
+transaction must not see, and adds those that it sees instead.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ if TYPE_CHECKING:
     from shardforge.sql.columnar.table_copy import TableCopy
 
 ROWS_MAX: Final = 5_000
-"""Each row that a transaction sees otherwise is looked up; of more, the row engine reads the table."""
+"""The maximum rows in an overlay, each of which needs a lookup. With more, the row executor runs the query."""
 RECENT_MAX: Final = limits.declare(__name__, "RECENT_MAX", 20_000, small=8)
-"""Changed keys that are remembered for readers with older snapshots."""
+"""The number of changed keys that are retained for readers with older snapshots."""
 _MANY: Final = "many rows that the transaction sees otherwise"
 
 
 class NotCopiedError(Exception):
-    """A table, a column of one, or a state, that cannot be had from the copy. The metrics count them by `kind`."""
+    """Raised when the copy cannot provide a table, a column or a snapshot. The metrics count these errors by `kind`."""
 
     def __init__(self, reason: str, kind: str = "") -> None:
         super().__init__(reason)
@@ -43,14 +43,14 @@ class NotCopiedError(Exception):
 
 
 def logged(error: Exception | None) -> str:
-    """An error as the log may show it: DuckDB's messages quote values of rows."""
+    """Describe an error safely for the log. DuckDB's own messages may quote row data."""
     if isinstance(error, DatabaseError):
         return f"SQLSTATE {error.sqlstate}"
     return error.kind if isinstance(error, NotCopiedError) else type(error).__name__
 
 
 class RecentChanges:
-    """The keys of a table's last changes, by the timestamp up to which they were put into the copy."""
+    """The keys of a table's recent changes, grouped by the timestamp up to which they were folded into the copy."""
 
     def __init__(self, since: Timestamp) -> None:
         self._since = since
@@ -58,7 +58,7 @@ class RecentChanges:
         self._count = 0
 
     def note(self, until: Timestamp, keys: Sequence[bytes]) -> None:
-        """These keys have changed up to a timestamp."""
+        """Record keys that changed up to timestamp `until`."""
         if keys:
             self._folds.append((until, keys))
         self._count += len(keys)
@@ -67,7 +67,7 @@ class RecentChanges:
             self._count -= len(forgotten)
 
     def after(self, snapshot: Timestamp) -> set[bytes]:
-        """The keys that may have changed since. Raises NotCopiedError when that is forgotten."""
+        """Return the keys that may have changed since `snapshot`. Raises NotCopiedError if it is too old."""
         if snapshot < self._since:
             raise NotCopiedError("a snapshot that is older than the copy")
         return {key for until, keys in self._folds if until > snapshot for key in keys}
@@ -81,7 +81,7 @@ class Overlay(NamedTuple):
     added: pa.Table
 
     def lay(self, cursor: duckdb.DuckDBPyConnection, database: str) -> None:
-        """Have the connection see the table so."""
+        """Install the overlay on a connection."""
         copy, gone, added = self.copy, f"gone_{self.copy.name}", f"added_{self.copy.name}"
         cursor.register(gone, self.gone)
         cursor.register(added, self.added)
@@ -100,15 +100,15 @@ class View(NamedTuple):
 
     snapshot: Timestamp
     writes: dict[int, dict[bytes, bytes | None]]
-    """Its own rows, by the number of their table."""
+    """The transaction's own writes, by table number."""
 
 
 Viewer = Callable[[], Awaitable[View]]
-"""Is asked as late as possible, because a snapshot that is older than the copy needs an overlay."""
+"""Returns the view. It is called as late as possible, because a snapshot older than the copy needs an overlay."""
 
 
 async def view_of(run: Run, tables: Sequence[Table]) -> View:
-    """The view of a statement that begins now, and reads these tables whole. Raises NotCopiedError."""
+    """Start a statement that reads these tables in full, and return its view. Raises NotCopiedError."""
     transaction = run.transaction
     transaction.begin_statement()
     if await run.replanned():
@@ -128,7 +128,7 @@ async def view_of(run: Run, tables: Sequence[Table]) -> View:
 
 
 async def overlay_of(copy: TableCopy, position: Timestamp, coordinator: Coordinator, view: View) -> Overlay | None:
-    """The differences between a view and a table's copy, which is at `position`; None: none. Raises NotCopiedError."""
+    """Build the overlay from a table's copy at `position` to a view, or None if they agree. Raises NotCopiedError."""
     from shardforge.storage.rows.rowcolumns import OutOfRangeError
 
     own = view.writes.get(number_of(copy.table), {})

@@ -1,4 +1,4 @@
-"""Large queries: the executor hands one over when it has read many rows, and gets its answer from columns."""
+"""Runs large queries on the columnar copy. The executor hands a query over once it has read many rows."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ if TYPE_CHECKING:
 type Part = tuple[pa.RecordBatch, Sequence[Answer]]
 
 VALUES_OF_ROWS_MIN: Final = 1_250_000
-"""DuckDB reads about this many values in the time that `columns.rows_min` rows take."""
+"""DuckDB reads about this many values in the time that the row executor needs for `columns.rows_min` rows."""
 BACKLOG_MIN: Final = 500
-"""A query folds this many changes of a table in, or one for every `ROWS_A_CHANGE` rows that it has read."""
+"""A query folds in up to this many changes per table, or one per `ROWS_A_CHANGE` rows that it has read if more."""
 ROWS_A_CHANGE: Final = 10
 
-# These times, in seconds, decide whether a query waits for its tables.
+# Time estimates in seconds, which decide whether a query waits for its tables to be copied.
 _START: Final = 0.6
 _ROW_COPIED: Final = 1.5e-6
 _ROW_COMPARED: Final = 0.4e-6
@@ -46,7 +46,7 @@ log = logging.getLogger("shardforge.columns")
 
 
 class ColumnarQueries:
-    """The queries that one process answers from its machine's columnar copy."""
+    """Runs one process's queries on its machine's columnar copy."""
 
     def __init__(self, copy: ColumnarCopy | SharedCopy, telemetry: Telemetry) -> None:
         self.rows_min = copy.config.rows_min
@@ -58,16 +58,16 @@ class ColumnarQueries:
         """Close the copy, which stays on disk."""
         await self.copy.close()
 
-    # ---- whether and when columns answer ---------------------------------------------------------
+    # ---- whether and when to use the copy --------------------------------------------------------
 
     def rows_worth(self, scans: Sequence[tree.Scan]) -> int:
-        """How many rows take about as long as an answer from the columns of these scans."""
+        """Return how many rows the row executor reads in the time that the copy needs for these scans."""
         values = sum(self.copy.rows_of(scan.table) * (len(scan.columns) + 1) for scan in scans)
         planning = self.rows_min * max(len(scans) - 1, 0)  # DuckDB takes about 4 ms for each further table
         return max(self.rows_min, self.rows_min * values // VALUES_OF_ROWS_MIN) + planning
 
     def explain(self, query: tree.Query, run: Run, scans: Sequence[tree.Scan], rows_max: int) -> list[str]:
-        """The lines of EXPLAIN about the execution of a query that may read many rows."""
+        """Return the EXPLAIN lines that say whether a potentially large query can use the copy."""
         if not any(self.copy.rows_of(scan.table) > self.rows_min for scan in scans):
             return []
         try:
@@ -77,9 +77,9 @@ class ColumnarQueries:
         return [f"Columnar: yes, after {rows_max} rows"]
 
     def takes(self, query: tree.Query, run: Run, *, ordered: bool = True) -> bool:
-        """Whether columns can answer a query that has turned out to be large. If not, the reason is counted.
+        """Whether the copy can run a query that has turned out to be large. If not, the reason is counted.
 
-        The other methods are for a run of which this has said so.
+        The other methods may be called only for a run that this method has accepted.
         """
         if Translation not in run.memo:
             try:
@@ -103,7 +103,10 @@ class ColumnarQueries:
         return not self._prepared(run)
 
     def _prepared(self, run: Run) -> list[tuple[Table, asyncio.Task[None] | None]]:
-        """The tables that are not ready, each with the task that prepares it, if one can."""
+        """Start preparing the tables that are not ready.
+
+        Returns each with its task, or None if it cannot be prepared.
+        """
         copy, transaction = self.copy, run.transaction
         snapshot: Timestamp | None = None if transaction.isolation is Isolation.READ_COMMITTED else transaction.snapshot
         found = []
@@ -116,9 +119,9 @@ class ColumnarQueries:
         return found
 
     def patience(self, run: Run, seconds: float, values: float) -> float:
-        """How long the query waits for its tables; 0 unless they are likely to be there before rows have answered.
+        """Return how long to wait for the query's tables. Waiting pays only if they are ready before the rows would be.
 
-        `seconds` and `values`: estimates of the time that rows take, and of the size of the result.
+        `seconds` is the estimated time in the row executor, and `values` the estimated size of the result.
         """
         missing = self._prepared(run)
         if any(task is None for _, task in missing):
@@ -132,7 +135,7 @@ class ColumnarQueries:
         return max(seconds if seconds > needed else 0.0, self.copy.config.wait_ms / 1000)
 
     async def wait(self, run: Run, seconds: float) -> None:
-        """Return when the query's tables are there, or cannot be, or after so long."""
+        """Wait until the query's tables are ready or have failed, for at most `seconds`."""
         tasks = [task for _, task in self._prepared(run) if task is not None]
         if tasks:
             await asyncio.wait(tasks, timeout=seconds)
@@ -140,7 +143,7 @@ class ColumnarQueries:
     # ---- answers ---------------------------------------------------------------------------------
 
     async def batches(self, query: tree.Query, run: Run) -> AsyncGenerator[list[Row] | None]:
-        """Batches of the result. A single None: columns cannot answer it after all, and rows have to."""
+        """Yield the result as batches of rows, or a single None if the query must fall back to the row executor."""
         async with aclosing(self.answer(query, run)) as found:
             async for part in found:
                 if part is None:
@@ -149,10 +152,10 @@ class ColumnarQueries:
                 batch, answers = part
                 for start in range(0, batch.num_rows, BATCH_ROWS):
                     yield rows_of(batch.slice(start, BATCH_ROWS), answers)
-                    await yield_now()  # others have their turns
+                    await yield_now()  # let other tasks run
 
     async def answer(self, query: tree.Query, run: Run, *, ordered: bool = True) -> AsyncGenerator[Part | None]:
-        """DuckDB's result, and what its columns mean. A single None: there is none."""
+        """Yield DuckDB's batches with the description of their columns, or a single None if there is no result."""
         translation: Translation = run.memo[Translation]
         if any(self.copy.backlog(table) is None for table in translation.tables):
             self._telemetry.columnar_refused("a table that is not in the copy yet")
@@ -160,7 +163,7 @@ class ColumnarQueries:
             return
         import duckdb
 
-        shown = kind = ""  # not the error itself, whose traceback would keep DuckDB's result until the collector runs
+        shown = kind = ""  # keeping the error would let its traceback hold DuckDB's result until the next GC
         viewer = partial(view_of, run, translation.tables)
         for wide in (False, True):
             translation, begun = translate(query, run, ordered=ordered, wide=True) if wide else translation, False
@@ -179,13 +182,13 @@ class ColumnarQueries:
             else:
                 self._telemetry.columnar_queries_total += 1
                 return
-        log.info("a large query was answered by rows: %s", shown)
+        log.info("a large query fell back to the row executor: %s", shown)
         self._telemetry.columnar_refused(kind)
         yield None
 
 
 class ArrowAnswers:
-    """The same for who takes columns: batches are record batches, and rows come in any order."""
+    """Like `ColumnarQueries`, for callers that want Arrow record batches and accept any row order."""
 
     def __init__(self, queries: ColumnarQueries, schema: pa.Schema, writers: Sequence[Writer]) -> None:
         self.rows_min = self.rows_held = queries.rows_min
@@ -196,19 +199,19 @@ class ArrowAnswers:
         self._writers = writers
 
     def takes(self, query: tree.Query, run: Run) -> bool:
-        """Whether columns can answer a large query, in any order of its rows."""
+        """Whether the copy can run a large query, if the row order does not matter."""
         return self._queries.takes(query, run, ordered=False)
 
     def patience(self, run: Run, seconds: float, values: float) -> float:
-        """As `ColumnarQueries.patience`. Rows would have to be made into columns too."""
+        """Like `ColumnarQueries.patience`, but adds the time to convert rows to Arrow."""
         return self._queries.patience(run, seconds + values * _VALUE_TO_ARROW, values)
 
     async def batches(self, query: tree.Query, run: Run) -> AsyncGenerator[Any]:
-        """Record batches. A single None: rows have to answer."""
+        """Yield record batches, or a single None if the query must fall back to the row executor."""
         async with aclosing(self._queries.answer(query, run, ordered=False)) as found:
             async for part in found:
                 if part is None:
                     yield None
                     return
                 yield columns_of(*part, self._schema, self._writers)
-                await yield_now()  # others have their turns
+                await yield_now()  # let other tasks run

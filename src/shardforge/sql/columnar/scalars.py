@@ -1,8 +1,8 @@
-"""Expressions of a bound query as DuckDB's SQL.
+"""Translates the expressions of a bound query to DuckDB's SQL.
 
-Numerics carry their scale along, because PostgreSQL shows it. A quotient has a scale that depends on its values: where
-it is shown, dividend and divisor come out and `answers` divides them as PostgreSQL does; where an average is compared,
-PostgreSQL's rounding is written out in integers of 128 bits.
+The scale of each numeric is tracked, because PostgreSQL displays it. A quotient's scale depends on its operands. If a
+quotient is an output, DuckDB returns the dividend and the divisor, and `answers` divides them as PostgreSQL does. If an
+average is compared, PostgreSQL's rounding is reproduced with 128-bit integers.
 """
 
 from __future__ import annotations
@@ -28,46 +28,46 @@ from shardforge.sql.types.datetime.timezone import session_zone
 from shardforge.sql.types.registry import type_by_oid
 
 LIST_MAX: Final = 10_000
-"""Values of a list that is written out for DuckDB."""
+"""The maximum number of values in a list that is written into DuckDB's SQL."""
 
 
 class Scope(dict[ColumnId, Value]):
-    """The columns that expressions may use. Asking for another one raises UnfitError."""
+    """The columns that expressions may use. Looking up any other raises UnfitError."""
 
     def __init__(self) -> None:
         super().__init__()
         self.unfit: dict[ColumnId, UnfitError] = {}
-        """Columns that DuckDB cannot give, and why. They keep a query from it only if something uses them."""
+        """The columns that DuckDB cannot compute, with the reason. They reject a query only if it uses them."""
 
     def __missing__(self, column: ColumnId) -> Value:
         raise self.unfit.get(column) or UnfitError("a column of another query")
 
 
 class Scalars:
-    """Translates expressions. `columns`: what is known of columns that are in scope."""
+    """Translates expressions. `columns` holds the translations of the columns in scope."""
 
     def __init__(self, run: Run, subquery: Callable[[tree.Subquery], Value], *, wide: bool = False) -> None:
-        """`wide`: compute with 38 digits."""
+        """If `wide`, all numeric arithmetic uses 38 digits."""
         self._wide = wide
         self.columns = Scope()
         self.computes = False
-        """Whether there is a function, in which DuckDB may find an error."""
+        """Whether the SQL calls a function that may raise an error in DuckDB."""
         self._run = run
         self._constants: dict[int, tree.Const | None] = {}
-        """By the identity of an expression: its value, where that is the same for all rows."""
+        """The value of each constant expression, or None for a non-constant one, by id()."""
         self._subquery = subquery
 
     def shown(self, expression: Expression) -> Value:
-        """An expression whose value may come out of the query, or of a part of it."""
+        """Translate an expression that is an output of the query or of a subquery."""
         return self._value(expression)
 
     def compared(self, expression: Expression) -> Value:
-        """An expression that decides something, or from which something is computed."""
+        """Translate an expression that is compared, or used in a further computation."""
         value = self._value(expression)
         return value if value.ratio is None else average(value.ratio)
 
     def condition(self, expression: Expression | None) -> str:
-        """A condition."""
+        """Translate a condition."""
         return "true" if expression is None else self.compared(expression).sql
 
     def _value(self, expression: Expression) -> Value:
@@ -130,7 +130,7 @@ class Scalars:
         raise UnfitError(type(expression).__name__)
 
     def _cast(self, cast: tree.LengthCoercion | tree.IoCast) -> Value:
-        """A cast to numeric(p, s), and one to text where there is only one way to write a value."""
+        """Translate a cast to numeric(p, s), or a cast to text from a type with only one output format."""
         value, type_oid = self.compared(cast.arg), cast.arg.type
         self.computes = True
         if isinstance(cast, tree.LengthCoercion) and type_oid == oids.NUMERIC:
@@ -145,7 +145,7 @@ class Scalars:
         raise UnfitError(f"a cast to {type_by_oid(cast.type).display}")
 
     def _extreme(self, function: str, args: Sequence[Expression], type_oid: int) -> Value:
-        """GREATEST or LEAST. The first of equal numbers is taken, with its digits."""
+        """Translate GREATEST or LEAST. Among equal numbers, the first determines the scale."""
         values = in_one_type([self.compared(arg) for arg in args])
         sql = f"{function}({', '.join(value.sql for value in values)})"
         compared = any(value.compared for value in values)
@@ -219,7 +219,7 @@ class Scalars:
         match call.args:
             case (tree.Call(proc=cast, args=(moment,)), wanted) if (
                 functions.names().get(proc) == "timestamptz_to_char" and functions.names()[cast] == "date_timestamptz"
-            ):  # the session's time zone there and back
+            ):  # the conversions to and from the session's time zone cancel out
                 name, args = "date_to_char", (moment, wanted)
         padded = proc in functions.likes() or functions.names().get(proc) in MATCHES
         constants = [self.constant(arg) for arg in args]
@@ -235,12 +235,12 @@ class Scalars:
         return value
 
     def _numeric(self, expression: Expression) -> Value:
-        """An operand. DuckDB's decimals have 18 digits where both sides have no more, though the result may."""
+        """Translate a numeric operand. DuckDB uses 18 digits if both operands fit, even if the result needs more."""
         value = self.compared(expression)
         return value._replace(sql=f"({value.sql})::DECIMAL(38,{value.scale})") if self._wide else value
 
     def _padded(self, expression: Expression) -> Value:
-        """A text with the blanks of char(n), which the copy leaves out."""
+        """Translate a text, restoring the blank padding of char(n), which the copy omits."""
         value = self.compared(expression)
         if expression.type != oids.BPCHAR:
             return value
@@ -266,7 +266,7 @@ class Scalars:
             try:
                 value = compile_expression(expression, {})((), self._run) if same else None
             except QueryError:
-                raise UnfitError("a constant that cannot be computed") from None  # perhaps nothing needs it
+                raise UnfitError("a constant that cannot be computed") from None  # it may never be evaluated
             self._constants[id(expression)] = tree.Const(value, expression.type) if same else None
         return self._constants[id(expression)]
 
@@ -278,7 +278,7 @@ class Scalars:
 
 
 def in_one_type(values: Sequence[Value]) -> list[Value]:
-    """Values one of which is taken. DuckDB would round numerics to the scale of the one with most digits."""
+    """Cast alternative values to a common scale. DuckDB would round them to the scale of the widest one."""
     scales = {value.scale for value in values if value.scale is not None}
     if len(scales) < 2:
         return list(values)
@@ -286,7 +286,7 @@ def in_one_type(values: Sequence[Value]) -> list[Value]:
 
 
 def _computed(name: str, left: Value, right: Value) -> Value:
-    """A sum, difference or product of numerics."""
+    """Translate a sum, difference or product of numerics."""
     assert left.scale is not None, "a numeric has a scale"
     assert right.scale is not None, "a numeric has a scale"
     compared = left.compared or right.compared

@@ -1,6 +1,6 @@
-"""How many digits after the point a query's numerics have at most, as far as that is known before there are rows. PURE.
+"""Infers the maximum scale of a query's numeric columns, where it is known before execution. PURE.
 
-`sum(price)` has as many as `price numeric(10,2)`. A quotient has as many as its values need: nobody knows before.
+`sum(price)` has the scale of `price numeric(10,2)`. A quotient's scale depends on its values, so it is unknown.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _INTEGERS = (oids.INT2, oids.INT4, oids.INT8)
 
 
 def scales_of(query: tree.Query | None, columns: Sequence[tree.OutputColumn]) -> list[int | None]:
-    """For each column of a result: its scale, or None where it is no numeric or not known."""
+    """Return the scale of each result column, or None if it is not a numeric or its scale is unknown."""
     if query is None or not any(column.type == oids.NUMERIC and column.typmod < 0 for column in columns):
         return [None] * len(columns)
     known = _Scales(query)
@@ -27,7 +27,7 @@ def scales_of(query: tree.Query | None, columns: Sequence[tree.OutputColumn]) ->
 
 
 class _Scales:
-    """The sources of the columns of one query."""
+    """Infers scales by following the columns of one query to their sources."""
 
     def __init__(self, query: tree.Query) -> None:
         self._sources: dict[ColumnId, list[Any]] = {}
@@ -39,17 +39,17 @@ class _Scales:
     def of_column(self, column: ColumnId) -> int | None:
         """A column's scale."""
         if column not in self._found:
-            self._found[column] = None  # it may be made from itself, in a recursive query
+            self._found[column] = None  # guards against cycles in a recursive query
             self._found[column] = self._most(self._sources.get(column, [None]))
         return self._found[column]
 
     def _most(self, sources: Iterable[Any]) -> int | None:
-        """The greatest scale; None where one is not known."""
+        """Return the largest scale, or None if any is unknown."""
         scales = [self._of(source) for source in sources if not _is_null(source)]
         return None if None in scales else max((scale for scale in scales if scale is not None), default=0)
 
     def _of(self, source: Any) -> int | None:
-        if isinstance(source, int):  # a column's number: of a set operation or a WITH query
+        if isinstance(source, int):  # a column id, from a set operation or a WITH query
             return self.of_column(ColumnId(source))
         if source is None or source.type != oids.NUMERIC:
             return None
@@ -93,7 +93,7 @@ def _is_null(source: Any) -> bool:
 
 
 def _made(node: Any) -> Iterable[tuple[ColumnId, Any]]:
-    """The columns that a relation makes, and what from. Of a table's columns, references know the type."""
+    """Yield the columns that a relation defines, each with its source. A table column yields a typed reference."""
     match node:
         case tree.Project(outputs=outputs):
             yield from outputs

@@ -1,7 +1,7 @@
-"""What the columnar copy notes of a table's definition, and whether a copy can be altered to fit a later one. PURE.
+"""Records a table's *shape* for the columnar copy, and decides whether the copy can be altered to a later one. PURE.
 
-ADD COLUMN and DROP COLUMN change no stored row. So a copy follows them without reading one: all its rows are older than
-a new column, and have that column's value for old rows. Names are no part of a shape, so a rename changes nothing.
+ADD COLUMN and DROP COLUMN change no stored row, so the copy can apply them without reading any. All its rows predate a
+new column, and get that column's value for existing rows. A shape contains no names, so a rename has no effect.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ from shardforge.sql.columnar.layout import type_in_copy
 
 
 class Shape(msgspec.Struct, frozen=True):
-    """All that decides which values the copy has for a stored row."""
+    """Everything that determines the values in the copy for a stored row."""
 
     layouts: int
     layouts_digest: str
-    """The number and the digest of the layouts in which rows are stored. A later definition only adds some."""
+    """The count and the digest of the table's row layouts. A later definition only appends layouts."""
     key: tuple[int, ...]
     columns: dict[int, str]
-    """A digest of how each column is read, by its id."""
+    """A digest of how each column is decoded, by column id."""
     last_column: int
     """The highest id that any column has had."""
     sharding: Sharding | None = None
-    """At a standby, another table may get the same number. Release 0.5.0 has not noted this."""
+    """On a standby, another table may get the same number. Copies from release 0.5.0 lack this field."""
 
     def becomes(self, table: Table) -> bool:
-        """Whether a definition reads the rows of this shape alike, apart from added and dropped columns."""
+        """Whether a definition decodes the rows of this shape identically, apart from added and dropped columns."""
         later = shape_of(table)
         if later.key != self.key or later.last_column < self.last_column or self.sharding not in (None, later.sharding):
             return False
@@ -39,7 +39,7 @@ class Shape(msgspec.Struct, frozen=True):
 
 
 def shape_of(table: Table) -> Shape:
-    """The shape of a definition."""
+    """Compute the shape of a table definition."""
     return Shape(
         len(table.layouts),
         _digest(table.layouts),

@@ -1,9 +1,10 @@
-"""The processes of a machine share one columnar copy, which the first of them keeps.
+"""Lets all processes on a machine share one columnar copy, which the first process owns.
 
-Another process translates its query itself. It sends DuckDB's SQL with its transaction's view, and fetches the result
-batch by batch. It has the whole result before it returns a row, so rows can answer after any failure.
+Each other process translates its query itself. It sends DuckDB's SQL together with its transaction's view, and fetches
+the result batch by batch. It buffers the whole result before it returns a row, so it can fall back to the row executor
+after any failure.
 
-Every call is answered within `TURN_SECONDS`, and the caller asks again until the work is done.
+Every request gets a response within `TURN_SECONDS`, and the caller polls until the work is done.
 """
 
 from __future__ import annotations
@@ -41,9 +42,9 @@ if TYPE_CHECKING:
 
 TURN_SECONDS = 1.0
 ABANDONED_SECONDS = 30.0
-"""A query ends when its process has not asked for it for so long."""
+"""A query is cancelled if its process has not polled for this long."""
 MESSAGE_BYTES = 4 << 20
-"""A batch travels in pieces of this size. Rows answer a transaction whose own writes are larger."""
+"""The maximum size of a message. A transaction whose own writes are larger falls back to the row executor."""
 
 log = logging.getLogger("shardforge.columns")
 
@@ -55,7 +56,7 @@ class Readiness(Struct, array_like=True):
     """The state of a table in the copy."""
 
     rows: int | None = None
-    """None: it cannot be read."""
+    """The row count, or None if the table is not readable."""
     filling: bool = False
 
 
@@ -68,7 +69,7 @@ class Query(Struct, array_like=True):
 
 
 class Piece(Struct, array_like=True):
-    """The next bytes of a result, in which each batch is an Arrow stream."""
+    """The next chunk of a result. Each batch is serialized as a separate Arrow stream."""
 
     data: bytes = b""
     ends_batch: bool = False
@@ -79,12 +80,12 @@ class Piece(Struct, array_like=True):
 
 PREPARE: Final = Method("columns.prepare", tuple[TableName, Timestamp | None], Readiness)
 FETCH: Final = Method("columns.fetch", tuple[int, int, Query | None], Piece)
-"""The numbers of the query and of this call for it. The first call brings the query."""
+"""Takes the query's number and the call's sequence number. The first call also carries the query."""
 CANCEL: Final = Method("columns.cancel", int, NOTHING)
 
 
 class _Running:
-    """A query of another process."""
+    """A query that is running on behalf of another process."""
 
     def __init__(self, produce: Callable[[asyncio.Queue[Piece]], Coroutine[Any, Any, None]]) -> None:
         self.pieces: asyncio.Queue[Piece] = asyncio.Queue(1)
@@ -94,7 +95,7 @@ class _Running:
 
 
 class CopyService:
-    """The first process's side: it answers the others from its copy."""
+    """The server side in the first process. It runs the other processes' queries on its copy."""
 
     def __init__(self, copy: ColumnarCopy, catalog: CatalogStore, membership: Membership) -> None:
         self._copy = copy
@@ -103,7 +104,7 @@ class CopyService:
         self._running: dict[tuple[int, int], _Running] = {}
 
     async def run(self) -> None:
-        """Answer until cancelled."""
+        """Serve requests until cancelled."""
         self._membership.calls.answer(PREPARE, self._prepare)
         self._membership.calls.answer(FETCH, self._fetch)
         self._membership.calls.answer(CANCEL, self._cancel)
@@ -118,7 +119,7 @@ class CopyService:
     def _table(self, name: TableName) -> Table | None:
         table = next((one for one in self._catalog.tables_by(name[0]) if definition_of(one) == name[1]), None)
         if table is not None:
-            self._copy.asked(table, [column.id for column in table.columns])  # the calls do not say which ones
+            self._copy.asked(table, [column.id for column in table.columns])  # requests do not list the columns
         return table
 
     async def _prepare(self, _sender: int, wanted: tuple[TableName, Timestamp | None]) -> Readiness:
@@ -150,7 +151,7 @@ class CopyService:
         if not running.task.done() or running.task.cancelled() or not running.pieces.empty():
             return Piece()
         self._end(name)
-        running.task.result()  # its error goes to its client
+        running.task.result()  # propagate the query's error to its client
         return Piece(done=True)
 
     async def _produce(self, query: Query, pieces: asyncio.Queue[Piece]) -> None:
@@ -161,7 +162,7 @@ class CopyService:
             tables = [table for name in query.tables if (table := self._table(name)) is not None]
             if len(tables) < len(query.tables):
                 raise NotCopiedError("a table that is defined anew")
-            for table in tables:  # one may have come to rest since the other process has last asked
+            for table in tables:  # one may have been paused since the other process last checked
                 if self._copy.backlog(table) is None and (task := self._copy.prepare(table, query.view.snapshot)):
                     await asyncio.wait([task])
             async with aclosing(self._copy.answer(tables, view, query.sql, surely=True)) as batches:
@@ -186,7 +187,7 @@ class CopyService:
 
 
 class SharedCopy:
-    """Another process's side. Its methods are those of `ColumnarCopy`, and it knows what the last answers said."""
+    """The client side in the other processes. It has the methods of `ColumnarCopy`, and caches table readiness."""
 
     def __init__(
         self,
@@ -205,18 +206,18 @@ class SharedCopy:
         self._clock = clock
         self._spill = spill
         self._ready: dict[int, tuple[Table, int]] = {}
-        """The tables that could be read, with their rows."""
+        """The tables that were last reported as readable, with their row counts."""
         self._retry_ns: dict[int, int] = {}
         self._preparing: dict[int, asyncio.Task[None]] = {}
         self._tasks = Tasks()
         self._numbers = count()
 
     async def close(self) -> None:
-        """Give up the calls that are under way."""
+        """Cancel the calls in progress."""
         await self._tasks.stop()
 
     def asked(self, table: Table, columns: Iterable[int]) -> None:
-        """The first process notes this with each call."""
+        """Do nothing. The first process records the use on each request."""
 
     def rows_of(self, table: Table) -> int:
         """Return the number of a table's rows, by its copy or by its statistics, or 0 if it is unknown."""
@@ -224,16 +225,16 @@ class SharedCopy:
         return int(max(0, self._catalog.estimated_rows(table))) if found is None else found[1]
 
     def may_have(self, table: Table) -> bool:
-        """Another process may have asked for any table."""
+        """Return True, because another process may have requested any table."""
         return True
 
     def is_alterable(self, table: Table) -> bool:
-        """Whether the table could be read under an earlier definition, which the first process follows in place."""
+        """Whether the table was readable under an earlier definition that the first process can alter in place."""
         found = self._ready.get(number_of(table))
         return found is not None and shape_of(found[0]).becomes(table)
 
     def backlog(self, table: Table) -> int | None:
-        """None unless the table could be read when it was last asked for."""
+        """Return 0 if the table was readable at the last request, and None otherwise."""
         found = self._ready.get(number_of(table))
         return 0 if found and (found[0] is table or definition_of(found[0]) == definition_of(table)) else None
 
@@ -252,7 +253,7 @@ class SharedCopy:
             while found.filling:
                 found = await self._call(PREPARE, (_name_of(table), snapshot))
         except NotCopiedError as error:
-            log.debug("table %s was not copied to columns: %s", table.name, logged(error))
+            log.debug("could not build the columnar copy of table %s: %s", table.name, logged(error))
         if found.rows is None:
             self._retry_ns[number_of(table)] = self._clock.monotonic_ns() + int(RETRY_SECONDS * 1e9)
         else:
@@ -264,7 +265,7 @@ class SharedCopy:
     async def answer(
         self, tables: Sequence[Table], viewer: Viewer, sql: str, *, surely: bool = False
     ) -> AsyncGenerator[pa.RecordBatch]:
-        """See `ColumnarCopy.answer`. The result is always complete first, because a process may be lost."""
+        """See `ColumnarCopy.answer`. The result is always buffered in full, because the first process may fail."""
         query = Query([_name_of(table) for table in tables], await viewer(), sql)
         own = (pair for writes in query.view.writes.values() for pair in writes.items())
         if sum(len(key) + len(value or b"") for key, value in own) > MESSAGE_BYTES:
@@ -312,7 +313,7 @@ class SharedCopy:
         try:
             await self._call(CANCEL, number)
         except NotCopiedError as error:
-            log.debug("a large query is left to end by itself: %s", logged(error))
+            log.debug("could not cancel a columnar query, which will time out: %s", logged(error))
 
     async def _call[A, R](self, method: Method[A, R], argument: A) -> R:
         reason = "the machine's first process does not answer"

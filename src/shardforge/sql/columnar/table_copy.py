@@ -1,4 +1,4 @@
-"""One table of the columnar copy: its columns in DuckDB, what is noted of it there, and how stored rows get there.
+"""Represents one table of the columnar copy: its DuckDB columns, its metadata, and the loading of stored rows.
 
 All functions and methods that take a cursor are called on a thread.
 """
@@ -35,27 +35,30 @@ CATALOG: Final = (
     " (number BIGINT, definition VARCHAR, shape BLOB, read_at BIGINT, absent INTEGER[], unused INTEGER[],"
     " bookmark BLOB);"
 )
-"""A row for each table. It is written in the transaction that fills, alters or folds the table."""
+"""The metadata table, with one row per copied table.
+
+It is written in the transaction that fills, alters or folds it.
+"""
 _BOOKMARKS: Final[msgspec.msgpack.Decoder[Bookmark | None]] = msgspec.msgpack.Decoder(Bookmark | None)
 
 
 class Stored(NamedTuple):
-    """The note about a table in DuckDB's file."""
+    """The metadata of a table in DuckDB's file."""
 
     definition: str
     shape: Shape
     read_at: Timestamp
-    """Rows up to this timestamp have their fingerprints; 0: none has."""
+    """Rows up to this timestamp have fingerprints. It is 0 if no row has one."""
     absent: frozenset[int]
-    """Columns with values that DuckDB cannot hold."""
+    """Columns that are omitted because they have values that DuckDB cannot represent."""
     unused: frozenset[int]
-    """Wide columns that no query had used when it was filled."""
+    """Wide columns that are omitted because no query had used them when the table was filled."""
     rows: int
-    """The most rows that it has had since it was filled, or last found to have shrunk."""
+    """The peak row count since the table was filled, or since it was last found to have shrunk."""
 
 
 def stored_tables(cursor: duckdb.DuckDBPyConnection) -> dict[int, Stored]:
-    """The tables that the database has, by their numbers."""
+    """Return the metadata of the tables in the database, by table number."""
     found = cursor.execute(
         "SELECT number, definition, shape, read_at, absent, unused, estimated_size"
         " FROM copied JOIN duckdb_tables() ON table_name = 't' || number"
@@ -74,14 +77,14 @@ def drop(number: int, cursor: duckdb.DuckDBPyConnection) -> None:
 
 
 def definition_of(table: Table) -> str:
-    """A digest of all that decides which values a stored row stands for."""
+    """Return a digest of everything that determines how a stored row is decoded."""
     columns = [(column.id, column.type_oid, column.typmod, column.missing) for column in table.columns]
     key = [part.column_id for index in table.indexes[:1] for part in index.columns]
     return hashlib.sha256(repr((number_of(table), table.sharding, key, table.layouts, columns)).encode()).hexdigest()
 
 
 class TableCopy:
-    """One table of the copy. It is made for one definition of its table."""
+    """One table of the copy, for one specific definition of the table."""
 
     def __init__(self, table: Table, absent: Collection[int], unused: Collection[int]) -> None:
         """Raises NotCopiedError."""
@@ -100,28 +103,28 @@ class TableCopy:
         if not all(column in self.columns for column in self.key):
             raise NotCopiedError(f"the key of table {table.name}", "a type that is not in the copy")
         self.changes: NetChanges | None = None
-        """None unless its table is watched."""
+        """The feed of changes, or None if the table is not watched."""
         self.recent = RecentChanges(Timestamp(0))
         self.rows = 0
         self.space = IndexSpace(table, table.indexes[0])
         self.bookmark: Bookmark | None = None
-        """The last one that it has written. Only `stored_bookmark` knows whether that was committed."""
+        """The last bookmark written. Use `stored_bookmark` to find out whether it was committed."""
 
     def holds(self, table: Table) -> bool:
-        """Whether it reads the table's stored rows as that definition has them."""
+        """Whether this copy decodes the stored rows as the given definition does."""
         if table is not self.table and definition_of(table) == self.definition:
-            self.table = table  # the next query has that one too
+            self.table = table  # the next query will pass the same object
         return table is self.table
 
     def create(self, cursor: duckdb.DuckDBPyConnection) -> None:
-        """Make it anew, empty."""
+        """Create the table empty, replacing any existing one."""
         columns = ", ".join(f"c{column} {kind}" for column, kind in self.columns.items())
         cursor.execute(f"CREATE OR REPLACE TABLE {self.name} ({columns}, {FINGERPRINT} UBIGINT)")
 
     def alter(self, before: Stored, cursor: duckdb.DuckDBPyConnection) -> Stored:
-        """Give the table of an earlier definition these columns, and keep its rows. See `Shape.becomes`.
+        """Alter the table from an earlier definition to these columns, keeping its rows. See `Shape.becomes`.
 
-        Raises OutOfRangeError, and what DuckDB raises.
+        Raises OutOfRangeError or DuckDB's errors.
         """
         present = {name for name, *_ in cursor.execute(f"DESCRIBE {self.name}").fetchall()}
         for name in sorted(present - {FINGERPRINT, *(f"c{column}" for column in self.columns)}):
@@ -135,7 +138,7 @@ class TableCopy:
         )
 
     def _of_old_rows(self, column: int, cursor: duckdb.DuckDBPyConnection) -> str:
-        """The value that rows have in a column which is newer than they are, as a constant of DuckDB."""
+        """Return the value of a newly added column in existing rows, as a DuckDB constant."""
         import pyarrow as pa
 
         from shardforge.storage.rows.rowcolumns import constant_column
@@ -151,7 +154,7 @@ class TableCopy:
         return f"'{quoted}'::{self.columns[column]}"
 
     def note(self, read_at: Timestamp, bookmark: Bookmark | None, cursor: duckdb.DuckDBPyConnection) -> Stored:
-        """Write down that it is filled, and count its rows."""
+        """Write the table's metadata, and count its rows."""
         number, shape = number_of(self.table), shape_of(self.table)
         cursor.execute(f"DELETE FROM copied WHERE number = {number}")
         values = (
@@ -163,11 +166,11 @@ class TableCopy:
         return Stored(self.definition, shape, read_at, self.absent, self.unused, self.rows)
 
     def count(self, cursor: duckdb.DuckDBPyConnection) -> None:
-        """Count its rows."""
+        """Count the table's rows."""
         ((self.rows,),) = cursor.execute(f"SELECT count(*) FROM {self.name}").fetchall()
 
     def stored_bookmark(self, definition: str, cursor: duckdb.DuckDBPyConnection) -> Bookmark | None:
-        """The bookmark of the table in the database, if that has this definition and leaves out the same columns."""
+        """Return the table's stored bookmark, if it has this definition and omits the same columns."""
         found = cursor.execute(
             f"SELECT bookmark FROM copied WHERE number = {number_of(self.table)} AND definition = '{definition}'"
             f" AND absent = {sorted(self.absent)} AND unused = {sorted(self.unused)}"
@@ -175,7 +178,7 @@ class TableCopy:
         return _BOOKMARKS.decode(found[0][0]) if found else None
 
     def values(self, columns: Sequence[int]) -> str:
-        """Columns of a block of rows as the copy has them."""
+        """Return a select list that converts these columns of a block to their types in the copy."""
         return ", ".join(self._value(column) for column in columns)
 
     def _value(self, column: int) -> str:
@@ -193,22 +196,22 @@ class TableCopy:
         return RowColumns(layouts, list(self.columns), missing), RowColumns(layouts, self.key, missing)
 
     def block(self, rows: Sequence[bytes]) -> pa.Table:
-        """Rows as they go into the copy. Raises OutOfRangeError."""
+        """Decode stored rows into an Arrow table for insertion. Raises OutOfRangeError."""
         return _block(self._readers[0], self.columns, rows)
 
     def key_block(self, rows: Sequence[bytes]) -> pa.Table:
-        """The keys of rows that leave it."""
+        """Decode the keys of stored rows into an Arrow table for deletion."""
         return _block(self._readers[1], self.key, rows)
 
     def insert(self, rows: Sequence[bytes], cursor: duckdb.DuckDBPyConnection) -> None:
-        """Add stored rows. They have no fingerprints."""
+        """Insert stored rows, without fingerprints."""
         self.insert_block(self.block(rows), cursor)
 
     def insert_block(self, block: pa.Table, cursor: duckdb.DuckDBPyConnection) -> None:
-        """Add rows that are columns already."""
+        """Insert rows from an Arrow table."""
         prints = FINGERPRINT if FINGERPRINT in block.column_names else "NULL"
         cursor.register("block", block)
-        names = ", ".join([*(f"c{column}" for column in self.columns), FINGERPRINT])  # added columns stand last
+        names = ", ".join([*(f"c{column}" for column in self.columns), FINGERPRINT])  # added columns come last
         cursor.execute(
             f"INSERT INTO {self.name} ({names}) SELECT {self.values(list(self.columns))}, {prints} FROM block"
         )
@@ -217,7 +220,7 @@ class TableCopy:
     def replace(
         self, old: Sequence[bytes], new: Sequence[bytes], bookmark: Bookmark | None, cursor: duckdb.DuckDBPyConnection
     ) -> None:
-        """Take stored rows out, add others, and note the bookmark of the state that results."""
+        """Delete the `old` stored rows, insert the `new` ones, and record the bookmark of the resulting state."""
         if old:
             cursor.register("gone", self.key_block(old))
             same = " AND ".join(f"{self.name}.c{column} = gone.c{column}" for column in self.key)

@@ -1,4 +1,4 @@
-"""A bound query as DuckDB's SQL over the columnar copy, or UnfitError with the reason why rows have to answer it."""
+"""Translates a bound query to DuckDB's SQL over the columnar copy, or raises UnfitError if that is not possible."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _BOUNDS = {
 
 _OTHERS: dict[type, str] = {
     tree.Join: "a lateral join",
-    # DuckDB moves expressions across filters and joins, so it cannot keep a barrier.
+    # DuckDB moves expressions across filters and joins, so it cannot enforce a barrier.
     tree.AllowedRows: "row-level security or a security barrier",
     tree.VirtualScan: "a catalog table",
     tree.FunctionScan: "a function in FROM",
@@ -40,7 +40,7 @@ _OTHERS: dict[type, str] = {
 
 
 class Part(NamedTuple):
-    """A column of DuckDB's result. Of a numeric: its scale, or the column that has each row's."""
+    """A column of DuckDB's result. A numeric has either a fixed `scale`, or a per-row scale in column `scale_at`."""
 
     at: int
     scale: int = 0
@@ -48,9 +48,9 @@ class Part(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """How one column of the result comes out of DuckDB's: where its parts are, and what scale it has.
+    """Describes how to compute one result column from DuckDB's columns.
 
-    A number that is divided by another one has a `divisor`.
+    A quotient has a `divisor` in addition to its `number`.
     """
 
     column: OutputColumn
@@ -60,21 +60,21 @@ class Answer(NamedTuple):
 
 
 class Translation(NamedTuple):
-    """A query for DuckDB, the tables that it reads, and what its columns mean."""
+    """A translated query: its SQL, the tables that it reads, and the description of its result columns."""
 
     sql: str
     tables: tuple[Table, ...]
     columns: dict[int, set[int]]
-    """The ids of the columns that it names, by the number of their table."""
+    """The ids of the columns that it reads, by table number."""
     answers: tuple[Answer, ...]
     surely: bool
-    """Whether nothing is computed in which DuckDB could find an error."""
+    """Whether the query computes nothing that could raise an error in DuckDB."""
 
 
 def translate(query: tree.Query, run: Run, *, ordered: bool = True, wide: bool = False) -> Translation:
-    """The query for DuckDB. `ordered`: rows come in an order that clients expect; `wide`: all numerics have 38 digits.
+    """Translate a query. Raises UnfitError.
 
-    Raises UnfitError.
+    `ordered` requires the row order that clients expect. `wide` gives all numerics 38 digits.
     """
     if ordered and not _is_settled(query.root):
         raise UnfitError("a result without an order")
@@ -93,7 +93,7 @@ def translate(query: tree.Query, run: Run, *, ordered: bool = True, wide: bool =
 
 
 def _is_settled(relation: Relation) -> bool:
-    """Whether the result does not show in which order rows are stored: clients expect them as they were inserted."""
+    """Whether the result's order is independent of storage order, which clients expect to be insertion order."""
     match relation:
         case tree.Project(input=inner) | tree.Filter(input=inner) | tree.Limit(input=inner):
             return _is_settled(inner)
@@ -103,7 +103,7 @@ def _is_settled(relation: Relation) -> bool:
 
 
 def _pushed_down(relation: Relation, parts: list[tree.Expression]) -> tuple[Relation, list[tree.Expression]]:
-    """A join with the conditions on one of its sides moved there, and the other conditions.
+    """Push single-side conditions into a join's inputs. Returns the join and the remaining conditions.
 
     DuckDB would evaluate a condition that may raise an error only after all joins.
     """
@@ -124,7 +124,7 @@ def _answer(output: OutputColumn, value: Value, parts: list[str]) -> Answer:
     if value.compared:
         raise UnfitError("a number that is computed from an average")
     if output.type == oids.BPCHAR and output.typmod < 0:
-        raise UnfitError("a char(n) whose length is not known")  # the copy has it without its blanks
+        raise UnfitError("a char(n) whose length is not known")  # the copy omits its trailing blanks
     if value.ratio is None:
         return Answer(output, _part(value, parts))
     return Answer(output, _part(value.ratio.dividend, parts), _part(value.ratio.divisor, parts), value.ratio.kind)
@@ -140,8 +140,10 @@ def _part(value: Value, parts: list[str]) -> Part:
 
 
 class _Translator:
-    """Every relation becomes a SELECT whose columns are called after their ids: c7, and s7 for the scale of a numeric
-    whose rows differ in it. A quotient is c7 and d7, with s7 and t7."""
+    """Translates each relation to a SELECT whose columns are named after their ids.
+
+    Column 7 is c7, plus s7 if it is a numeric with a per-row scale. A quotient is c7 and d7, with scales s7 and t7.
+    """
 
     def __init__(self, run: Run, *, wide: bool) -> None:
         self.scalars = Scalars(run, self._subquery, wide=wide)
@@ -150,7 +152,7 @@ class _Translator:
         self._ctes: dict[int, dict[ColumnId, Value]] = {}
 
     def relation(self, relation: Relation) -> str:
-        """A SELECT."""
+        """Translate a relation to a SELECT."""
         scalars = self.scalars
         match relation:
             case tree.Scan(table=table, columns=columns):
@@ -195,7 +197,7 @@ class _Translator:
         raise UnfitError(_OTHERS.get(type(relation), type(relation).__name__))
 
     def _fitting(self, outputs: Sequence[tuple[ColumnId, tree.Expression]]) -> list[tuple[ColumnId, Value]]:
-        """The outputs that DuckDB can give. As in PostgreSQL, one that nothing uses need not be computed."""
+        """Translate the outputs that DuckDB can compute. As in PostgreSQL, an unused output need not be computed."""
         values = []
         for column, expression in outputs:
             try:
@@ -207,7 +209,7 @@ class _Translator:
         return values
 
     def _named(self, values: Sequence[tuple[ColumnId, Value]]) -> str:
-        """A select list; its columns are in scope from now on."""
+        """Build a select list, and bring its columns into scope."""
         return ", ".join(part for column, value in values for part in self._parts(column, value)) or "1 nothing"
 
     def _parts(self, column: ColumnId, value: Value) -> Iterator[str]:
@@ -281,7 +283,7 @@ class _Translator:
             raise UnfitError("groups of numbers that differ in scale")
         if groups.sets is None:
             grouped = ", ".join(str(place + 1) for place in range(len(keys)))
-        else:  # the keys have names of their own, as GROUPING() asks by them
+        else:  # name the keys, because GROUPING() refers to them by name
             named = [(column, value._replace(sql=f"g{column}")) for column, value in keys]
             made = "".join(f", {value.sql} g{column}" for column, value in keys)
             source, keys = f"SELECT *{made} FROM ({source})", named
@@ -290,7 +292,7 @@ class _Translator:
         calls = [(column, aggregate(self.scalars, call)) for column, call in groups.calls]
         for column, places in groups.grouping:
             calls.append((column, Value(f"GROUPING({', '.join(keys[place][1].sql for place in places)})::INTEGER")))
-        # Without a key or an aggregate, DuckDB would not know that the rows make one group.
+        # Without a key or an aggregate, DuckDB would not treat the rows as one group.
         selected = self._named([*keys, *calls]) if keys or calls else "count(*) nothing"
         return f"SELECT {selected} FROM ({source}){f' GROUP BY {grouped}' if grouped else ''}"
 
@@ -319,7 +321,10 @@ class _Translator:
         return f"{frame.mode.upper()} BETWEEN {bounds[0]} AND {bounds[1]}{excluded}"
 
     def _count(self, expression: tree.Expression, least: int) -> int:
-        """A window's number of rows. For NULL or less than `least`, DuckDB may answer where PostgreSQL refuses."""
+        """Return a window's constant row count.
+
+        For NULL or less than `least`, DuckDB may succeed where PostgreSQL fails.
+        """
         known = self.scalars.constant(expression)
         if known is None or known.value is None or known.value < least:
             raise UnfitError("a window whose number of rows varies, or is out of range")
@@ -346,7 +351,7 @@ class _Translator:
             return Value(f"{call.name}({written}){whole if call.name in ('lag', 'lead') else over}", args[0].scale)
         raise UnfitError(f"window function {call.name}")
 
-    # ---- queries inside --------------------------------------------------------------------------
+    # ---- subqueries ------------------------------------------------------------------------------
 
     def _with(self, ctes: Sequence[tree.Cte], body: Relation) -> str:
         parts = []

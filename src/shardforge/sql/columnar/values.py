@@ -1,4 +1,4 @@
-"""Values in DuckDB's SQL, with what PostgreSQL shows of them: the digits after a numeric's point."""
+"""Defines `Value`: an expression in DuckDB's SQL, together with the numeric scale that PostgreSQL would display."""
 
 from __future__ import annotations
 
@@ -23,28 +23,28 @@ TEXTS: Final = (oids.TEXT, oids.VARCHAR)
 
 
 class UnfitError(Exception):
-    """DuckDB does not do this as PostgreSQL does; the message says what."""
+    """Raised when DuckDB cannot reproduce PostgreSQL's behavior. The message names the unsupported feature."""
 
     def __init__(self, reason: str, kind: str = "") -> None:
-        """`kind`: what the metrics call it, where the reason has names of the user's."""
+        """`kind` is the label for the metrics, needed if `reason` contains user-defined names."""
         super().__init__(reason)
         self.kind = kind or reason
 
 
 class Value(NamedTuple):
-    """SQL for a value. Of a numeric: the digits after its point, the most that there are where rows differ."""
+    """The SQL of a value. For a numeric, `scale` is its scale, or the maximum scale if that varies by row."""
 
     sql: str
     scale: int | None = None
     scale_sql: str | None = None
-    """Where rows differ in scale: SQL for each one's."""
+    """SQL for the scale of each row, if it varies."""
     compared: bool = False
-    """Whether it has more digits than PostgreSQL would show: it is only for comparisons."""
+    """Whether it has more digits than PostgreSQL would display, so that it may only be used in comparisons."""
     ratio: Ratio | None = None
 
     @property
     def shown_scale(self) -> str:
-        """SQL for its scale."""
+        """SQL for the scale that PostgreSQL would display."""
         return self.scale_sql or str(self.scale)
 
 
@@ -52,7 +52,7 @@ Kind = Literal["quotient", "average", "variance", "deviation"]
 
 
 class Ratio(NamedTuple):
-    """A quotient that is not computed, and what it is: an average is a sum and a count, a deviation has a root."""
+    """An unevaluated quotient. An average is a sum over a count, and a deviation also needs a square root."""
 
     dividend: Value
     divisor: Value
@@ -60,12 +60,12 @@ class Ratio(NamedTuple):
 
 
 def quoted(text: str) -> str:
-    """A string literal."""
+    """Quote a text as a string literal."""
     return "'" + text.replace("'", "''") + "'"
 
 
 def literal(value: Any, type_oid: int) -> Value:
-    """A value of a type. Raises UnfitError."""
+    """Translate a constant of the given type. Raises UnfitError."""
     if value is None:
         return Value("NULL", 0 if type_oid == oids.NUMERIC else None)
     if type_oid == oids.NUMERIC:

@@ -1,7 +1,8 @@
-"""Time zones in DuckDB's SQL. The offsets are written out from our own rules, so DuckDB's zones play no part.
+"""Translates time zone conversions to DuckDB's SQL, with offsets from our own rules instead of DuckDB's.
 
-Time is cut into buckets of some weeks, each with at most one change of the offset. One list gives a number for each
-bucket which, added to a moment's second and shifted, is the place of the moment's offset in a second list.
+Time is divided into buckets of a few weeks, each containing at most one offset change. The SQL embeds two lists. The
+first has a number for each bucket. Adding it to a timestamp's Unix second and shifting right gives the index of that
+timestamp's offset in the second list.
 """
 
 from __future__ import annotations
@@ -19,19 +20,22 @@ from shardforge.sql.types.datetime import timezone as tz
 from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_USECS, USECS_PER_SECOND
 
 END: Final = 600 << 22
-"""A second of the year 2049. Rows answer a query that meets a later moment, or one before 1970."""
+"""A Unix second in the year 2049.
+
+A query with a later timestamp, or one before 1970, falls back to the row executor.
+"""
 _STEP: Final = 4 * 86_400
-"""No zone has changed its offset twice within this many seconds since 1970."""
+"""Since 1970, no zone has changed its offset twice within this many seconds."""
 TEXT_MAX: Final = 60_000
-"""The SQL of a moment is written out four times, and may hold such lists itself."""
+"""The maximum length of a timestamp's SQL, which is repeated four times and may itself contain such lists."""
 _BUCKET_BITS: Final = (22, 21, 20, 19)
 
 Changes = list[tuple[int, int]]
-"""(Unix second, offset from then on); the first is from before the beginning."""
+"""(Unix second, offset from then on) pairs. The first is from before 1970."""
 
 
 def named_zone(name: object) -> tz.Zone:
-    """The zone of AT TIME ZONE. Raises UnfitError."""
+    """Resolve the zone of AT TIME ZONE. Raises UnfitError."""
     if not isinstance(name, str):
         raise UnfitError("a time zone that is not constant")
     if not isinstance(tz.abbreviation_offset(name), int | None):
@@ -39,21 +43,21 @@ def named_zone(name: object) -> tz.Zone:
     try:
         return find_named_zone(name)
     except QueryError:
-        raise UnfitError("an unknown time zone") from None  # that is told with the first row
+        raise UnfitError("an unknown time zone") from None  # the row executor reports it at the first row
 
 
 def local_time(zone: tz.Zone, moment: str) -> str:
-    """The local time at a moment in UTC."""
+    """Return SQL that converts a UTC timestamp to local time."""
     return _shifted(zone, moment, "+", moment, of_local=False)
 
 
 def utc_time(zone: tz.Zone, local: str) -> str:
-    """The moment of a local time: in a gap by the offset before it, where it is ambiguous by the one after."""
+    """Return SQL that converts local time to UTC. A gap uses the offset before it, an ambiguous time the one after."""
     return _shifted(zone, local, "-", local, of_local=True)
 
 
 def utc_time_as_at(zone: tz.Zone, local: str, moment: str) -> str:
-    """The moment of a local time, by the offset at another moment."""
+    """Return SQL that converts local time to UTC, using the offset at the UTC timestamp `moment`."""
     return _shifted(zone, local, "-", moment, of_local=False)
 
 
@@ -73,7 +77,7 @@ def _shifted(zone: tz.Zone, time: str, sign: str, at: str, *, of_local: bool) ->
 
 @lru_cache(maxsize=64)
 def _lists(name: str, of_local: bool) -> tuple[int, str, str]:
-    """The bits of a bucket, and both lists. A list in a text is one constant to DuckDB, and quick to read."""
+    """Return log2 of the bucket size, and both lists. DuckDB parses a list in a string quickly, as one constant."""
     changes = _changes(name)
     starts = [second + offset * of_local for second, offset in changes[1:]]
     bits = next((bits for bits in _BUCKET_BITS if all(a >> bits < b >> bits for a, b in pairwise(starts))), None)
@@ -83,7 +87,7 @@ def _lists(name: str, of_local: bool) -> tuple[int, str, str]:
     for start in range(0, END, 1 << bits):
         place = bisect_right(starts, start)
         until = min([start + (1 << bits), *starts[place : place + 1]])
-        numbers.append(((place + 2) << bits) - until)  # lists count from 1, and the sum carries at `until`
+        numbers.append(((place + 2) << bits) - until)  # lists are 1-based, and the sum carries at `until`
     return bits, f"('{numbers}'::BIGINT[])", f"('{[offset for _, offset in changes]}'::INTEGER[])"
 
 

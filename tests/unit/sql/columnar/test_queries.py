@@ -346,7 +346,7 @@ async def test_errors_are_those_of_rows(node, session, caplog):
         ("SELECT sum(amount) / sum(pieces - pieces) FROM sale", "22012"),
     ):
         assert (await failure(session, query)).sqlstate == sqlstate, query
-    assert "answered by rows" in caplog.text
+    assert "fell back to the row executor" in caplog.text
     assert "92233720368547" not in caplog.text, "the log has no values of rows"
 
 
