@@ -13,8 +13,9 @@ from shardforge.sql.functions.json.binary_change import concat, strip_nulls
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.json.codecs import ordered_object, parse_json, parse_jsonb
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.text import scan
-from shardforge.sql.types.values import Array, Jsonb
+from shardforge.sql.types.values import Array
 from tests.golden.calls import Settings
 
 TEXT = st.text(st.characters(blacklist_categories=["Cs"], blacklist_characters="\0"), max_size=6)

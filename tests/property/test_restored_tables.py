@@ -15,7 +15,7 @@ from shardforge.backup.plan import Selection
 from shardforge.backup.recovery import restore
 from shardforge.node import Node
 from shardforge.sim.workloads.backups import memory_archive
-from shardforge.sql.catalog.snapshot import Descriptor
+from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.ddl.database_copies import objects_of
 from shardforge.sql.session.session import Session
 from shardforge.sql.stored.references import Kind, own_oids, references

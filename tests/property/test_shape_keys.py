@@ -12,7 +12,8 @@ from shardforge.errors import QueryError
 from shardforge.ids import TableId
 from shardforge.sql import pgdata
 from shardforge.sql.bind.tree import Call, ColumnId, ColumnRef
-from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Sharding, Table
+from shardforge.sql.catalog.descriptors import Column, Sharding, Table
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace, Limit
 from shardforge.sql.functions.geometry.extents import EXTENTS, greatest, least
 from shardforge.sql.functions.registry import implementation

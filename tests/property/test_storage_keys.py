@@ -29,7 +29,8 @@ from shardforge.encoding.keys import (
 from shardforge.encoding.letters import lower
 from shardforge.errors import QueryError
 from shardforge.sql.types.json.codecs import ordered_object
-from shardforge.sql.types.values import Array, Interval, Jsonb, TimeTz
+from shardforge.sql.types.json.jsonb import Jsonb
+from shardforge.sql.types.values import Array, Interval, TimeTz
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
 DECIMALS = st.one_of(

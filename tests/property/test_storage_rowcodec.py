@@ -11,7 +11,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from shardforge.errors import QueryError, StorageError
-from shardforge.sql.types.values import Array, Interval, Jsonb, TimeTz
+from shardforge.sql.types.json.jsonb import Jsonb
+from shardforge.sql.types.values import Array, Interval, TimeTz
 from shardforge.storage.rows.rowcodec import RowCodec
 from tests.refusals import fails_with
 

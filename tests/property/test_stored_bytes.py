@@ -26,9 +26,9 @@ from shardforge.sql.types.datetime.text import format_timestamptz
 from shardforge.sql.types.datetime.timezone import session_zone
 from shardforge.sql.types.json import stored_text
 from shardforge.sql.types.json.codecs import ordered_object
-from shardforge.sql.types.json.jsonb import plain_member
+from shardforge.sql.types.json.jsonb import Jsonb, plain_member
 from shardforge.sql.types.registry import output_function, type_by_oid
-from shardforge.sql.types.values import Array, Interval, Jsonb
+from shardforge.sql.types.values import Array, Interval
 from shardforge.storage.rows.packing import VALUE, Packing
 from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.storage.rows.valuecodec import variable

@@ -12,7 +12,8 @@ from shardforge.backup.surroundings import is_built_in, meaning_of
 from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.sql.catalog.descriptors import PUBLIC_SCHEMA, Domain, RowType, fields_of
-from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Change, Descriptor, IndexRelation
+from shardforge.sql.catalog.kinds import KIND_OF, Change, Descriptor, IndexRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
 from shardforge.sql.catalog.typenames import type_below

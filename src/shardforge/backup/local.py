@@ -48,8 +48,8 @@ from shardforge.sql.bulk.restored_pages import rows_of
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
+from shardforge.sql.catalog.kinds import KIND_OF, Change
 from shardforge.sql.catalog.sharing.publisher import outcome_of
-from shardforge.sql.catalog.snapshot import KIND_OF, Change
 from shardforge.sql.catalog.stored_rows import names_of, put_locked
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.ddl.context import already_exists

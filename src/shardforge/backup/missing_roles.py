@@ -14,9 +14,10 @@ from shardforge.backup.names import described
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, SUPERUSER, Policy, Role, Routine, Table, View
+from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.large_objects import METADATA
 from shardforge.sql.catalog.roles import PREDEFINED, inherits
-from shardforge.sql.catalog.snapshot import PG_TOAST, Descriptor
+from shardforge.sql.catalog.snapshot import PG_TOAST
 from shardforge.sql.stored.references import ROLES, Kind, pruned, references
 
 

@@ -7,20 +7,12 @@ from collections.abc import Mapping
 from itertools import count
 from typing import Final
 
-from shardforge.sql.catalog.descriptors import (
-    Extension,
-    Role,
-    Routine,
-    Schema,
-    Sequence,
-    Table,
-    UserType,
-    View,
-)
-from shardforge.sql.catalog.kinds import KIND_OF
+from shardforge.sql.catalog.descriptors import Role, Routine, Schema, Sequence, Table, UserType, View
+from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.kinds import KIND_OF, Relation
 from shardforge.sql.catalog.named_objects import NamedObject, method_of
 from shardforge.sql.catalog.routines import signature
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, Relation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.stored.chosen_names import NAME_MAX
 
 InSchema = Table | View | Sequence | UserType | Extension | Routine | NamedObject

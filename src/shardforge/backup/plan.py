@@ -29,8 +29,8 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, SUPERUSER, Database, Role, Schema, Sequence, Table
+from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.replication.descriptors import Subscription
-from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.stored.numbers import Numbers, lasting, renumber
 from shardforge.sql.stored.reg_values import UNCHANGED, RegColumns, RegMap

@@ -24,7 +24,6 @@ from shardforge.sql.catalog.descriptors import (
     CompositeType,
     Domain,
     Enum,
-    Extension,
     RangeType,
     Routine,
     RowType,
@@ -36,6 +35,7 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.expressions.form import unpacked
 from shardforge.sql.catalog.expressions.places import Place, all_expressions_of, expressions_of, with_expressions
+from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.named_objects import FamilyMember, OperatorFamily
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS

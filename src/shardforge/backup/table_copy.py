@@ -17,8 +17,9 @@ from shardforge.backup.names import Names, Object, cut, described, readings, unq
 from shardforge.backup.omissions import Notices, Omitted
 from shardforge.backup.surroundings import Surroundings
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, Policy, Schema, Table, View
+from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Policy, Schema, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.inheritance import Descent, Inheritance
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.snapshot import CatalogSnapshot

@@ -19,7 +19,6 @@ from itertools import chain, islice
 from typing import Any, Final
 
 from shardforge import unpatched
-from shardforge.scheduler.slices import DeclinedError as DeclinedError
 from shardforge.scheduler.slices import Scheduler, counted_clock
 
 ROWS: Final = 64

@@ -14,7 +14,7 @@ from mypy_extensions import i64
 from shardforge.server.formats import LARGE_BYTES, Encoder
 from shardforge.sql.types import cells
 from shardforge.sql.types.cells import CellWriter
-from shardforge.sql.types.values import Jsonb
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.storage.rows.fields import FieldReader, unreadable
 from shardforge.storage.rows.packing import VALUE, Packing
 

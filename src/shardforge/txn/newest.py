@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from shardforge.ids import Bounds, Timestamp
-from shardforge.scheduler.yielding import ROWS, DeclinedError, yield_point
+from shardforge.scheduler.slices import DeclinedError
+from shardforge.scheduler.yielding import ROWS, yield_point
 from shardforge.txn.coordinator import Coordinator
 from shardforge.txn.point_reads import try_version
 from shardforge.txn.reader import Reader

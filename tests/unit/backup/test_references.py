@@ -10,7 +10,7 @@ from msgspec import inspect
 from msgspec.structs import replace
 
 from shardforge.sql.catalog.descriptors import Column, Policy, Routine, Sharding, Table, View
-from shardforge.sql.catalog.snapshot import Descriptor
+from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.stored.references import FIELDS, Kind, Reference, pruned, references, rewritten
 
 WITHOUT_OIDS = {

@@ -12,8 +12,8 @@ from msgspec import inspect
 
 from shardforge.errors import DatabaseError
 from shardforge.shard.transport import wire
+from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.sharing.declarations import checked_version, declaration_of
-from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.versions import OLDEST
 from tests.golden.forms import RECORDED, fits, forms, methods, shape_of
 

@@ -24,8 +24,9 @@ from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.contrib.hstore import parse_hstore
 from shardforge.sql.types.json.codecs import parse_json, parse_jsonb
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.long_trees import LongList, LongObject
-from shardforge.sql.types.values import Array, Jsonb
+from shardforge.sql.types.values import Array
 from shardforge.storage.rows import valuecodec
 from tests.golden.calls import Settings, context
 from tests.yields import Counting

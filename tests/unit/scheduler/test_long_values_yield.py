@@ -20,7 +20,8 @@ from shardforge.sql.types import ranges, textsearch, tokens
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.contrib import hstore
 from shardforge.sql.types.json import jsonpath
-from shardforge.sql.types.values import Array, Jsonb
+from shardforge.sql.types.json.jsonb import Jsonb
+from shardforge.sql.types.values import Array
 from tests.golden.calls import Settings, context
 from tests.yields import Counting
 

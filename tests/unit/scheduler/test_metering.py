@@ -14,7 +14,8 @@ from shardforge.errors import QueryError
 from shardforge.scheduler import metering, sliced
 from shardforge.scheduler.budget import Budget
 from shardforge.scheduler.metering import Meter, RefusedError, metered
-from shardforge.scheduler.yielding import DeclinedError, preemptible, run_or_decline, run_preemptible
+from shardforge.scheduler.slices import DeclinedError
+from shardforge.scheduler.yielding import preemptible, run_or_decline, run_preemptible
 from shardforge.server.begun import Begun
 from shardforge.sql.execute.spilling.accounts import Account, Allowance
 from shardforge.storage.spill import SpillSpace

@@ -20,12 +20,13 @@ from shardforge.errors import DatabaseError
 from shardforge.node import Node
 from shardforge.scheduler import freeing, slices, yielding
 from shardforge.scheduler.chunks import Pile
+from shardforge.scheduler.slices import DeclinedError
 from shardforge.server.pgwire.flow import Flow
 from shardforge.sql.execute import ordering
 from shardforge.sql.execute.ordering import order_of
 from shardforge.sql.session.session import Session
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.long_trees import LongList
-from shardforge.sql.types.values import Jsonb
 from tests.asynchronous import given_by
 from tests.inprocess import run, session_of
 from tests.wire import SYNC, Wire, bind, execute, parse, query, with_node
@@ -119,7 +120,7 @@ async def test_short_pieces_within_paced_work_do_not_begin_its_turn_anew(
 
 async def test_what_paced_work_tries_is_declined_too() -> None:
     def work() -> int:
-        with pytest.raises(yielding.DeclinedError):
+        with pytest.raises(DeclinedError):
             yielding.run_or_decline(deep, 1)
         return deep(5)
 
@@ -344,11 +345,11 @@ async def test_errors_and_results_come_through() -> None:
 
 
 async def test_work_that_is_only_tried_is_declined() -> None:
-    with pytest.raises(yielding.DeclinedError):
+    with pytest.raises(DeclinedError):
         yielding.run_or_decline(deep, 1)
-    with pytest.raises(yielding.DeclinedError):
+    with pytest.raises(DeclinedError):
         yielding.run_or_decline(yielding.on_thread, int, "7")
-    with pytest.raises(yielding.DeclinedError):
+    with pytest.raises(DeclinedError):
         yielding.run_or_decline(yielding.takes_long)
     yielding.takes_long()
     assert deep(1) == 1
@@ -359,7 +360,7 @@ async def test_what_has_begun_amid_what_is_tried_is_not_declined() -> None:
         return yielding.run_to_end(deep, 1) + yielding.run_to_end(yielding.on_thread, int, "7")
 
     assert yielding.run_or_decline(finished) == 8
-    with pytest.raises(yielding.DeclinedError):
+    with pytest.raises(DeclinedError):
         yielding.run_or_decline(lambda: finished() + deep(1))
 
 

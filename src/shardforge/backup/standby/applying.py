@@ -58,10 +58,10 @@ from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.shard.state.descriptor import KEY_SPACE_START, META_START
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.kinds import Change
 from shardforge.sql.catalog.purge import PAUSE_SECONDS
 from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.sharing.publisher import outcome_of
-from shardforge.sql.catalog.snapshot import Change
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.stored.copied_pairs import Keys

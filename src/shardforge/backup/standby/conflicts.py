@@ -11,9 +11,10 @@ from msgspec.structs import replace
 
 from shardforge.scheduler.waiting import cancel_all, spawn
 from shardforge.scheduler.yielding import run_preemptible
-from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table, Trigger
+from shardforge.sql.catalog.descriptors import ForeignKey, Table, Trigger
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.inheritance import Inheritance
-from shardforge.sql.catalog.snapshot import Change, Descriptor
+from shardforge.sql.catalog.kinds import Change, Descriptor
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
 from shardforge.sql.session.cluster.backends import Backends
 from shardforge.sql.session.cluster.lock_view import LockView

@@ -23,12 +23,13 @@ from shardforge.encoding.keys import meta_key, prefix_end
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.descriptors import Database, Index, Role, Schema, Table
+from shardforge.sql.catalog.descriptors import Database, Role, Schema, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.keyspace import storage_number
+from shardforge.sql.catalog.kinds import KIND_OF, Change, Descriptor
 from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.replication.descriptors import Subscription
-from shardforge.sql.catalog.snapshot import KIND_OF, Change, Descriptor
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.stored_rows import names_of, put_locked, stored_rows
 from shardforge.sql.stored.copied_pairs import Places

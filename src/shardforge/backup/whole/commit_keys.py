@@ -15,7 +15,8 @@ from msgspec.structs import replace
 from shardforge.encoding.keys import NO_TABLE
 from shardforge.ids import TableId
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Sharding, Table
+from shardforge.sql.catalog.descriptors import Column, Sharding, Table
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.stored_rows import put_locked
 from shardforge.sql.stored.copied_pairs import Keys

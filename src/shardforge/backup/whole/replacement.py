@@ -15,7 +15,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, PUBLIC_SCHEMA, SUPERUSER, Database, Role, Schema
-from shardforge.sql.catalog.snapshot import KIND_OF, Descriptor
+from shardforge.sql.catalog.kinds import KIND_OF, Descriptor
 from shardforge.sql.catalog.stored_rows import names_of
 from shardforge.sql.stored.references import own_oids, references, rewritten
 from shardforge.versions import NEWEST

@@ -20,9 +20,9 @@ from shardforge.errors import TransactionError
 from shardforge.scheduler.yielding import each, preemptible, run_preemptible
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Database
+from shardforge.sql.catalog.kinds import KIND_OF, Change
 from shardforge.sql.catalog.replication import slots
 from shardforge.sql.catalog.sharing.journal import POSITION_KEY
-from shardforge.sql.catalog.snapshot import KIND_OF, Change
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.stored_rows import stored_rows
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode

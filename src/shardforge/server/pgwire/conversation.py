@@ -15,6 +15,7 @@ from shardforge.errors import DatabaseError, NetworkError, QueryError, Transacti
 from shardforge.scheduler import fast_paths, yielding
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.metering import metered
+from shardforge.scheduler.slices import DeclinedError
 from shardforge.server.begun import Begun
 from shardforge.server.formats import LARGE_BYTES, ParameterDecoder
 from shardforge.server.lock_wait_log import log_deadlock
@@ -349,7 +350,7 @@ class Conversation:
         if not declined:
             try:
                 done = yielding.run_or_decline(self._try_message, kind, body, sync_follows)
-            except yielding.DeclinedError:
+            except DeclinedError:
                 declined = True
         if declined:
             done = await yielding.run_preemptible(self._try_message, kind, body, sync_follows)

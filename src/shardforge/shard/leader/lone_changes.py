@@ -18,7 +18,8 @@ from shardforge.errors import DatabaseError, StorageError, declared_dead
 from shardforge.ids import Timestamp, TxnId, incarnation_of
 from shardforge.scheduler.fast_paths import failures
 from shardforge.scheduler.keytables import KeyTable
-from shardforge.scheduler.yielding import DeclinedError, run_or_decline
+from shardforge.scheduler.slices import DeclinedError
+from shardforge.scheduler.yielding import run_or_decline
 from shardforge.shard.calls.lone_changes import (
     DECLINED,
     ChangeAnswer,

@@ -16,9 +16,9 @@ from shardforge import limits
 from shardforge.errors import DatabaseError
 from shardforge.ids import INFINITY, Bounds, Timestamp, TxnId
 from shardforge.scheduler.fast_paths import failures
+from shardforge.scheduler.slices import DeclinedError
 from shardforge.scheduler.yielding import (
     ROWS,
-    DeclinedError,
     due,
     each,
     preemptible,

@@ -10,8 +10,9 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.partitioning import PartitionMap
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 MAPS_MAX: Final = 4096
 """The oldest map goes when a database has more. So those of dropped tables go too."""

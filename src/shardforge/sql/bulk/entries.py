@@ -20,7 +20,8 @@ import pyarrow.compute as pc
 from shardforge.encoding import keys
 from shardforge.encoding.storedtypes import kind_of
 from shardforge.sql.bulk.distinct import Coded, distinct
-from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace, encoded_type, shard_key_types
 from shardforge.sql.types.collation.columns import column_keys
 from shardforge.sql.types.collation.values import key_type, value_key

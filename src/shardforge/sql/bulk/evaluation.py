@@ -18,7 +18,7 @@ from shardforge.sql.bulk.entries import python_values
 from shardforge.sql.bulk.formulas import Belongs, Holds, Indexed, Row, answer_codec
 from shardforge.sql.bulk.messages import Formula, NoSessionError, Progress, Settings
 from shardforge.sql.bulk.stored import portions
-from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.partitioning import PartitionMap
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.functions.context import EvalContext

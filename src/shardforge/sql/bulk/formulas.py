@@ -14,11 +14,12 @@ from typing import Any, NamedTuple
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bulk.messages import Formula
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Index, Table
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.partitioning import PartitionBound, Partitioning
 from shardforge.sql.execute.expressions import Layout, compile_expression
 from shardforge.sql.types import oids
-from shardforge.sql.types.values import Jsonb
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.storage.rows.rowcodec import RowCodec
 
 Row = tuple[Any, ...]

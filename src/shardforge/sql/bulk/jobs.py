@@ -33,7 +33,8 @@ from shardforge.sql.bulk.received import ReceivedLines
 from shardforge.sql.bulk.runs import Runs
 from shardforge.sql.bulk.terms import maker_of
 from shardforge.sql.bulk.texts import DoubtError
-from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Index, Table
+from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.missing import missing_values
 from shardforge.storage.rows.rowblocks import BlockReader, BlockWriter, Column, no_rows, numbered
 from shardforge.storage.rows.versions import Seen as SeenRows

@@ -24,7 +24,8 @@ from shardforge.shard.calls.stored import Portion, ReadPortion
 from shardforge.sql.bulk.amounts import amount_in, by_shard
 from shardforge.sql.bulk.messages import PAGE_HEAD_BYTES, ShardCopy
 from shardforge.sql.bulk.workers import Work
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.storage import mvcc
 from shardforge.storage.engine import Pair

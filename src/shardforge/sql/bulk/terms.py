@@ -14,7 +14,8 @@ import pyarrow.compute as pc
 
 from shardforge.sql.bulk.distinct import Coded, Places
 from shardforge.sql.bulk.entries import NOTHING_COMPUTED, EntryMaker, indexed_values, joined_columns, parts_of
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.operator_classes import term_classes
 from shardforge.sql.functions.inverted import term_class

@@ -28,7 +28,6 @@ from shardforge.sql.catalog.descriptors import (
     Database,
     Domain,
     Enum,
-    Extension,
     RangeType,
     Role,
     Routine,
@@ -37,6 +36,8 @@ from shardforge.sql.catalog.descriptors import (
     Table,
     View,
 )
+from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.named_objects import (
     Collation,
     ExtendedStatistics,
@@ -48,7 +49,6 @@ from shardforge.sql.catalog.named_objects import (
 from shardforge.sql.catalog.replication.descriptors import Publication, Subscription
 from shardforge.sql.catalog.roles import as_it_was
 from shardforge.sql.catalog.sharing.declarations import checked_version
-from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.versions import NEWEST, ClusterVersion
 
 _TAGS: Final[dict[type, bytes]] = {

@@ -14,10 +14,8 @@ import msgspec
 
 from shardforge.ids import TableId
 from shardforge.sql.catalog.bindings import StoredBindings
-from shardforge.sql.catalog.extensions import Extension as Extension
 from shardforge.sql.catalog.grants import AccessList, DefaultPrivileges, Grant, Membership
-from shardforge.sql.catalog.indexes import Index as Index
-from shardforge.sql.catalog.indexes import IndexColumn as IndexColumn
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.partitioning import PartitionBound, Partitioning
 from shardforge.sql.catalog.routine_parts import Aggregate, Cast, Operator, Parameter, Uses

@@ -34,8 +34,8 @@ from shardforge.errors import unsupported
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Column, Index, IndexColumn, Table
-from shardforge.sql.catalog.indexes import key_oid
+from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Column, Table
+from shardforge.sql.catalog.indexes import Index, IndexColumn, key_oid
 from shardforge.sql.catalog.regions import RegionKeys, region_keys
 from shardforge.sql.catalog.regions.ranges import RangeKeys
 from shardforge.sql.catalog.regions.stretches import Stretch

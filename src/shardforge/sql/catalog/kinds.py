@@ -11,8 +11,6 @@ from shardforge.sql.catalog.descriptors import (
     Database,
     Domain,
     Enum,
-    Extension,
-    Index,
     RangeType,
     Role,
     Routine,
@@ -22,6 +20,8 @@ from shardforge.sql.catalog.descriptors import (
     View,
 )
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.named_objects import (
     Collation,
     ExtendedStatistics,

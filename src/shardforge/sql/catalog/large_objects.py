@@ -17,15 +17,9 @@ import msgspec
 
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
-from shardforge.sql.catalog.descriptors import (
-    SUPERUSER,
-    Column,
-    Index,
-    IndexColumn,
-    Sharding,
-    Table,
-)
+from shardforge.sql.catalog.descriptors import SUPERUSER, Column, Sharding, Table
 from shardforge.sql.catalog.grants import AccessList, Grant
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.snapshot import PG_TOAST, CatalogSnapshot
 from shardforge.sql.types import oids

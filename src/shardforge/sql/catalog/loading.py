@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from shardforge.sql.catalog.descriptors import Database, Extension, Role, Routine, Schema, UserType
+from shardforge.sql.catalog.descriptors import Database, Role, Routine, Schema, UserType
+from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.kinds import Change, Descriptor, StoredRelation
 from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.relations import VirtualTables
-from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot, Change, Descriptor, StoredRelation
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot
 
 SYSTEM_SCHEMA_DESCRIPTORS: Final = tuple(
     Schema(id=oid, name=name, database_id=0) for name, oid in SYSTEM_SCHEMAS.items()

@@ -24,7 +24,8 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
-from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, Descriptor
+from shardforge.sql.catalog.kinds import Descriptor
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 from shardforge.sql.catalog.usertypes import base_of
 

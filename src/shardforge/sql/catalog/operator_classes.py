@@ -10,9 +10,8 @@ from typing import Final
 
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.descriptors import Index, IndexColumn
 from shardforge.sql.catalog.extensions import EVERY
-from shardforge.sql.catalog.indexes import TRIGRAM_CLASSES, key_oid
+from shardforge.sql.catalog.indexes import TRIGRAM_CLASSES, Index, IndexColumn, key_oid
 from shardforge.sql.pgdata import OpclassRow
 from shardforge.sql.types.registry import find_type, format_type
 

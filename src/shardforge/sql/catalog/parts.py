@@ -6,17 +6,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from shardforge.scheduler.shared_map import SharedMap
-from shardforge.sql.catalog.descriptors import (
-    Check,
-    Domain,
-    ForeignKey,
-    Index,
-    Sequence,
-    Table,
-    Trigger,
-    UserType,
-    View,
-)
+from shardforge.sql.catalog.descriptors import Check, Domain, ForeignKey, Sequence, Table, Trigger, UserType, View
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.system_domains import INFORMATION_DOMAINS
 
 Constraint = Index | Check | ForeignKey

@@ -18,7 +18,6 @@ from shardforge.sql.catalog.descriptors import (
     Database,
     Domain,
     Enum,
-    Extension,
     RangeType,
     Role,
     Routine,
@@ -28,6 +27,7 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
+from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.grants import DEFAULTS, MAINTAIN, MAINTAIN_SINCE, AccessList, Grant, as_shown, spelled_out
 from shardforge.sql.catalog.named_objects import (
     Collation,
@@ -44,7 +44,8 @@ from shardforge.sql.catalog.routines import extension_function
 from shardforge.sql.types.values import Array
 
 if TYPE_CHECKING:
-    from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
+    from shardforge.sql.catalog.kinds import Descriptor
+    from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 Securable = Table | View | Sequence | Routine | Schema | Database | Enum | Domain | RangeType | CompositeType
 Owned = Securable | NamedObject

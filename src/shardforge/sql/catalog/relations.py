@@ -10,8 +10,9 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from shardforge.sql.catalog.descriptors import Column, Index, Role, Table
+from shardforge.sql.catalog.descriptors import Column, Role, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.progress import Progress
 from shardforge.sql.pgdata import SettingRow
 from shardforge.sql.types.base import TypeSettings

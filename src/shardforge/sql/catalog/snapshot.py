@@ -24,7 +24,6 @@ from shardforge.sql.catalog.descriptors import (
     Database,
     Domain,
     Enum,
-    Extension,
     Role,
     Routine,
     Schema,
@@ -33,13 +32,8 @@ from shardforge.sql.catalog.descriptors import (
     View,
 )
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
-from shardforge.sql.catalog.extensions import Extensions
-from shardforge.sql.catalog.kinds import KIND_OF as KIND_OF
-from shardforge.sql.catalog.kinds import Change as Change
-from shardforge.sql.catalog.kinds import Descriptor as Descriptor
-from shardforge.sql.catalog.kinds import IndexRelation as IndexRelation
-from shardforge.sql.catalog.kinds import Relation as Relation
-from shardforge.sql.catalog.kinds import StoredRelation as StoredRelation
+from shardforge.sql.catalog.extensions import Extension, Extensions
+from shardforge.sql.catalog.kinds import KIND_OF, Change, IndexRelation, Relation, StoredRelation
 from shardforge.sql.catalog.named_objects import (
     NamedObject,
     NamedObjects,

@@ -15,11 +15,11 @@ from shardforge.scheduler.yielding import unbroken
 from shardforge.shard.replica.reader import ShardReader
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Database, Role
+from shardforge.sql.catalog.kinds import KIND_OF, Descriptor
 from shardforge.sql.catalog.relations import VirtualTables
 from shardforge.sql.catalog.roles import session_defaults
 from shardforge.sql.catalog.sharing import journal
 from shardforge.sql.catalog.sharing.journal import Revision
-from shardforge.sql.catalog.snapshot import KIND_OF, Descriptor
 from shardforge.sql.catalog.statistics import STATISTICS_PREFIX, decode_statistics
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.storage.damage import DamageError

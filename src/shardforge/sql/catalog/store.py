@@ -33,6 +33,7 @@ from shardforge.sql.catalog.descriptors import (
     Table,
 )
 from shardforge.sql.catalog.keyspace import storage_number
+from shardforge.sql.catalog.kinds import KIND_OF, Change, Descriptor
 from shardforge.sql.catalog.loading import SYSTEM_SCHEMA_DESCRIPTORS, relations_changed, snapshots_of
 from shardforge.sql.catalog.lost import Described, readable
 from shardforge.sql.catalog.progress import Progress
@@ -47,12 +48,7 @@ from shardforge.sql.catalog.sharing.publisher import Publisher
 from shardforge.sql.catalog.sharing.row_numbers import RowNumbers
 from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
 from shardforge.sql.catalog.sharing.strong_locks import StrongLocks
-from shardforge.sql.catalog.snapshot import (
-    KIND_OF,
-    CatalogSnapshot,
-    Change,
-    Descriptor,
-)
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.statistics import (
     STATISTICS_PREFIX,
     Renewals,

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Mapping
 from shardforge.encoding.keys import prefix_end
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import RangeType, Routine, Sequence, Table, UserType, View
+from shardforge.sql.catalog.kinds import KIND_OF, Change, Descriptor
 from shardforge.sql.catalog.named_objects import NamedObject, OfMethod
 from shardforge.sql.catalog.routines import signature
-from shardforge.sql.catalog.snapshot import KIND_OF, Change, Descriptor
 from shardforge.txn.coordinator import Coordinator, Isolation, LockStrength, Transaction, WaitPolicy
 
 

@@ -15,11 +15,12 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.ids import Bounds, Timestamp
 from shardforge.scheduler.yielding import run_preemptible
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.kinds import Relation
 from shardforge.sql.catalog.policies import limited_by
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.roles import session_defaults
 from shardforge.sql.catalog.sharing import journal
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, Relation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import Node
 from shardforge.sql.session.reading import rights
 from shardforge.sql.session.settings.defaults import defaults_of

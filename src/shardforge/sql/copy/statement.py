@@ -13,9 +13,9 @@ from shardforge.scheduler.yielding import each, parts, preemptible, yield_point
 from shardforge.sql.bind.tree import OutputColumn
 from shardforge.sql.catalog.descriptors import Column, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.kinds import Relation
 from shardforge.sql.catalog.policies import limited_by
 from shardforge.sql.catalog.progress import CopyProgress
-from shardforge.sql.catalog.snapshot import Relation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.copy import bulk, changefeed
 from shardforge.sql.copy import files as copy_files

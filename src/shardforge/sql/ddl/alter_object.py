@@ -13,7 +13,8 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View, fields_of
-from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, IndexRelation
+from shardforge.sql.catalog.kinds import IndexRelation
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.databases import rename_database
 from shardforge.sql.ddl.extensions.altering import move_extension

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import Domain, Sequence, Table, View
-from shardforge.sql.catalog.snapshot import IndexRelation
+from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.extensions.altering import comment_on_extension

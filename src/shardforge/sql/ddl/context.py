@@ -23,7 +23,6 @@ from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import (
     SUPERUSER,
     Database,
-    Extension,
     Role,
     Routine,
     Schema,
@@ -33,14 +32,11 @@ from shardforge.sql.catalog.descriptors import (
     View,
 )
 from shardforge.sql.catalog.expressions.uses import types_below, types_of
+from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.kinds import KIND_OF, Change, Descriptor
 from shardforge.sql.catalog.named_objects import NamedObject, OperatorClass, OperatorFamily, SearchConfiguration
 from shardforge.sql.catalog.object_names import dictionaries_of
-from shardforge.sql.catalog.snapshot import (
-    KIND_OF,
-    CatalogSnapshot,
-    Change,
-    Descriptor,
-)
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.stored_rows import names_of
 from shardforge.sql.catalog.tablelocks import TableLockMode, modes_of
 from shardforge.sql.catalog.typenames import type_below
@@ -57,7 +53,7 @@ from shardforge.sql.extensions import members
 from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 
 if TYPE_CHECKING:
-    from shardforge.sql.catalog.snapshot import StoredRelation
+    from shardforge.sql.catalog.kinds import StoredRelation
 
 Node = dict[str, Any]
 _NAMED_KINDS: Final = frozenset(KIND_OF[kind] for kind in get_args(NamedObject))

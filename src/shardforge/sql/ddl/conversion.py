@@ -17,26 +17,18 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.definitions import is_unbound
-from shardforge.sql.catalog.descriptors import (
-    Domain,
-    Enum,
-    Extension,
-    Routine,
-    RowType,
-    Table,
-    Trigger,
-    View,
-    fields_of,
-)
+from shardforge.sql.catalog.descriptors import Domain, Enum, Routine, RowType, Table, Trigger, View, fields_of
 from shardforge.sql.catalog.expressions.form import has_bindings
 from shardforge.sql.catalog.expressions.places import Place, all_expressions_of, with_expressions
+from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.replication.publishing import publications
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.rules import Rule
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.expressions import rewritten, stores_bindings

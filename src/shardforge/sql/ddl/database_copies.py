@@ -12,7 +12,8 @@ from shardforge.errors import unsupported
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Database, Sequence, Table
 from shardforge.sql.catalog.keyspace import storage_number
-from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Change, Descriptor
+from shardforge.sql.catalog.kinds import KIND_OF, Change, Descriptor
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.stored_rows import write_changes
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.writer import BulkWriter

@@ -11,12 +11,9 @@ from shardforge.sql.catalog.descriptors import (
     Role,
     Table,
 )
+from shardforge.sql.catalog.kinds import Change, Descriptor
 from shardforge.sql.catalog.privileges import Access
-from shardforge.sql.catalog.snapshot import (
-    CatalogSnapshot,
-    Change,
-    Descriptor,
-)
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.extensions.folder import Folder

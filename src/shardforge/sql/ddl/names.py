@@ -11,15 +11,9 @@ from typing import Final
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Database, Schema, Table, View
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.kinds import IndexRelation, Relation, StoredRelation
 from shardforge.sql.catalog.relations import VirtualTable
-from shardforge.sql.catalog.snapshot import (
-    SYSTEM_SCHEMAS,
-    TEMPORARY_PREFIX,
-    CatalogSnapshot,
-    IndexRelation,
-    Relation,
-    StoredRelation,
-)
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, TEMPORARY_PREFIX, CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.stored.chosen_names import NAME_MAX
 

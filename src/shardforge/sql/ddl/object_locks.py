@@ -28,9 +28,9 @@ from shardforge.sql.catalog.expressions.uses import (
     relations_named,
     routines_named,
 )
+from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.privileges import roles_named
 from shardforge.sql.catalog.rules import Rule
-from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.tablelocks import CONFLICTS, TableLockMode
 
 EXCLUSIVE: Final = sum(

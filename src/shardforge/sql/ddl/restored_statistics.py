@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, abridged
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.privileges import denied
-from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.statistics import ColumnStatistics, TableStatistics
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl

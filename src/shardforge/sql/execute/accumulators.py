@@ -18,11 +18,12 @@ from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import ROWS, parts, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.execute.context import Account, Row
+from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Layout, compile_expression, compile_optional
 from shardforge.sql.execute.operators.sorting import order_key
 from shardforge.sql.execute.ordering import sort_by_first
 from shardforge.sql.execute.rows import is_narrow, values_function
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.sizes import size_of
 from shardforge.sql.functions.aggregates.ordered_set import OrderedSet, hypothetical_set, ordered_set

@@ -20,8 +20,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.constraints.deferral import Deferral
 from shardforge.sql.execute.constraints.work_queue import Task, WorkQueue
 from shardforge.sql.execute.host import ExecHost
-from shardforge.sql.execute.spilling.accounts import Account as Account
-from shardforge.sql.execute.spilling.accounts import Allowance
+from shardforge.sql.execute.spilling.accounts import Account, Allowance
 from shardforge.sql.execute.spilling.spools import KeySet, Spools
 from shardforge.sql.execute.write_guard import check_write
 from shardforge.sql.functions.context import EvalContext

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.execute.context import Row
 from shardforge.sql.types.collation.orders import key_text

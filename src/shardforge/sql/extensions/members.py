@@ -11,22 +11,13 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from shardforge.sql.catalog.descriptors import (
-    FIRST_USER_OID,
-    Domain,
-    Extension,
-    Routine,
-    Schema,
-    Sequence,
-    Table,
-    UserType,
-    View,
-)
-from shardforge.sql.catalog.extensions import InitialPrivileges
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Domain, Routine, Schema, Sequence, Table, UserType, View
+from shardforge.sql.catalog.extensions import Extension, InitialPrivileges
 from shardforge.sql.catalog.grants import Grant
+from shardforge.sql.catalog.kinds import Descriptor, StoredRelation
 from shardforge.sql.catalog.named_objects import Collation, OfMethod, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.routine_parts import Cast, Operator
-from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot, Descriptor, StoredRelation
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot
 
 _Granted = Table | View | Sequence | UserType | Routine | Schema
 Described = _Granted | Collation | SearchConfiguration | SearchDictionary | OfMethod

@@ -22,9 +22,11 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types.datetime.calendar import USECS_PER_DAY
 from shardforge.sql.types.hashes import MASK_64, hash_bytes, plain_bytes
+from shardforge.sql.types.json.jsonb import Jsonb
+from shardforge.sql.types.json.trees import JsonTree
 from shardforge.sql.types.network import network_of
 from shardforge.sql.types.registry import format_type
-from shardforge.sql.types.values import Array, Jsonb, JsonTree, Range, Record
+from shardforge.sql.types.values import Array, Range, Record
 
 
 def _signed(value: int, bits: int) -> int:

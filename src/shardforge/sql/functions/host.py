@@ -12,8 +12,9 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.relations import ListedFile, VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot

@@ -6,7 +6,8 @@ from typing import NamedTuple
 
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.bind.tree.node import tree_node
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.regions.stretches import Relation
 
 

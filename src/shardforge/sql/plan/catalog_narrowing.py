@@ -11,7 +11,8 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final
 
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
-from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot, IndexRelation
+from shardforge.sql.catalog.kinds import IndexRelation
+from shardforge.sql.catalog.snapshot import PG_CATALOG, CatalogSnapshot
 
 type Finder = Callable[[CatalogSnapshot, Any], Iterable[int] | None]
 """Maps a column value to the oids of the relations that can match it. Returns None if any relation can."""

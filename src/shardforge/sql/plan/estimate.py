@@ -16,7 +16,8 @@ from shardforge.encoding.keys import key_encoder
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.catalog.descriptors import CTID_COLUMNS, Index, Table
+from shardforge.sql.catalog.descriptors import CTID_COLUMNS, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.statistics import (
     ColumnStatistics,

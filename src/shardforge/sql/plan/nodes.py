@@ -11,7 +11,8 @@ from typing import Any, NamedTuple
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.tree.node import plan_node, tree_node
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.plan.accesses import Access, Count
 from shardforge.sql.plan.table_changes import TableChange

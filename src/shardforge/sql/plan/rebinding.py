@@ -19,7 +19,8 @@ from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tables import NEXTVAL
-from shardforge.sql.catalog.descriptors import ForeignKey, Index, IndexColumn, Table
+from shardforge.sql.catalog.descriptors import ForeignKey, Table
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.statistics import DatabaseStatistics
 from shardforge.sql.plan.constants import GivenConstants
 from shardforge.sql.plan.estimate import Estimates

@@ -27,14 +27,14 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import each, yield_now
 from shardforge.shard.leader.watches import Hint
-from shardforge.sql.catalog import codec
-from shardforge.sql.catalog import snapshot as snapshots
+from shardforge.sql.catalog import codec, kinds
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import storage_number
+from shardforge.sql.catalog.kinds import KIND_OF
 from shardforge.sql.catalog.replication import journal
 from shardforge.sql.catalog.replication.row_positions import Positions
 from shardforge.sql.catalog.replication.slots import Slot
-from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.replication import pgoutput
 from shardforge.sql.replication.eras import CATALOG, Era, Spans
@@ -506,6 +506,6 @@ def _is_only_emptied(before: Table | None, table: Table) -> bool:
     return before is not None and table.truncated_epoch > before.epoch and table.layouts == before.layouts
 
 
-def _redefinition(change: Change) -> snapshots.Change:
+def _redefinition(change: Change) -> kinds.Change:
     database, found = codec.decode_row(change.after or change.before or b"")
-    return snapshots.Change(KIND_OF[type(found)], database, found.id, None if change.after is None else found)
+    return kinds.Change(KIND_OF[type(found)], database, found.id, None if change.after is None else found)

@@ -17,10 +17,11 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.keyspace import IndexSpace, storage_number, table_finder
+from shardforge.sql.catalog.kinds import Change
 from shardforge.sql.catalog.replication import journal
 from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.replication.publishing import Coverage, Published, publications, with_partitions
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.replication.tables import Format, SentTable
 
 CATALOG: Final = codec.CATALOG_PREFIX, prefix_end(codec.CATALOG_PREFIX)

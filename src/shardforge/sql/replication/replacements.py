@@ -12,9 +12,9 @@ from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import yield_point
 from shardforge.shard.leader.watches import Hint
 from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.kinds import Change
 from shardforge.sql.catalog.replication import journal
 from shardforge.sql.catalog.replication.journal import Cause, Definition, Renamed, Replaced
-from shardforge.sql.catalog.snapshot import Change
 from shardforge.sql.replication.eras import Era
 from shardforge.sql.replication.tables import SentTable
 

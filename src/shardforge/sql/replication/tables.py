@@ -9,8 +9,9 @@ from msgspec.structs import replace
 
 from shardforge.errors import unsupported
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.expressions.uses import routines_named, types_named
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.replication.journal import Renamed
 from shardforge.sql.catalog.replication.publishing import Published, identity_names, lineage, sent_columns
 from shardforge.sql.catalog.snapshot import CatalogSnapshot

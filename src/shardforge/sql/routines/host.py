@@ -10,7 +10,7 @@ from shardforge.sql.bind.environment import BindEnvironment, Variables
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext
-from shardforge.sql.execute.context import Account
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.parse import Statement
 from shardforge.txn.coordinator import Transaction
 

@@ -9,8 +9,9 @@ from typing import Any
 from shardforge.config.live import LiveConfig
 from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.catalog.codec import Position
-from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.large_objects import LargeObject, tables_of
 from shardforge.sql.catalog.privileges import Access

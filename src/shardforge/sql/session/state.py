@@ -17,9 +17,9 @@ from shardforge.sql.catalog.sequences import SequenceState
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute import ExecContext
 from shardforge.sql.execute.constraints.details import Viewer
-from shardforge.sql.execute.context import Account
 from shardforge.sql.execute.host import ExecHost
 from shardforge.sql.execute.reshaping import ReshapedError
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.host import FunctionHost
 from shardforge.sql.routines.calls import Routines

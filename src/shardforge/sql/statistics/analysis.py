@@ -8,7 +8,8 @@ from typing import Any, Final
 
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.catalog.collations import column_order
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.statistics import ColumnStatistics, IndexStatistics, TableStatistics
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.dml.rowwriter import row_codec, stored_positions

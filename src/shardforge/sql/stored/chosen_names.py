@@ -11,9 +11,10 @@ from itertools import count
 from typing import Final
 
 from shardforge.sql.bind.names import UNNAMED, column_name
-from shardforge.sql.catalog.descriptors import IndexColumn, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.expressions.form import sql_of
 from shardforge.sql.catalog.expressions.former import visible_names
+from shardforge.sql.catalog.indexes import IndexColumn
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import parse_expression
 

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 
 from shardforge.encoding.storedtypes import RECORD_OIDS, kind_of
 from shardforge.ids import Bounds
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace, shard_key_skipper, storage_number
 from shardforge.sql.catalog.large_objects import METADATA, LargeObject
 from shardforge.sql.catalog.missing import missing_values

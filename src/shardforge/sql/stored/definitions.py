@@ -9,17 +9,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.descriptors import (
-    Check,
-    Domain,
-    ForeignKey,
-    Index,
-    IndexColumn,
-    Table,
-    Trigger,
-)
+from shardforge.sql.catalog.descriptors import Check, Domain, ForeignKey, Table, Trigger
 from shardforge.sql.catalog.expressions.form import has_bindings
 from shardforge.sql.catalog.expressions.places import Place, value_table
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
 from shardforge.sql.catalog.object_names import collation_name, object_name
 from shardforge.sql.catalog.operator_classes import class_of

@@ -20,7 +20,7 @@ from shardforge.sql.bind.routines import operator_by_oid
 from shardforge.sql.bind.sameness import same
 from shardforge.sql.bind.tables import NEXTVAL, SYSTEM_COLUMNS
 from shardforge.sql.catalog.bindings import Binding, Bindings, BoundRow, Sort
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Index, Sequence, Table, fields_of
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Sequence, Table, fields_of
 from shardforge.sql.catalog.expressions.form import (
     OWN_ROW,
     PART,
@@ -31,6 +31,7 @@ from shardforge.sql.catalog.expressions.form import (
     unpacked,
 )
 from shardforge.sql.catalog.expressions.places import Place, value_table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import deparse_expression, parse_expression
 from shardforge.sql.stored.rules import reference

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from shardforge.sql.catalog.descriptors import Policy, Sequence, Table, View
+from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.rules import Rule
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 
 def rewrite_oid(view_oid: int) -> int:

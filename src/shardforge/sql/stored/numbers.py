@@ -15,9 +15,9 @@ from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, RANGE_OID
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, Schema, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
 from shardforge.sql.catalog.inheritance import Inheritance
+from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.replication.descriptors import Subscription
 from shardforge.sql.catalog.sharing.declarations import as_copied
-from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.catalog.usertypes import base_of
 from shardforge.sql.stored.references import Kind, MissingError, Reference, own_oids, pruned, rewritten
 

@@ -25,8 +25,9 @@ from shardforge.sql.catalog.bindings import Binding, Bindings, BoundRow, Sort
 from shardforge.sql.catalog.collations import own_oid, renumbered
 from shardforge.sql.catalog.expressions.form import OWN_ROW, PART, packed, unpacked
 from shardforge.sql.catalog.expressions.former import renumbered_text
-from shardforge.sql.catalog.extensions import InitialPrivileges
+from shardforge.sql.catalog.extensions import Extension, InitialPrivileges
 from shardforge.sql.catalog.grants import DefaultPrivileges, Grant, Membership
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.inheritance import Inheritance
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.partitioning import PartitionBound, PartitionColumn, Partitioning
@@ -248,7 +249,7 @@ def _bound_oid(walk: _Walk, oid: int) -> int:
     return walk.oid(Kind.MENTIONED if walk.holder.sort is Sort.CONSTANT else Kind.NAMED, oid)
 
 
-def _index_column(walk: _Walk, column: d.IndexColumn) -> d.IndexColumn:
+def _index_column(walk: _Walk, column: IndexColumn) -> IndexColumn:
     """An index names its operator classes by words. One of an extension is a use of the extension's first oid."""
     method = walk.holder.method
     known = class_of(method, column) if column.operator_class or method != "btree" else None
@@ -311,7 +312,7 @@ FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
         "default": _optional(_expression),
         "generated": _expression,
     },
-    d.Index: {
+    Index: {
         "id": _OWN,
         "constraint_oid": _OWN,
         "number": _storage,
@@ -320,7 +321,7 @@ FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
         "exclusion": _every(_USE),
         "parent": _optional(_LINK),
     },
-    d.IndexColumn: _KEY_COLUMN,
+    IndexColumn: _KEY_COLUMN,
     d.Check: {"oid": _OWN, "expression": _expression},
     d.ForeignKey: {"oid": _OWN, "target": _LINK, "parent": _optional(_LINK)},
     d.Trigger: {
@@ -354,7 +355,7 @@ FIELDS: Final[Mapping[type, Mapping[str, Shape]]] = {
     },
     d.RangeType: _SECURABLE | {"subtype": _USE, "difference": _USE},
     d.CompositeType: _SECURABLE | {"columns": _every(_PART)},
-    d.Extension: _OBJECT
+    Extension: _OBJECT
     | {
         "members": _some(_LINK),
         "dumped": _some(_item(0, _LINK)),

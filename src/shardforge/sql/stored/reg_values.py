@@ -15,9 +15,9 @@ import msgspec
 from shardforge.encoding.storedtypes import RECORD_OIDS, element_of
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog import descriptors as d
-from shardforge.sql.catalog.indexes import NEAREST
+from shardforge.sql.catalog.indexes import NEAREST, Index
+from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.named_objects import Collation, SearchConfiguration, SearchDictionary
-from shardforge.sql.catalog.snapshot import Descriptor
 from shardforge.sql.stored.numbers import Numbers
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array, Record
@@ -113,10 +113,10 @@ class RegColumns:
         return RegMap(moved, self._columns)
 
 
-def changed_indexes(table: d.Table, columns: Collection[int]) -> list[d.Index]:
+def changed_indexes(table: d.Table, columns: Collection[int]) -> list[Index]:
     """The indexes whose keys change with the values of some columns. Each entry holds its row's key."""
 
-    def has_any(index: d.Index) -> bool:
+    def has_any(index: Index) -> bool:
         return any(part.column_id in columns for part in index.columns)
 
     moves_rows = has_any(table.indexes[0]) or any(one in columns for one in table.sharding.shard_key)

@@ -15,8 +15,9 @@ from shardforge.sql.bind import BindEnvironment, resolve_type_name
 from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.catalog.descriptors import DOMAIN_OIDS
 from shardforge.sql.catalog.expressions.former import visible_names
+from shardforge.sql.catalog.kinds import Relation
 from shardforge.sql.catalog.quoting import quote_identifier, quote_literal, quote_qualified
-from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot, Relation
+from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot
 from shardforge.sql.catalog.typenames import catalog_table_of, extension_name, user_type_name, visible_types
 from shardforge.sql.parse.statements import parse_type_name
 from shardforge.sql.types.base import STORED_TEXT

@@ -16,8 +16,8 @@ from msgspec.structs import replace as replace_struct
 from shardforge.errors import DatabaseError, QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.bind import BindEnvironment, bind_table_expression, tree, walk
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Database, Index, Table
-from shardforge.sql.catalog.indexes import KEYS_CHANGED
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Database, Table
+from shardforge.sql.catalog.indexes import KEYS_CHANGED, Index
 from shardforge.sql.catalog.keyspace import has_older_entries, has_older_row_keys
 from shardforge.sql.catalog.partitioning import Partitioning
 from shardforge.sql.catalog.sharing.semantics import UNRECORDED, Semantics

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.replication.publishing import identity_index
 from shardforge.sql.stored.definitions import Definitions
 from shardforge.sql.stored.expressions import columns_read

@@ -15,9 +15,8 @@ from typing import Any, Final, NamedTuple
 
 from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.hashtables import key_set
-from shardforge.sql.types.json.jsonb import Jsonb as Jsonb
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.long_trees import object_of
-from shardforge.sql.types.json.trees import JsonTree as JsonTree
 from shardforge.sql.types.json.windows import decoded
 from shardforge.sql.types.tid import Tid
 from shardforge.storage.rows import valuecodec

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 from shardforge.errors import unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.catalog.descriptors import Index, Table
-from shardforge.sql.catalog.indexes import NEAREST, vector_option
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import NEAREST, Index, vector_option
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.execute.access import Pairs
 from shardforge.sql.execute.expressions import compile_expression, layout_of

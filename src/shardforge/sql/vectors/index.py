@@ -31,7 +31,8 @@ from shardforge.scheduler.cleanup import outlast
 from shardforge.scheduler.jobs import Job, Lifetime
 from shardforge.scheduler.waiting import Tasks, cancel_all, shielded
 from shardforge.scheduler.yielding import run_preemptible, yield_now
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.catalog.store import CatalogStore

@@ -15,7 +15,8 @@ from random import Random
 from shardforge.config import VectorsConfig
 from shardforge.ports import Blocking, Clock
 from shardforge.scheduler.waiting import Tasks
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.statistics import TablePlace

@@ -12,7 +12,6 @@ from shardforge.sql.catalog.descriptors import (
     FIRST_USER_OID,
     CompositeType,
     Domain,
-    Extension,
     Routine,
     Sequence,
     Table,
@@ -21,7 +20,9 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.expressions.places import expressions_of
 from shardforge.sql.catalog.expressions.uses import oids_named, operators_named, relations_named
+from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.grants import AccessList
+from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.named_objects import (
     ExtendedStatistics,
     FamilyMember,
@@ -36,7 +37,7 @@ from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routine_parts import Uses
 from shardforge.sql.catalog.routines import Known
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.extensions.built_in import PLPGSQL_OID
 from shardforge.sql.extensions.members import objects_by_oid

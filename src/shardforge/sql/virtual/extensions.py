@@ -9,10 +9,11 @@ from msgspec.structs import replace
 
 from shardforge.scheduler.yielding import wait_here
 from shardforge.sql.catalog.descriptors import SUPERUSER, Routine, Schema, UserType
+from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.privileges import OPEN_SCHEMAS, grants_of, list_text
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routine_parts import Cast, Operator
-from shardforge.sql.catalog.snapshot import PG_CATALOG, StoredRelation
+from shardforge.sql.catalog.snapshot import PG_CATALOG
 from shardforge.sql.extensions.built_in import PLPGSQL, PLPGSQL_OID, PLPGSQL_VERSION
 from shardforge.sql.extensions.folder import Folder
 from shardforge.sql.extensions.members import objects_by_oid

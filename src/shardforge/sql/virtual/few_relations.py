@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
+from shardforge.sql.catalog.kinds import StoredRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 
 class FewRelations(CatalogSnapshot):

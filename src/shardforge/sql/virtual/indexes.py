@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from shardforge.sql.catalog.collations import collation_oid
-from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.expressions.form import packed_list
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.operator_classes import ACCESS_METHODS, OF_EXTENSIONS, class_of
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.snapshot import CatalogSnapshot

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardforge.sql.catalog.collations import collation_oid
-from shardforge.sql.catalog.descriptors import IndexColumn, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.expressions.form import packed_list
+from shardforge.sql.catalog.indexes import IndexColumn
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.partitioning import HASH, PartitionColumn
 from shardforge.sql.catalog.relations import VirtualContext

@@ -9,10 +9,11 @@ from collections.abc import Iterator, Mapping
 from operator import attrgetter
 from typing import Any, Final, cast
 
+from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.named_objects import NamedObjects
 from shardforge.sql.catalog.parts import Parts
 from shardforge.sql.catalog.routines import RoutineIndex
-from shardforge.sql.catalog.snapshot import MAPS, CatalogSnapshot, StoredRelation
+from shardforge.sql.catalog.snapshot import MAPS, CatalogSnapshot
 from shardforge.sql.catalog.statistics import DatabaseStatistics
 from shardforge.sql.catalog.usertypes import UserTypes
 

@@ -15,16 +15,8 @@ from shardforge.sql.bind.inheritance import has_children
 from shardforge.sql.bind.query.from_clause import bind_view
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.catalog.collations import collatable, collation_oid
-from shardforge.sql.catalog.descriptors import (
-    FIRST_USER_OID,
-    Column,
-    CompositeType,
-    Index,
-    Sequence,
-    Table,
-    UserType,
-    View,
-)
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, CompositeType, Sequence, Table, UserType, View
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.inheritance import OWN
 from shardforge.sql.catalog.named_objects import (
     Collation,

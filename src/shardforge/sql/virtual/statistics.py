@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from decimal import Decimal
 from typing import Final
 
-from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.types import oids
 from shardforge.sql.types.datetime.calendar import UNIX_EPOCH_TO_2000_US

@@ -25,7 +25,8 @@ from typing import Any, Final
 import rocksdict
 
 from shardforge.errors import StorageError
-from shardforge.scheduler.yielding import DeclinedError, unbroken
+from shardforge.scheduler.slices import DeclinedError
+from shardforge.scheduler.yielding import unbroken
 from shardforge.storage.damage import DamageError
 from shardforge.storage.engine import EngineClosedError, Pair
 from shardforge.storage.files import no_space

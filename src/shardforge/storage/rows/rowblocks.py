@@ -15,7 +15,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from shardforge.storage.rows.rowcodec import Columns
+from shardforge.storage.rows.fields import Columns
 from shardforge.storage.rows.valuecodec import filler, fixed, variable
 
 _NUMPY: Final = {

@@ -22,8 +22,7 @@ from typing import Any, Final, NamedTuple, final
 
 from shardforge.errors import StorageError
 from shardforge.scheduler import sliced
-from shardforge.storage.rows.fields import Columns as Columns
-from shardforge.storage.rows.fields import FieldReader, unknown_layout, unreadable
+from shardforge.storage.rows.fields import Columns, FieldReader, unknown_layout, unreadable
 from shardforge.storage.rows.valuecodec import Convert, Fixed, Variable, filler, fixed, null_bitmap, variable
 from shardforge.telemetry.counters import COMPILED
 

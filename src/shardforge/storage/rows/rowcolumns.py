@@ -9,8 +9,8 @@ import numpy as np
 import pyarrow as pa
 
 from shardforge.encoding.storedtypes import kind_of
+from shardforge.storage.rows.fields import Columns
 from shardforge.storage.rows.rowblocks import BlockReader, Column, Rows, constant
-from shardforge.storage.rows.rowcodec import Columns
 
 DAYS_TO_2000: Final = 10_957
 MICROS_TO_2000: Final = 946_684_800_000_000

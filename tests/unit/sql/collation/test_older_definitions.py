@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from shardforge.node import Node
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.snapshot import Change
+from shardforge.sql.catalog.kinds import Change
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.session.session import Session
 from tests.inprocess import failure, run, session_of

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from shardforge.sql.catalog.descriptors import Column, Index, Table
+from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.execute.fastpath import shortcuts
 from shardforge.sql.execute.fastpath.features import NO_FEATURES, Feature, features_of_table
 from tests.inprocess import run, run_script

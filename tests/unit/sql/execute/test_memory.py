@@ -16,8 +16,9 @@ from shardforge.scheduler.yielding import run_preemptible
 from shardforge.sql.execute.spilling import accounts
 from shardforge.sql.execute.spilling.accounts import Account, Allowance
 from shardforge.sql.execute.spilling.sizes import size_of, size_of_rows
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.long_trees import LongList, LongObject
-from shardforge.sql.types.values import Array, Jsonb, Range, Record
+from shardforge.sql.types.values import Array, Range, Record
 from shardforge.storage.spill import SpillSpace
 from tests.inprocess import MEMORY, failure, run, running_node, session_of
 

@@ -11,7 +11,8 @@ from shardforge.scheduler.budget import Budget
 from shardforge.sql.execute.spilling.accounts import Account, Allowance
 from shardforge.sql.execute.spilling.row_files import RowFile
 from shardforge.sql.execute.spilling.spool import Spool
-from shardforge.sql.types.values import Array, Interval, Jsonb, Record
+from shardforge.sql.types.json.jsonb import Jsonb
+from shardforge.sql.types.values import Array, Interval, Record
 from shardforge.storage.spill import SpillSpace
 from tests.fixtures import session_after
 from tests.inprocess import run

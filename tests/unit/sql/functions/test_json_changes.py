@@ -14,7 +14,8 @@ from shardforge.sql.functions.json import build as json_build
 from shardforge.sql.functions.json.record import Column, record_reader
 from shardforge.sql.types import oids
 from shardforge.sql.types.json.codecs import parse_jsonb
-from shardforge.sql.types.values import Array, Jsonb, Record
+from shardforge.sql.types.json.jsonb import Jsonb
+from shardforge.sql.types.values import Array, Record
 from tests.golden.calls import Settings, context
 from tests.inprocess import run, session_of
 

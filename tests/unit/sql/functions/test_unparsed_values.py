@@ -12,10 +12,11 @@ from shardforge.errors import StorageError
 from shardforge.sql.functions.json import access, jsonpath
 from shardforge.sql.functions.textsearch.joined import concat, length, weighted
 from shardforge.sql.types import oids
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.jsonpath import parse_path
 from shardforge.sql.types.json.outline import member
 from shardforge.sql.types.textsearch import POSITION_MAX, TsVector, vector_of
-from shardforge.sql.types.values import Array, Jsonb
+from shardforge.sql.types.values import Array
 from shardforge.storage.rows import valuecodec
 from shardforge.storage.rows.lexemes import entries_of
 

@@ -28,7 +28,8 @@ from shardforge.sql.bind.tree import (
 )
 from shardforge.sql.bind.typenames import strings
 from shardforge.sql.bind.walk import conjuncts, field_names, references
-from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.operator_classes import compares_as
 
 NO_ARBITER: Final = "there is no unique or exclusion constraint matching the ON CONFLICT specification"

@@ -13,10 +13,9 @@ from shardforge.sql.bind.dispatch import bind, location_of
 from shardforge.sql.bind.expressions.arrays import bind_row_items
 from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target, type_name
 from shardforge.sql.bind.expressions.coercion import element_of, part_of
-from shardforge.sql.bind.expressions.columns import SYSTEM_COLUMNS
 from shardforge.sql.bind.expressions.subscripts import bind_keys, bind_steps, subscript
 from shardforge.sql.bind.scope import Node, Scope
-from shardforge.sql.bind.tables import assign, bind_column_default
+from shardforge.sql.bind.tables import SYSTEM_COLUMNS, assign, bind_column_default
 from shardforge.sql.bind.tree import (
     ColumnId,
     ColumnRef,

@@ -20,8 +20,7 @@ from shardforge.sql.bind.meanings import Meanings, Referent
 from shardforge.sql.bind.missing import missing_column, missing_relation
 from shardforge.sql.bind.query.from_items import JoinItem, RangeItem, VirtualItem
 from shardforge.sql.bind.scope import Node, RangeColumn, Scope, Visible
-from shardforge.sql.bind.tables import SYSTEM_COLUMNS as SYSTEM_COLUMNS
-from shardforge.sql.bind.tables import RowItem
+from shardforge.sql.bind.tables import SYSTEM_COLUMNS, RowItem
 from shardforge.sql.bind.tree import (
     Case,
     ColumnRef,

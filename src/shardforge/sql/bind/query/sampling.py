@@ -10,10 +10,10 @@ from typing import Final
 
 from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.expressions.casts import EXPLICIT, call_function, coerce_to_target
-from shardforge.sql.bind.expressions.columns import SYSTEM_COLUMNS
 from shardforge.sql.bind.extensions import sources
 from shardforge.sql.bind.query.from_items import RangeItem, TableItem
 from shardforge.sql.bind.scope import Node, Scope
+from shardforge.sql.bind.tables import SYSTEM_COLUMNS
 from shardforge.sql.bind.tree import Call, Expression, Filter, Limit, Sort, SortKey
 from shardforge.sql.bind.typenames import strings
 from shardforge.sql.types import oids

@@ -16,7 +16,7 @@ from shardforge.sql.bind.tree import Const, Expression
 from shardforge.sql.bind.tree.sqljson import JsonBehavior, JsonQuery, JsonResult
 from shardforge.sql.bind.typenames import WrittenType
 from shardforge.sql.types import oids
-from shardforge.sql.types.values import Jsonb
+from shardforge.sql.types.json.jsonb import Jsonb
 
 _TYPES: Final = {"JSON_VALUE": oids.TEXT, "JSON_QUERY": oids.JSONB, "JSON_EXISTS": oids.BOOL}
 _BEHAVIORS: Final = {

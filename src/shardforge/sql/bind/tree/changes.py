@@ -8,7 +8,8 @@ from dataclasses import field
 from shardforge.sql.bind.tree.expressions import ColumnId, Const, Expression, Param
 from shardforge.sql.bind.tree.node import tree_node
 from shardforge.sql.bind.tree.relations import Cte, OutputColumn, Query, Relation
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 
 
 @tree_node

@@ -9,7 +9,8 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Column, Index, Table
+from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.replication.descriptors import Publication, PublishedTable
 from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, CatalogSnapshot
 

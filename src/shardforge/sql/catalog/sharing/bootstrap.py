@@ -26,12 +26,10 @@ from shardforge.sql.catalog.descriptors import (
     Schema,
 )
 from shardforge.sql.catalog.grants import Grant
+from shardforge.sql.catalog.kinds import Change
 from shardforge.sql.catalog.roles import DATABASE_OWNER
 from shardforge.sql.catalog.sharing.journal import POSITION_KEY
 from shardforge.sql.catalog.sharing.semantics import letters_of, storable_revision
-from shardforge.sql.catalog.snapshot import (
-    Change,
-)
 from shardforge.sql.catalog.stored_rows import put_locked, stored_rows, write_changes
 from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.txn.internal import transact

@@ -17,7 +17,7 @@ from shardforge.encoding.keys import meta_key
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import run_preemptible, yield_point
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.snapshot import Change
+from shardforge.sql.catalog.kinds import Change
 from shardforge.sql.catalog.statistics import Renewals, TablePlace, TableStatistics
 from shardforge.txn.coordinator import Coordinator, Transaction
 from shardforge.versions import NEWEST

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from shardforge.sql.catalog.collations import former_order_of
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.expressions.form import sql_of
-from shardforge.sql.catalog.indexes import NEAREST
+from shardforge.sql.catalog.indexes import NEAREST, Index
 from shardforge.sql.types.collation.orders import is_available, is_current, lacks_digest, was_of_system
 
 

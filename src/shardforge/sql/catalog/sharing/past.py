@@ -14,9 +14,10 @@ from shardforge.errors import QueryError
 from shardforge.ids import Timestamp
 from shardforge.scheduler.yielding import each, run_preemptible
 from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.kinds import KIND_OF, Change
 from shardforge.sql.catalog.loading import snapshots_of
 from shardforge.sql.catalog.sharing import journal
-from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Change
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.txn.point_reads import values_at
 
 if TYPE_CHECKING:

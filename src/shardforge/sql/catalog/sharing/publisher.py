@@ -15,9 +15,10 @@ from shardforge.errors import declared_dead
 from shardforge.rpc.calls import NOTHING, Method
 from shardforge.rpc.peers import CALL_SECONDS, PeerGroup
 from shardforge.scheduler.cleanup import undone_by
+from shardforge.sql.catalog.kinds import Change
 from shardforge.sql.catalog.sharing import journal
 from shardforge.sql.catalog.sharing.journal import Revision
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.statistics import Renewals
 from shardforge.sql.catalog.tablelocks import CATALOG, LockOwner, TableLockMode
 from shardforge.txn.coordinator import Transaction

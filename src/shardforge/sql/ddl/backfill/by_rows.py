@@ -20,7 +20,8 @@ from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.bulk.adder import DuplicateKeyError
 from shardforge.sql.bulk.formulas import Holds
 from shardforge.sql.catalog import codec
-from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Index, Table
+from shardforge.sql.catalog.descriptors import Check, Column, ForeignKey, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.privileges import access_of
 from shardforge.sql.catalog.progress import IndexProgress

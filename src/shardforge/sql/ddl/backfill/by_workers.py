@@ -25,7 +25,8 @@ from shardforge.sql.bulk.choice import SERIES_ROWS, Kind
 from shardforge.sql.bulk.messages import Progress
 from shardforge.sql.bulk.sources import engine_copies, estimated_rows, spans_from
 from shardforge.sql.bulk.workers import Work, Workers
-from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Index, Table
+from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.ddl.backfill.questions import Questions

@@ -16,7 +16,8 @@ from shardforge.sql.bind import tree
 from shardforge.sql.bulk.formulas import Indexed, answer_codec, calls_users_code, formula_of, widener
 from shardforge.sql.bulk.messages import CopyRequest, Formula, Progress, ShardCopy, settings_of
 from shardforge.sql.bulk.workers import Work
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.execute.dml.rowwriter import stored_positions

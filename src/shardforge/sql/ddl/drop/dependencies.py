@@ -21,9 +21,7 @@ from shardforge.sql.catalog.collations import own_oid
 from shardforge.sql.catalog.descriptors import (
     Column,
     Domain,
-    Extension,
     ForeignKey,
-    Index,
     Policy,
     Routine,
     Schema,
@@ -34,12 +32,15 @@ from shardforge.sql.catalog.descriptors import (
     View,
 )
 from shardforge.sql.catalog.expressions.uses import oids_named, types_of, types_of_domain
+from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.named_objects import NamedObject, SearchConfiguration, SearchDictionary
 from shardforge.sql.catalog.object_names import dictionaries_of, object_by_id
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.routine_parts import Operator
 from shardforge.sql.catalog.rules import Rule
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.trigger_functions import trigger_function
 from shardforge.sql.catalog.typenames import cast_name, extension_name, type_below
 from shardforge.sql.catalog.usertypes import base_of, named_types

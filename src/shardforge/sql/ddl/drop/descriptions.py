@@ -11,11 +11,12 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
+from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.object_names import described
 from shardforge.sql.catalog.routine_parts import Operator, Parameter
 from shardforge.sql.catalog.routines import inputs
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import (
     user_type_name,
 )

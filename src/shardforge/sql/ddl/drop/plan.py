@@ -12,9 +12,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import (
     Column,
     Domain,
-    Extension,
     ForeignKey,
-    Index,
     Policy,
     Routine,
     Schema,
@@ -23,10 +21,13 @@ from shardforge.sql.catalog.descriptors import (
     UserType,
     View,
 )
+from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.kinds import Descriptor, StoredRelation
 from shardforge.sql.catalog.named_objects import NamedObject, OperatorFamily
 from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.rules import Rule
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor, StoredRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl
 
 

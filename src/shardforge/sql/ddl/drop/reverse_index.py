@@ -27,6 +27,7 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.expressions.places import expressions_of, texts_of
 from shardforge.sql.catalog.expressions.uses import oids_named, relations_named, row_types_of, types_below, types_of
+from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.named_objects import ExtendedStatistics, FamilyMember, OperatorClass, OperatorFamily
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.partitioning import PartitionColumn
@@ -35,7 +36,7 @@ from shardforge.sql.catalog.replication.descriptors import Publication, Publishe
 from shardforge.sql.catalog.replication.publishing import publications
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.rules import Rule
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, Named, StoredRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot, Named
 from shardforge.sql.catalog.typenames import type_below
 from shardforge.sql.catalog.usertypes import base_of
 

@@ -14,16 +14,11 @@ from shardforge.encoding.storedtypes import ROW_OIDS
 from shardforge.errors import QueryError
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import ForeignKey, Sequence, Table, View
+from shardforge.sql.catalog.kinds import Change, IndexRelation, Relation, StoredRelation
 from shardforge.sql.catalog.named_objects import OperatorFamily
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.replication.publishing import publications
-from shardforge.sql.catalog.snapshot import (
-    SYSTEM_SCHEMAS,
-    Change,
-    IndexRelation,
-    Relation,
-    StoredRelation,
-)
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError
 from shardforge.sql.ddl.drop.dependencies import Dependents

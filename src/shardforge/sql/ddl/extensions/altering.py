@@ -8,19 +8,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import (
-    FIRST_USER_OID,
-    PUBLIC_SCHEMA,
-    Domain,
-    Extension,
-    Schema,
-    Table,
-    UserType,
-    View,
-)
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID, PUBLIC_SCHEMA, Domain, Schema, Table, UserType, View
+from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.kinds import Descriptor, StoredRelation
 from shardforge.sql.catalog.object_names import object_named
 from shardforge.sql.catalog.routine_parts import Cast, Operator
-from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, Descriptor, StoredRelation
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import named_objects, names
 from shardforge.sql.ddl.context import Ddl, Node, OutdatedError

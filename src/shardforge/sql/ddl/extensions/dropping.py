@@ -6,8 +6,9 @@ from copy import copy
 from dataclasses import fields
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Extension, Routine, Schema, UserType
-from shardforge.sql.catalog.snapshot import StoredRelation
+from shardforge.sql.catalog.descriptors import Routine, Schema, UserType
+from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.drop.dependencies import Dependents

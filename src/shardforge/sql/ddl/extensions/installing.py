@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.collations import check_extension
-from shardforge.sql.catalog.descriptors import SUPERUSER, Extension, Role, Schema
-from shardforge.sql.catalog.extensions import PGAUDIT
+from shardforge.sql.catalog.descriptors import SUPERUSER, Role, Schema
+from shardforge.sql.catalog.extensions import PGAUDIT, Extension
 from shardforge.sql.catalog.privileges import rights_of
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.tablelocks import TableLockMode

@@ -13,9 +13,10 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import bind_table_expression, tree, walk
 from shardforge.sql.bind.sameness import same
-from shardforge.sql.catalog.descriptors import Index, Routine, RowType, Table, fields_of
+from shardforge.sql.catalog.descriptors import Routine, RowType, Table, fields_of
 from shardforge.sql.catalog.expressions.form import has_whole_row
 from shardforge.sql.catalog.expressions.uses import routines_named, types_named
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl

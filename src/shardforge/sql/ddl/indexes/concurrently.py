@@ -26,7 +26,8 @@ from msgspec.structs import replace
 from shardforge import limits
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.ids import TableId
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.progress import IndexProgress
 from shardforge.sql.catalog.tablelocks import TableLockMode

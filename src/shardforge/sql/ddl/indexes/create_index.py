@@ -15,13 +15,13 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
 from shardforge.sql.bind.tables import collation_of_stored
 from shardforge.sql.catalog.collations import collatable, is_nondeterministic, order_of
-from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table, View
-from shardforge.sql.catalog.indexes import NEAREST
+from shardforge.sql.catalog.descriptors import Table, View
+from shardforge.sql.catalog.indexes import NEAREST, Index, IndexColumn
 from shardforge.sql.catalog.keyspace import column_of
+from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.object_names import refuse_own_class, require_method
 from shardforge.sql.catalog.operator_classes import class_named, class_of, default_class, type_taken
 from shardforge.sql.catalog.quoting import quote_identifier
-from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.backfill.by_rows import build_index

@@ -7,8 +7,9 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Index, Table
-from shardforge.sql.catalog.snapshot import IndexRelation
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.drop.dependencies import Dependents

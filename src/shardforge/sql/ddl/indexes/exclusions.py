@@ -15,7 +15,8 @@ from shardforge.ids import TableId
 from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.bind.expressions.resolution import resolve_operator
-from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.ddl import expressions

@@ -17,7 +17,8 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError
 from shardforge.scheduler.cleanup import followed_by
 from shardforge.sql.bind.partitions import partitions_of
-from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.partitioning import PartitionColumn, Partitioning
 from shardforge.sql.catalog.sharing.libraries import (

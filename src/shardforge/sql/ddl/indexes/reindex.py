@@ -17,10 +17,11 @@ from msgspec.structs import replace
 from shardforge.errors import QueryError, TransactionError
 from shardforge.ids import TableId
 from shardforge.sql.bind.partitions import partitions_of, with_partitions
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.roles import MAINTAIN_ALL
-from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import build_index, entries_of
 from shardforge.sql.ddl.backfill.rewrite import rewrite_columns

@@ -11,7 +11,8 @@ import msgspec
 
 from shardforge.errors import DatabaseError, internal_error
 from shardforge.scheduler.yielding import wait_here
-from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Index, Table
+from shardforge.sql.catalog.descriptors import ROWID_COLUMN, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.ddl.backfill.by_rows import Row
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.names import schema_of

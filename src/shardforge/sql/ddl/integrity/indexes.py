@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import aclosing
 
 from shardforge.scheduler.yielding import yield_now
-from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.ddl.backfill.by_rows import index_writer
 from shardforge.sql.ddl.integrity.findings import Subject, shortened
 from shardforge.sql.ddl.integrity.sorting import Batches, Sorter, items_of

@@ -12,7 +12,7 @@ from shardforge.encoding.keys import is_shape, key_encoder
 from shardforge.encoding.storedtypes import subtype_of
 from shardforge.scheduler.yielding import each
 from shardforge.sql import pgdata
-from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace, equal_places, guard_of
 from shardforge.sql.ddl.backfill.by_rows import Row, index_writer, scan_rows
 from shardforge.sql.ddl.integrity.findings import Subject

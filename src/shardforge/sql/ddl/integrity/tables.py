@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator
 
 from shardforge.sql.bind.partitions import with_partitions
-from shardforge.sql.catalog.descriptors import Index, Table
-from shardforge.sql.catalog.indexes import NEAREST
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import NEAREST, Index
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.integrity.findings import Finding, Subject

@@ -14,7 +14,8 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.query.from_items import TABLE_OID
-from shardforge.sql.catalog.descriptors import Domain, Extension, Routine, Sequence, Table, UserType, View
+from shardforge.sql.catalog.descriptors import Domain, Routine, Sequence, Table, UserType, View
+from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.grants import MAINTAIN_SINCE, PRIVILEGES, Grant, as_stored, spelled_out
 from shardforge.sql.catalog.privileges import (
     COLUMN_RIGHTS,

@@ -12,17 +12,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError, unsupported
-from shardforge.sql.catalog.descriptors import (
-    Extension,
-    Policy,
-    Role,
-    Routine,
-    Schema,
-    Sequence,
-    Table,
-    UserType,
-    View,
-)
+from shardforge.sql.catalog.descriptors import Policy, Role, Routine, Schema, Sequence, Table, UserType, View
+from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.grants import DefaultPrivileges, as_stored, spelled_out
 from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.privileges import Securable, defaults, word_of

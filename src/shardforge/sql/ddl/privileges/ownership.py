@@ -12,17 +12,8 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import (
-    Database,
-    Extension,
-    Role,
-    Routine,
-    Schema,
-    Sequence,
-    Table,
-    UserType,
-    View,
-)
+from shardforge.sql.catalog.descriptors import Database, Role, Routine, Schema, Sequence, Table, UserType, View
+from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.grants import as_stored, spelled_out
 from shardforge.sql.catalog.named_objects import NamedObject
 from shardforge.sql.catalog.privileges import (
@@ -37,7 +28,8 @@ from shardforge.sql.catalog.roles import OPTIONS_SINCE, may_become
 from shardforge.sql.ddl.privileges.acl import Change, changed, with_owner
 
 if TYPE_CHECKING:
-    from shardforge.sql.catalog.snapshot import CatalogSnapshot, Descriptor
+    from shardforge.sql.catalog.kinds import Descriptor
+    from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 InSchema = Table | View | Sequence | Routine | UserType | NamedObject
 

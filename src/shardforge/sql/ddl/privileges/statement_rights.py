@@ -11,9 +11,9 @@ from typing import Final
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
 from shardforge.sql.catalog.grants import MAINTAIN_SINCE
+from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.privileges import Access, Need
 from shardforge.sql.catalog.roles import CHECKPOINT
-from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, strings
 

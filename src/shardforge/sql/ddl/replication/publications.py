@@ -11,10 +11,11 @@ from shardforge.encoding.letters import BLANKS
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.inheritance import children_of
 from shardforge.sql.catalog.descriptors import Schema, Table
+from shardforge.sql.catalog.kinds import Relation
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.replication.descriptors import ACTIONS, Publication, PublishedSchema, PublishedTable
 from shardforge.sql.catalog.replication.publishing import is_publishable
-from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS, Relation
+from shardforge.sql.catalog.snapshot import SYSTEM_SCHEMAS
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.named_objects import altered_object

@@ -15,9 +15,10 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog import codec
 from shardforge.sql.catalog.descriptors import Schema, Table
 from shardforge.sql.catalog.keyspace import storage_number
+from shardforge.sql.catalog.kinds import Change
 from shardforge.sql.catalog.replication.journal import Cause, Definition, Renamed, Replaced
 from shardforge.sql.catalog.replication.publishing import Coverage, publications, sent_columns, with_partitions
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.context import Ddl
 from shardforge.sql.ddl.replication.earlier_changes import (
     Departure,

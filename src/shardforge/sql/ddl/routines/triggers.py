@@ -11,16 +11,16 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
-from shardforge.sql.bind.expressions.columns import SYSTEM_COLUMNS
 from shardforge.sql.bind.partitions import partitions_of
+from shardforge.sql.bind.tables import SYSTEM_COLUMNS
 from shardforge.sql.bind.tree import ColumnRef
 from shardforge.sql.bind.walk import nodes
 from shardforge.sql.catalog.descriptors import Routine, Table, Trigger, View
 from shardforge.sql.catalog.expressions.places import Place
+from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import inputs
-from shardforge.sql.catalog.snapshot import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.catalog.trigger_functions import trigger_function
 from shardforge.sql.ddl.context import Ddl, Node

@@ -18,7 +18,8 @@ from shardforge.sql.bind import bind_default, tree
 from shardforge.sql.bind.tables import bind_generated
 from shardforge.sql.bulk.convertible import is_convertible
 from shardforge.sql.catalog.collations import has_ascii_letters, order_of
-from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table
+from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.operator_classes import class_named, default_class
 from shardforge.sql.catalog.quoting import quote_identifier

@@ -9,13 +9,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import (
-    Check,
-    ForeignKey,
-    Index,
-    Sharding,
-    Table,
-)
+from shardforge.sql.catalog.descriptors import Check, ForeignKey, Sharding, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.inheritance import Descent
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import (

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from shardforge.encoding.storedtypes import element_of, is_composite, kind_of, range_of, subtype_of
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.collations import is_nondeterministic
-from shardforge.sql.catalog.descriptors import Column, Index, Sequence, Sharding, Table
+from shardforge.sql.catalog.descriptors import Column, Sequence, Sharding, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.ddl.backfill.conversion import copied_columns
 from shardforge.sql.ddl.backfill.rewrite import rewrite
 from shardforge.sql.ddl.context import Ddl, Node

@@ -15,7 +15,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind.inheritance import has_children
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
-from shardforge.sql.catalog.snapshot import IndexRelation
+from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.alter_object import find_altered
 from shardforge.sql.ddl.backfill.by_rows import has_rows

@@ -11,7 +11,8 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind.definitions import is_unbound
 from shardforge.sql.bind.query.from_clause import bind_view
 from shardforge.sql.bind.scope import Scope, Shared
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.descriptions import describe

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.ids import TableId
-from shardforge.sql.catalog.descriptors import Column, CompositeType, Index, IndexColumn, Table, View
+from shardforge.sql.catalog.descriptors import Column, CompositeType, Table, View
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.names import find, missing, range_name, schema_of

@@ -12,8 +12,9 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.partitions import partitions_of
-from shardforge.sql.catalog.descriptors import Index, Table
-from shardforge.sql.catalog.snapshot import IndexRelation
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import verify_foreign_key
 from shardforge.sql.ddl.context import Ddl, Node

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.partitions import with_partitions
-from shardforge.sql.catalog.descriptors import Column, Index, Table
+from shardforge.sql.catalog.descriptors import Column, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.partitioning import PartitionColumn
 from shardforge.sql.ddl import expressions
 from shardforge.sql.ddl.context import Ddl

@@ -18,17 +18,8 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.ids import TableId
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.catalog.collations import is_nondeterministic
-from shardforge.sql.catalog.descriptors import (
-    ROWID_COLUMN,
-    ROWID_NAME,
-    Check,
-    Column,
-    ForeignKey,
-    Index,
-    IndexColumn,
-    Sequence,
-    Table,
-)
+from shardforge.sql.catalog.descriptors import ROWID_COLUMN, ROWID_NAME, Check, Column, ForeignKey, Sequence, Table
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.operator_classes import default_class
 from shardforge.sql.ddl import expressions

@@ -10,8 +10,9 @@ from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.catalog.collations import column_order, is_nondeterministic, order_of
-from shardforge.sql.catalog.descriptors import Column, Index, IndexColumn, Table, fields_of
+from shardforge.sql.catalog.descriptors import Column, Table, fields_of
 from shardforge.sql.catalog.expressions.form import sql_of
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import equal_places, has_older_row_keys, is_misplaced
 from shardforge.sql.catalog.operator_classes import class_of
 from shardforge.sql.catalog.partitioning import Partitioning

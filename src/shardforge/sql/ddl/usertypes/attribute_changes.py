@@ -17,10 +17,11 @@ from msgspec.structs import replace
 from shardforge.encoding.storedtypes import RECORD_OIDS
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.bind import tree, walk
-from shardforge.sql.catalog.descriptors import Column, CompositeType, Index, Routine, RowType, Table, View, fields_of
+from shardforge.sql.catalog.descriptors import Column, CompositeType, Routine, RowType, Table, View, fields_of
 from shardforge.sql.catalog.expressions.form import has_bindings, unpacked
 from shardforge.sql.catalog.expressions.places import expressions_of
 from shardforge.sql.catalog.expressions.uses import row_types_of, types_named, types_of, types_of_domain
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl import expressions

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each, yield_point
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.ddl.backfill.by_rows import scan_rows

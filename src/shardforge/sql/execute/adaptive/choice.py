@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from shardforge.sql.execute.context import Account, OverBudgetError, Row, Run
+from shardforge.sql.execute.context import OverBudgetError, Row, Run
 from shardforge.sql.execute.cursors import Cursor, Staged, chunks
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.sorting import Top, first_rows
+from shardforge.sql.execute.spilling.accounts import Account
 
 GROWTH: Final = 4
 REMEMBERED_MAX: Final = 256

@@ -10,7 +10,8 @@ from typing import Any
 
 from shardforge.errors import QueryError
 from shardforge.sql.bind.tree import ColumnId
-from shardforge.sql.catalog.descriptors import Column, Index
+from shardforge.sql.catalog.descriptors import Column
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.execute.constraints.details import current_viewer
 from shardforge.sql.execute.context import Row

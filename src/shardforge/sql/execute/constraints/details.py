@@ -12,7 +12,8 @@ from collections.abc import Sequence, Set
 from dataclasses import dataclass
 from typing import Any, Final
 
-from shardforge.sql.catalog.descriptors import Index, Table, View
+from shardforge.sql.catalog.descriptors import Table, View
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import column_of
 from shardforge.sql.catalog.policies import limited_by
 from shardforge.sql.catalog.privileges import Access, column_rights, rights_of

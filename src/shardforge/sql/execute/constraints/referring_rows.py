@@ -15,7 +15,8 @@ from typing import Any
 from shardforge.ids import Bounds
 from shardforge.scheduler.hashtables import table_for
 from shardforge.scheduler.yielding import each
-from shardforge.sql.catalog.descriptors import ForeignKey, Index, Table
+from shardforge.sql.catalog.descriptors import ForeignKey, Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.execute.constraints.key_types import KeyTypes, Values
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import RowWriter, picker

@@ -14,7 +14,7 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.dml.arbiters import NO_ARBITER
 from shardforge.sql.bind.query.from_items import PRESENT
-from shardforge.sql.catalog.descriptors import Index
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.execute.constraints import guarded
 from shardforge.sql.execute.constraints.exclusions import Exclusion
 from shardforge.sql.execute.constraints.row_security import RowTests, RowValues, tests_of

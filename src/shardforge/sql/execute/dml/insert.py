@@ -10,7 +10,7 @@ from shardforge.errors import DatabaseError
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.catalog.sharing.row_numbers import NEAR_ROWS_MAX
-from shardforge.sql.execute.context import BATCH_ROWS, PORTION_ROWS, Account, Row, Run
+from shardforge.sql.execute.context import BATCH_ROWS, PORTION_ROWS, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, chunks
 from shardforge.sql.execute.dml.conflict import Conflict
 from shardforge.sql.execute.dml.insert_locks import Foresight, InsertLocks
@@ -27,6 +27,7 @@ from shardforge.sql.execute.fastpath.row_functions import insert_function
 from shardforge.sql.execute.fastpath.shortcuts import INSERT_ONE, LOCKS_AHEAD
 from shardforge.sql.execute.operators.basic import ValuesScan, spooled
 from shardforge.sql.execute.rows import may_wait
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.plan import nodes
 from shardforge.txn.statement_locks import keep_referenced

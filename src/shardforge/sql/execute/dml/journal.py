@@ -14,8 +14,9 @@ from shardforge.scheduler.keytables import KeyTable
 from shardforge.scheduler.yielding import ROWS, each, wait_here, yield_point
 from shardforge.sql.catalog.keyspace import storage_number
 from shardforge.sql.catalog.replication.journal import Entry, Part, Step, keys_of
-from shardforge.sql.execute.context import PORTION_ROWS, Account, Row, Run, portions
+from shardforge.sql.execute.context import PORTION_ROWS, Row, Run, portions
 from shardforge.sql.execute.dml.rowwriter import IndexWriter, RowWriter
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.txn.coordinator import Transaction
 

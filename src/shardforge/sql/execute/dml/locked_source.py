@@ -16,7 +16,7 @@ from shardforge.sql.bind import walk
 from shardforge.sql.bind.effects import has_effects
 from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.constraints.row_security import RowTests
-from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run, portions
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run, portions
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed
 from shardforge.sql.execute.dml.delete_locks import DeleteLocks
 from shardforge.sql.execute.dml.key_locks import note_first_locks
@@ -26,6 +26,7 @@ from shardforge.sql.execute.dml.rowwriter import picker
 from shardforge.sql.execute.operators.basic import spooled
 from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.execute.operators.scans import TableScanOperator
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.seen_keys import SeenKeys
 from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.execute.spilling.spools import KeySet

@@ -17,7 +17,8 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import WIDE_ROW, yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.bind.walk import references
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import ctid_column
 from shardforge.sql.catalog.operator_classes import term_classes
 from shardforge.sql.execute.context import Row

@@ -17,7 +17,8 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.effects import BESIDE_WRITES
 from shardforge.sql.bind.walk import references
-from shardforge.sql.catalog.descriptors import Index, Trigger
+from shardforge.sql.catalog.descriptors import Trigger
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.execute.constraints.basic import RowRules, unique_violation
 from shardforge.sql.execute.constraints.deferrable_keys import DeferrableKeys
 from shardforge.sql.execute.constraints.foreign_keys import ForeignKeys

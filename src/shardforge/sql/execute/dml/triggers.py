@@ -23,7 +23,8 @@ from shardforge.scheduler.yielding import ROWS, yield_point
 from shardforge.sql.catalog.descriptors import Table, Trigger
 from shardforge.sql.execute.attempts import Attempts
 from shardforge.sql.execute.constraints.work_queue import Task
-from shardforge.sql.execute.context import Account, Row, Run
+from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.types.values import Record
 
 INSERT, UPDATE, DELETE, TRUNCATE = "INSERT", "UPDATE", "DELETE", "TRUNCATE"

@@ -19,9 +19,10 @@ from shardforge.sql.functions.json.record import structured_value
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.base import TypeSettings
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.long_trees import list_of
 from shardforge.sql.types.json.tree_text import format_tree
-from shardforge.sql.types.values import Jsonb, JsonTree
+from shardforge.sql.types.json.trees import JsonTree
 
 _BAD_VALUES: Final = ("22", "23", "3F", "426", "427", "428", "42P")
 """The errors of input functions and domains. Those about names come from types such as regclass."""

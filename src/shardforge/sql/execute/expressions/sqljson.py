@@ -22,7 +22,7 @@ from shardforge.sql.functions.json.jsonpath_evaluate import SUPPRESSIBLE, Evalua
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT, TypeSettings
 from shardforge.sql.types.encodings import text_receiver
-from shardforge.sql.types.values import Jsonb
+from shardforge.sql.types.json.jsonb import Jsonb
 
 
 @compiles(sqljson.JsonInput)

@@ -17,12 +17,13 @@ from shardforge.sql.execute.expressions.core import (
 )
 from shardforge.sql.functions.arrays.basic import build_nested, slice_array, subscript
 from shardforge.sql.types import oids
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.registry import (
     coercion,
     input_function,
     output_function,
 )
-from shardforge.sql.types.values import Array, Jsonb, Record
+from shardforge.sql.types.values import Array, Record
 
 
 @compiles(tree.IoCast)

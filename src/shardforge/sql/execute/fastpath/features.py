@@ -12,7 +12,8 @@ from enum import Flag, auto
 from typing import Final
 
 from shardforge.encoding.storedtypes import RECORD_OIDS
-from shardforge.sql.catalog.descriptors import Index, Table, Trigger
+from shardforge.sql.catalog.descriptors import Table, Trigger
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.plan.table_changes import TableChange
 
 

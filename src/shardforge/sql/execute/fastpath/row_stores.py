@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 
-from shardforge.scheduler.yielding import DeclinedError
+from shardforge.scheduler.slices import DeclinedError
 from shardforge.shard.leader.local import Draft
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.execute.dml.rowwriter import RowWrites

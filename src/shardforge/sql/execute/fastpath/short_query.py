@@ -12,7 +12,8 @@ from typing import Any, Final
 
 from shardforge import limits
 from shardforge.ids import Timestamp
-from shardforge.scheduler.yielding import DeclinedError, run_or_decline
+from shardforge.scheduler.slices import DeclinedError
+from shardforge.scheduler.yielding import run_or_decline
 from shardforge.shard.client.client import Shard
 from shardforge.sql.execute.context import ExecContext, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor

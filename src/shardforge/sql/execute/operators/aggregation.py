@@ -17,10 +17,11 @@ from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import ROWS, parts, yield_point
 from shardforge.sql.bind.effects import CHANGES, has_effects, summary
 from shardforge.sql.execute.accumulators import ByRow, Growth, accumulator
-from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Rationed, Staged
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.rows import project_function, row_function
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.row_files import Parts
 from shardforge.sql.execute.spilling.sizes import size_of_rows

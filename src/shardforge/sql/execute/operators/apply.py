@@ -25,7 +25,7 @@ from shardforge.scheduler.hashtables import key_set
 from shardforge.scheduler.yielding import ROWS, each, parts, wait_here, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.execute.context import Account, Row, Run
+from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor, Pace, Rationed
 from shardforge.sql.execute.expressions import Function, Layout, compile_condition, compile_expression, layout_of
 from shardforge.sql.execute.expressions.calls import implementation_of
@@ -34,6 +34,7 @@ from shardforge.sql.execute.operators.basic import Operator, spooled
 from shardforge.sql.execute.operators.scans import Correlated
 from shardforge.sql.execute.read_ahead import ReadAhead
 from shardforge.sql.execute.rows import row_function
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes

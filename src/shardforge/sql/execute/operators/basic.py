@@ -21,7 +21,7 @@ from shardforge.scheduler.yielding import parts, yield_point
 from shardforge.sql.bind.effects import COUNTED, has_effects, seen_by, summary
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
 from shardforge.sql.execute.access import AccessReader
-from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Rationed, Staged, chunks, one_batch
 from shardforge.sql.execute.expressions import Function, layout_of
 from shardforge.sql.execute.rows import (
@@ -32,6 +32,7 @@ from shardforge.sql.execute.rows import (
     project_function,
     row_function,
 )
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.txn.coordinator import LockStrength
 

@@ -13,11 +13,12 @@ from typing import Any, Final
 from shardforge.scheduler.hashtables import ENTRY_BYTES, roomy
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged, one_batch
 from shardforge.sql.execute.operators.basic import Appended, Operator
 from shardforge.sql.execute.ordering import sort_by_first
 from shardforge.sql.execute.rows import key_function, row_key_function
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.row_files import Parts
 from shardforge.sql.execute.spilling.sizes import size_of_rows

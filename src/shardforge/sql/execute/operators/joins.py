@@ -18,12 +18,13 @@ from shardforge.scheduler.hashtables import roomy
 from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind.effects import has_effects
 from shardforge.sql.bind.tree import ColumnId, ColumnRef, Expression
-from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Pace, Rationed, Staged, chunks, one_batch
 from shardforge.sql.execute.expressions import compile_condition, layout_of
 from shardforge.sql.execute.operators.basic import FEW_ROWS, FEW_SCHEMAS, OF_FEW_SCHEMAS, Operator, goal_of_left
 from shardforge.sql.execute.operators.scans import Correlated
 from shardforge.sql.execute.rows import join_keys_function, key_takes_room
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.row_files import Parts, RowFile
 from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.sql.execute.spilling.spool import Spool

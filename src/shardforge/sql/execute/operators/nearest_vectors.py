@@ -13,15 +13,15 @@ from typing import Any, Final
 
 from shardforge.scheduler.chunks import in_order
 from shardforge.scheduler.yielding import each, yield_point
-from shardforge.sql.catalog.descriptors import Index
-from shardforge.sql.catalog.indexes import vector_option
-from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
+from shardforge.sql.catalog.indexes import Index, vector_option
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Listed, Staged, one_batch
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.sorting import compiled_top, first_rows
 from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.rows import filter_function, values_function
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.plan import nodes
 from shardforge.sql.types.contrib.vector_metrics import METRICS, NearestSoFar
 

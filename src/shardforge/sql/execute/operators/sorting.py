@@ -11,7 +11,7 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, parts, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.execute.context import Account, Row, Run
+from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor, Staged, chunks
 from shardforge.sql.execute.expressions import (
     Function,
@@ -22,6 +22,7 @@ from shardforge.sql.execute.expressions.core import Layout
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.ordering import SLOW_AT_ONCE, order_of, put_in_order
 from shardforge.sql.execute.rows import key_takes_room, may_wait, project_function, values_function
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.sizes import size_of
 from shardforge.sql.types import oids

@@ -14,12 +14,13 @@ from itertools import groupby
 
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import tree
-from shardforge.sql.execute.context import Account, Row, Run
+from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor, Staged, chunks
 from shardforge.sql.execute.expressions import Function, compile_expression
 from shardforge.sql.execute.frames import FrameFinder
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.windows import Peers, Window
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.spool import Section, Spool
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.logical import RANKS

@@ -15,7 +15,7 @@ from shardforge.errors import QueryError, unsupported
 from shardforge.scheduler.yielding import ROWS, each, parts, yield_point
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.accumulators import accumulator
-from shardforge.sql.execute.context import BATCH_ROWS, Account, Row, Run
+from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
 from shardforge.sql.execute.cursors import Cursor, Staged, chunks
 from shardforge.sql.execute.expressions import Function, Layout
 from shardforge.sql.execute.frames import FrameFinder
@@ -23,6 +23,7 @@ from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.sorting import Order, order_key
 from shardforge.sql.execute.operators.window_arguments import LateArguments, WithArguments
 from shardforge.sql.execute.rows import key_function, row_function
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.merge_sort import MergeSort
 from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.functions.aggregates.plain import COLLECTED

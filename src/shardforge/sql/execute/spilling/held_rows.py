@@ -12,7 +12,8 @@ from typing import Any, Final
 from shardforge import limits
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
-from shardforge.sql.execute.context import BATCH_ROWS, Account
+from shardforge.sql.execute.context import BATCH_ROWS
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.spool import Spool
 
 FEW_ROWS: Final = limits.declare(__name__, "FEW_ROWS", 16, small=1)

@@ -9,7 +9,8 @@ from typing import Any, Final
 from shardforge import limits
 from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.execute.context import BATCH_ROWS, Account
+from shardforge.sql.execute.context import BATCH_ROWS
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.row_files import BLOCK_BYTES, RowFile
 from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.storage.spill import SpillFile

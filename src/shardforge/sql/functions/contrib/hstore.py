@@ -18,11 +18,12 @@ from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import oids
 from shardforge.sql.types.contrib.hstore import Hstore, hstore_of
 from shardforge.sql.types.json.codecs import quote
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.long_trees import LongList, list_of, object_of
 from shardforge.sql.types.record import composite_fields
 from shardforge.sql.types.registry import apply_typmod, input_function, is_row_type, output_function, sort_key
 from shardforge.sql.types.tokens import TokenPattern
-from shardforge.sql.types.values import Array, Jsonb, Record
+from shardforge.sql.types.values import Array, Record
 
 _NUMBER: Final = TokenPattern(r"-?(?:0|[1-9]\d*+)(?:\.\d++)?(?:[eE][-+]?\d++)?\Z", re.ASCII)
 

@@ -20,8 +20,8 @@ from shardforge.sql.functions.json.constructors import add_unique_key, member_ma
 from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.json.codecs import ordered_object, quote
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.long_trees import LongList, list_of
-from shardforge.sql.types.values import Jsonb
 
 
 class _State:

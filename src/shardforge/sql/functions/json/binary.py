@@ -17,9 +17,11 @@ from shardforge.sql.functions.comparison import COMPARISONS
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.base import STORED_TEXT
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.tree_text import format_tree
+from shardforge.sql.types.json.trees import JsonTree
 from shardforge.sql.types.long_numbers import shortened
-from shardforge.sql.types.values import Array, Jsonb, JsonTree
+from shardforge.sql.types.values import Array
 
 _MISSING: Any = object()
 _INTEGER = re.compile(r"\s*[+-]?\d+", re.ASCII)

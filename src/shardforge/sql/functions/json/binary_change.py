@@ -18,9 +18,11 @@ from shardforge.scheduler.yielding import each, yield_point
 from shardforge.sql.functions.json.binary import array_index, bad_parameter, is_scalar
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.json.codecs import ordered_object, quote
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.long_trees import LongList, LongObject, is_long, like, list_of, object_of, spliced
 from shardforge.sql.types.json.tree_text import format_tree
-from shardforge.sql.types.values import Array, Jsonb, JsonTree
+from shardforge.sql.types.json.trees import JsonTree
+from shardforge.sql.types.values import Array
 
 _INDENT = "    "
 

@@ -9,7 +9,7 @@ from decimal import Decimal
 
 from shardforge.scheduler import sliced
 from shardforge.scheduler.yielding import yield_point
-from shardforge.sql.types.values import JsonTree
+from shardforge.sql.types.json.trees import JsonTree
 
 
 def place_of(target: JsonTree, root: JsonTree) -> int:

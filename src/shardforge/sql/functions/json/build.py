@@ -27,8 +27,10 @@ from shardforge.sql.types.cells import json_timestamp, offsets_of
 from shardforge.sql.types.datetime.text import format_date, format_timestamp, format_timestamptz
 from shardforge.sql.types.datetime.timezone import session_zone
 from shardforge.sql.types.json.codecs import json_number, ordered_object, parse_tree, quote
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.long_trees import json_key_order, list_of
-from shardforge.sql.types.values import Array, Jsonb, JsonTree, Record
+from shardforge.sql.types.json.trees import JsonTree
+from shardforge.sql.types.values import Array, Record
 from shardforge.telemetry.counters import COMPILED
 
 Builder = Callable[[TypeSettings, Any], JsonTree]

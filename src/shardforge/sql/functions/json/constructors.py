@@ -16,8 +16,8 @@ from shardforge.sql.functions.json.build import json_writer, jsonb_builder, key_
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import TypeSettings
 from shardforge.sql.types.json.codecs import ordered_object, parse_json, quote
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.text import SPACE, Node, scan
-from shardforge.sql.types.values import Jsonb
 
 type Constructor = Callable[[TypeSettings, Sequence[Any]], str | Jsonb]
 

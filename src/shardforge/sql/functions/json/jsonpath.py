@@ -14,9 +14,10 @@ from shardforge.errors import QueryError
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.json.jsonpath_evaluate import SUPPRESSIBLE, Evaluator
 from shardforge.sql.functions.registry import implements
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.jsonpath import JsonPath
 from shardforge.sql.types.json.long_trees import list_of
-from shardforge.sql.types.values import Jsonb, JsonTree
+from shardforge.sql.types.json.trees import JsonTree
 
 _NO_VARIABLES: Final = Jsonb({})
 

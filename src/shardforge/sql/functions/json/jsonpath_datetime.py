@@ -29,8 +29,9 @@ from shardforge.sql.types.datetime.calendar import (
     month_days,
 )
 from shardforge.sql.types.datetime.text import apply_precision
+from shardforge.sql.types.json.trees import JsonTree
 from shardforge.sql.types.registry import output_function
-from shardforge.sql.types.values import JsonTree, TimeTz
+from shardforge.sql.types.values import TimeTz
 
 _DATE: Final = r"\s*\+?(?P<year>\d+)-(?P<month>\d+)-(?P<day>\d+)"
 _TIME: Final = (

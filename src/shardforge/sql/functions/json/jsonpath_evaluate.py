@@ -43,12 +43,13 @@ from shardforge.sql.functions.numbers.numeric import (
 )
 from shardforge.sql.functions.regex.translate import compile_regex
 from shardforge.sql.types.json.codecs import json_number
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.jsonpath import COMPARISONS, LAST_LEVEL, PREDICATES, JsonPath, PathNode
 from shardforge.sql.types.json.long_trees import list_of
+from shardforge.sql.types.json.trees import JsonTree
 from shardforge.sql.types.long_numbers import shortened
 from shardforge.sql.types.regex_options import xquery_options
 from shardforge.sql.types.regex_parser import UNDER_C
-from shardforge.sql.types.values import Jsonb, JsonTree
 
 _ARITHMETIC: dict[str, Callable[[Decimal, Decimal], Decimal]] = {
     "+": numeric_add,

@@ -15,8 +15,8 @@ from shardforge.sql.functions.json.jsonpath_datetime import Moment
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import STORED_TEXT
 from shardforge.sql.types.json.tree_text import format_tree
+from shardforge.sql.types.json.trees import JsonTree
 from shardforge.sql.types.registry import apply_typmod, format_type, input_function, typmod_in
-from shardforge.sql.types.values import JsonTree
 
 NON_NUMERIC: Final = "22036"
 

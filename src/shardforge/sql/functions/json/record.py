@@ -21,10 +21,12 @@ from shardforge.sql.types import oids
 from shardforge.sql.types import registry as types
 from shardforge.sql.types.array import EMPTY
 from shardforge.sql.types.base import TypeSettings
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.text import Node, scan
 from shardforge.sql.types.json.tree_text import format_tree
+from shardforge.sql.types.json.trees import JsonTree
 from shardforge.sql.types.record import composite_fields
-from shardforge.sql.types.values import Array, Jsonb, JsonTree, Record
+from shardforge.sql.types.values import Array, Record
 
 _FUNCTIONS = frozenset(("json_to_record", "jsonb_to_record", "json_to_recordset", "jsonb_to_recordset"))
 POPULATING = frozenset(

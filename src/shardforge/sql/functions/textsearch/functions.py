@@ -22,6 +22,7 @@ from shardforge.sql.functions.textsearch.dictionaries import Found
 from shardforge.sql.functions.textsearch.joined import weighted
 from shardforge.sql.functions.textsearch.match import matches
 from shardforge.sql.functions.textsearch.words import Configuration, configuration, current, under_c, words
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.windows import decoded
 from shardforge.sql.types.textsearch import (
     POSITION_MAX,
@@ -40,7 +41,7 @@ from shardforge.sql.types.textsearch import (
     vector_of_positions,
 )
 from shardforge.sql.types.tokens import TokenPattern, group_of, with_wide_blanks
-from shardforge.sql.types.values import Array, Jsonb
+from shardforge.sql.types.values import Array
 
 _STOP: Final = Word("")
 """Stands for a word that the dictionary leaves out."""

@@ -21,11 +21,11 @@ from shardforge.sql.functions.textsearch.functions import Number, Pairs, operand
 from shardforge.sql.functions.textsearch.match import holds
 from shardforge.sql.functions.textsearch.words import Configuration
 from shardforge.sql.types.json.codecs import quote
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.long_trees import LongList, like, object_of
 from shardforge.sql.types.textsearch import Query, Word, parse_query
 from shardforge.sql.types.textsearch_names import TOKENS
 from shardforge.sql.types.tokens import check_short
-from shardforge.sql.types.values import Jsonb
 
 _USUAL: Final = {
     "startsel": "<b>",

@@ -9,7 +9,8 @@ from shardforge.encoding.keys import can_be_key
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import Expression
-from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot
 from shardforge.sql.plan.comparisons import EQUAL, as_comparison, without_relabel

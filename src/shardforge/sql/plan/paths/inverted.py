@@ -10,7 +10,7 @@ from shardforge.encoding.storedtypes import element_of
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
-from shardforge.sql.catalog.descriptors import Index, IndexColumn
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.operator_classes import term_classes
 from shardforge.sql.functions.inverted import term_class
 from shardforge.sql.plan.accesses import Access, Search

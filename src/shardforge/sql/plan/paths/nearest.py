@@ -10,8 +10,8 @@ from typing import Final
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
-from shardforge.sql.catalog.descriptors import Index, IndexColumn, Table
-from shardforge.sql.catalog.indexes import TRIGRAM_CLASSES
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import TRIGRAM_CLASSES, Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.operator_classes import FORMER_TRIGRAMS, term_classes
 from shardforge.sql.catalog.snapshot import CatalogSnapshot

@@ -16,8 +16,7 @@ from typing import Any, Final
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
-from shardforge.sql.catalog.descriptors import Index
-from shardforge.sql.catalog.indexes import NEAREST
+from shardforge.sql.catalog.indexes import NEAREST, Index
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.nodes import Node, Top

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from shardforge.encoding.keys import is_shape
 from shardforge.sql.bind import tree
-from shardforge.sql.catalog.descriptors import IndexColumn
+from shardforge.sql.catalog.indexes import IndexColumn
 from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.comparisons import EQUAL
 from shardforge.sql.plan.paths.terms import Places, Term, keys_are_ordered

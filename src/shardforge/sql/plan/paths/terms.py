@@ -25,7 +25,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.bind.tree.node import tree_node
-from shardforge.sql.catalog.descriptors import Index, IndexColumn
+from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.functions.datetime.counterparts import are_mixed, is_later

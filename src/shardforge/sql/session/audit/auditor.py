@@ -20,8 +20,9 @@ from shardforge.errors import DatabaseError
 from shardforge.scheduler.cleanup import undone_by
 from shardforge.scheduler.yielding import each
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Routine
+from shardforge.sql.catalog.kinds import Change, Descriptor
 from shardforge.sql.catalog.privileges import Access, Need
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change, Descriptor
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.routines.calls import Routines
 from shardforge.sql.session.audit.entries import Entry, class_of, entries_of_plan, is_never_refused

@@ -6,9 +6,10 @@ from collections.abc import Iterable
 
 from shardforge.errors import QueryError
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
+from shardforge.sql.catalog.kinds import Change
 from shardforge.sql.catalog.privileges import Need, grants_of
 from shardforge.sql.catalog.roles import memberships
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 
 def audit_roles(catalog: CatalogSnapshot, name: str) -> frozenset[int]:

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from shardforge.sql.catalog.descriptors import Database, Extension, Role, Routine, Schema, Table, View
+from shardforge.sql.catalog.descriptors import Database, Role, Routine, Schema, Table, View
+from shardforge.sql.catalog.extensions import Extension
+from shardforge.sql.catalog.kinds import KIND_OF, Descriptor
 from shardforge.sql.catalog.privileges import word_of
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import inputs
-from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, Descriptor
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import declared_name
 
 _PARTS: Final = {"INDEX": "indexes", "TRIGGER": "triggers", "POLICY": "policies", "RULE": "rules"}

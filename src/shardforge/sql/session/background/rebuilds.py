@@ -21,8 +21,9 @@ from shardforge.scheduler.cleanup import followed_by
 from shardforge.scheduler.jobs import FAILING_SECONDS, Job, Lifetime
 from shardforge.scheduler.waiting import cancel_all
 from shardforge.scheduler.yielding import each, preemptible
-from shardforge.sql.catalog.descriptors import Column, Database, Index, Routine, Table
+from shardforge.sql.catalog.descriptors import Column, Database, Routine, Table
 from shardforge.sql.catalog.expressions.uses import routines_named
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import has_older_row_keys
 from shardforge.sql.catalog.sharing.journal import Revision
 from shardforge.sql.catalog.sharing.libraries import stored_indexes

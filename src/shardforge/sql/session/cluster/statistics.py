@@ -13,8 +13,9 @@ from shardforge.rpc.calls import NOTHING
 from shardforge.rpc.questions import Question
 from shardforge.scheduler.yielding import each, wait_here
 from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.kinds import IndexRelation, Relation
 from shardforge.sql.catalog.relations import ListedFile, SessionMetrics
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation, Relation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.session.instance import Instance
 from shardforge.sql.statistics.renewal import TableActivity
 from shardforge.telemetry.counters import NO_LOG, LogTotals

@@ -11,7 +11,7 @@ from functools import partial
 
 from shardforge.errors import QueryError, TransactionError
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.snapshot import IndexRelation
+from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.ddl import execute_ddl, maintenance
 from shardforge.sql.ddl.context import Ddl, Node
 from shardforge.sql.ddl.drop.statements import drop_users_of_index, dropped_indexes

@@ -9,8 +9,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from shardforge.errors import QueryError
-from shardforge.sql.catalog.descriptors import Check, ForeignKey, Index, Table, Trigger
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
+from shardforge.sql.catalog.descriptors import Check, ForeignKey, Table, Trigger
+from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.kinds import StoredRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import Node
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.results.outcome import Outcome

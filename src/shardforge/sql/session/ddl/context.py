@@ -12,8 +12,9 @@ from shardforge.scheduler.yielding import ROWS
 from shardforge.sql.bulk.choice import Chooser
 from shardforge.sql.bulk.workers import Workers
 from shardforge.sql.catalog.descriptors import Role, Table
+from shardforge.sql.catalog.kinds import Change, Descriptor
 from shardforge.sql.catalog.privileges import Access
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change, Descriptor
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.catalog.tablelocks import LockOwner
 from shardforge.sql.execute import ExecContext

@@ -17,20 +17,14 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind.dml.view_columns import writable_events
 from shardforge.sql.bind.environment import BindSettings
 from shardforge.sql.bind.expressions.regtypes import require_usage, split_name
-from shardforge.sql.catalog.descriptors import (
-    DOMAIN_OIDS,
-    Enum,
-    EnumLabel,
-    Index,
-    Routine,
-    Table,
-    View,
-)
+from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, Enum, EnumLabel, Routine, Table, View
 from shardforge.sql.catalog.descriptors import (
     Sequence as SequenceDescriptor,
 )
 from shardforge.sql.catalog.expressions.form import unpacked_list
 from shardforge.sql.catalog.expressions.places import Place
+from shardforge.sql.catalog.indexes import Index
+from shardforge.sql.catalog.kinds import IndexRelation, Relation
 from shardforge.sql.catalog.policies import limited_by, queries_of
 from shardforge.sql.catalog.privileges import Access
 from shardforge.sql.catalog.quoting import quote_identifier, quote_qualified
@@ -38,7 +32,7 @@ from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.catalog.routines import inputs, row_of, signature
 from shardforge.sql.catalog.sequences import SequenceFunctions, SequenceState
 from shardforge.sql.catalog.sharing.sequence_service import SequenceStore
-from shardforge.sql.catalog.snapshot import PG_CATALOG, TEMPORARY_PREFIX, CatalogSnapshot, IndexRelation, Relation
+from shardforge.sql.catalog.snapshot import PG_CATALOG, TEMPORARY_PREFIX, CatalogSnapshot
 from shardforge.sql.catalog.typenames import (
     catalog_row_type,
     catalog_table_of,

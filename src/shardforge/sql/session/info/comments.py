@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from shardforge.sql.catalog.descriptors import Sequence, Table, View
+from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.large_objects import tables_of
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.stored.holders import policy_by_oid, rule_by_oid
 from shardforge.sql.stored.listed_not_nulls import not_null_by_oid
 from shardforge.sql.virtual.comments import system_descriptions

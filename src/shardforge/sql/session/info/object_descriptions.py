@@ -12,12 +12,13 @@ from typing import Final, Protocol
 from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.catalog.descriptors import CompositeType, Sequence, Table, View
+from shardforge.sql.catalog.kinds import IndexRelation
 from shardforge.sql.catalog.named_objects import OperatorFamily
 from shardforge.sql.catalog.object_names import described, object_by_id
 from shardforge.sql.catalog.operator_classes import METHOD_NAMES
 from shardforge.sql.catalog.parts import column_oid
 from shardforge.sql.catalog.quoting import quote_identifier
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.typenames import hidden_schema
 from shardforge.sql.extensions.built_in import PLPGSQL, PLPGSQL_OID
 from shardforge.sql.stored.holders import policy_by_oid, rule_by_oid, view_by_rule

@@ -9,7 +9,8 @@ from collections.abc import Iterator
 
 from shardforge.sql.bind.partitions import partitions_of
 from shardforge.sql.catalog.descriptors import Table
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, IndexRelation
+from shardforge.sql.catalog.kinds import IndexRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 
 
 def _place(snapshot: CatalogSnapshot, oid: int) -> tuple[Table, int] | None:

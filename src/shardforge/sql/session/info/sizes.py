@@ -11,10 +11,12 @@ from shardforge.errors import QueryError
 from shardforge.ids import Bounds
 from shardforge.scheduler.yielding import wait_here, yield_point
 from shardforge.sql.bulk.amounts import amount_in, tally_in
-from shardforge.sql.catalog.descriptors import Index, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import IndexSpace, storage_number
-from shardforge.sql.catalog.snapshot import KIND_OF, CatalogSnapshot, IndexRelation
+from shardforge.sql.catalog.kinds import KIND_OF, IndexRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.statistics import BLOCK_BYTES
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.storage.estimation import Amount

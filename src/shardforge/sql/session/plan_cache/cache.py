@@ -6,7 +6,7 @@ from collections import OrderedDict
 from typing import Any, Final
 
 from shardforge.scheduler.waiting import Signal
-from shardforge.sql.catalog.snapshot import StoredRelation
+from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.session.plan_cache.outline import PartitionPlans
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.templates import Form

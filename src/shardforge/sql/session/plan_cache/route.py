@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from shardforge.encoding.storedtypes import ENUM_OIDS, element_of
 from shardforge.errors import QueryError
-from shardforge.scheduler.yielding import DeclinedError
+from shardforge.scheduler.slices import DeclinedError
 from shardforge.sql.execute import Executable
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Function

@@ -11,7 +11,8 @@ from typing import Any
 
 from shardforge.sql.catalog.descriptors import Routine, Table
 from shardforge.sql.catalog.descriptors import Sequence as SequenceDescriptor
-from shardforge.sql.catalog.snapshot import MAPS, CatalogSnapshot, Relation
+from shardforge.sql.catalog.kinds import Relation
+from shardforge.sql.catalog.snapshot import MAPS, CatalogSnapshot
 from shardforge.sql.catalog.statistics import TableStatistics
 from shardforge.sql.routines.effects import effects_of
 from shardforge.sql.session.plan_cache.dependencies import MAP_OF, SETS_OF_MAPS, Dependencies

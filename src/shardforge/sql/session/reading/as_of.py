@@ -16,7 +16,8 @@ from shardforge.ids import INFINITY, Timestamp
 from shardforge.shard.timeline.timeline import Timeline
 from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Table, View
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, Relation
+from shardforge.sql.catalog.kinds import Relation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.functions.datetime.arithmetic import timestamp_pl_interval
 from shardforge.sql.parse import range_vars

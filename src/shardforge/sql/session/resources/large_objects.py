@@ -12,6 +12,7 @@ from typing import Final
 
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.catalog.descriptors import SUPERUSER
+from shardforge.sql.catalog.kinds import Change
 from shardforge.sql.catalog.large_objects import (
     OIDS_NEEDED,
     PAGE,
@@ -22,7 +23,7 @@ from shardforge.sql.catalog.large_objects import (
     tables_of,
 )
 from shardforge.sql.catalog.privileges import Access, access_of
-from shardforge.sql.catalog.snapshot import PG_TOAST, Change
+from shardforge.sql.catalog.snapshot import PG_TOAST
 from shardforge.sql.catalog.stored_rows import write_changes
 from shardforge.sql.catalog.tablelocks import LockOwner, TableLockMode
 from shardforge.sql.ddl import remove_large_object_comment

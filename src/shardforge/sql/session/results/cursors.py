@@ -9,8 +9,9 @@ from contextlib import closing
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql.bind.dml.current_of import Places
 from shardforge.sql.bind.tree import OutputColumn
-from shardforge.sql.execute.context import BATCH_ROWS, Account
+from shardforge.sql.execute.context import BATCH_ROWS
 from shardforge.sql.execute.cursors import ALL_ROWS, chunks
+from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.held_rows import HeldRows, Stretch, let_go
 from shardforge.sql.execute.spilling.spools import Spools
 from shardforge.sql.routines.fragments import Rows

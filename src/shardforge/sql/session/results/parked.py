@@ -14,8 +14,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
 
+from shardforge.scheduler.slices import DeclinedError
 from shardforge.scheduler.waiting import settle
-from shardforge.scheduler.yielding import DeclinedError, run_or_decline
+from shardforge.scheduler.yielding import run_or_decline
 from shardforge.sql.session.results.outcome import Outcome
 
 

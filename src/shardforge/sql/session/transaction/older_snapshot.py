@@ -16,10 +16,12 @@ from msgspec.structs import replace
 from shardforge.errors import serialization_failure
 from shardforge.ids import Timestamp
 from shardforge.sql.bind.partitions import with_partitions
-from shardforge.sql.catalog.descriptors import Index, Table
+from shardforge.sql.catalog.descriptors import Table
+from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.keyspace import storage_number
+from shardforge.sql.catalog.kinds import Change
 from shardforge.sql.catalog.replication.publishing import lineage
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, Change
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.sql.session.state import SessionState

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from shardforge.sql.bind.environment import Variables
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table, View
-from shardforge.sql.catalog.snapshot import Relation
+from shardforge.sql.catalog.kinds import Relation
 from shardforge.sql.catalog.tablelocks import TableLockMode
 from shardforge.sql.parse import Statement
 from shardforge.sql.session.plan_cache.prepared import Prepared

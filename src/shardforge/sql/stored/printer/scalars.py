@@ -11,13 +11,14 @@ from typing import NamedTuple
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.expressions.casts import IMPLICIT, coerce_type
 from shardforge.sql.bind.expressions.coercion import element_of, is_sub_array
-from shardforge.sql.bind.expressions.columns import SYSTEM_COLUMNS, names_of, select_field
+from shardforge.sql.bind.expressions.columns import names_of, select_field
 from shardforge.sql.bind.expressions.constants import by_column
 from shardforge.sql.bind.expressions.operators import make_operator
 from shardforge.sql.bind.expressions.rows import fields_of, known_fields
 from shardforge.sql.bind.expressions.subscripts import subscript
 from shardforge.sql.bind.meanings import Referent
 from shardforge.sql.bind.scope import Node, RangeColumn
+from shardforge.sql.bind.tables import SYSTEM_COLUMNS
 from shardforge.sql.bind.typenames import written_type
 from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import Table

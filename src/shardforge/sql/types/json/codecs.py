@@ -24,13 +24,14 @@ from shardforge.scheduler.chunks import in_order
 from shardforge.sql.types import oids
 from shardforge.sql.types.base import Codec, Receive, Send, TypeSettings, bad_binary, plain
 from shardforge.sql.types.encodings import text_receiver, text_sender
+from shardforge.sql.types.json.jsonb import Jsonb
 from shardforge.sql.types.json.jsonpath import format_path, parse_path
 from shardforge.sql.types.json.long_trees import MANY, LongList, json_key_order, like, object_of
 from shardforge.sql.types.json.outline import has_odd_escape
 from shardforge.sql.types.json.text import Node, scan, too_deep, unsupported_escape
+from shardforge.sql.types.json.trees import JsonTree
 from shardforge.sql.types.json.windows import decoded
 from shardforge.sql.types.long_numbers import shortened
-from shardforge.sql.types.values import Jsonb, JsonTree
 
 _MAX_INTEGER_DIGITS = 131_072
 _MAX_SCALE = 16_383

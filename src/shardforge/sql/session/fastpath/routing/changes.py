@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from shardforge.errors import DatabaseError
-from shardforge.scheduler.yielding import DeclinedError, run_or_decline, run_to_end
+from shardforge.scheduler.slices import DeclinedError
+from shardforge.scheduler.yielding import run_or_decline, run_to_end
 from shardforge.shard.calls.lone_changes import DECLINED, ChangeDeclined, ChangeMade
 from shardforge.shard.leader.local import Draft
 from shardforge.shard.state.weights import size_of

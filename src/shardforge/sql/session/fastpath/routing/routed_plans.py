@@ -10,7 +10,8 @@ from functools import partial
 from typing import Final
 
 from shardforge.errors import DatabaseError
-from shardforge.scheduler.yielding import DeclinedError, run_preemptible
+from shardforge.scheduler.slices import DeclinedError
+from shardforge.scheduler.yielding import run_preemptible
 from shardforge.shard.calls.lone_changes import ChangeDeclined, QueryRows
 from shardforge.shard.leader.local import Draft
 from shardforge.sql.catalog.snapshot import CatalogSnapshot

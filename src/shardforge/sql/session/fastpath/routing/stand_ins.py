@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final, NoReturn
 
-from shardforge.scheduler.yielding import DeclinedError
+from shardforge.scheduler.slices import DeclinedError
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.functions.host import SESSIONLESS
 from shardforge.sql.session.info.catalog_functions import CatalogFunctions

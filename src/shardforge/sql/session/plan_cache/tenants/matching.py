@@ -35,11 +35,12 @@ from shardforge.sql.catalog.descriptors import (
 )
 from shardforge.sql.catalog.expressions.form import unpacked
 from shardforge.sql.catalog.expressions.places import all_expressions_of
+from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.named_objects import NamedObjects
 from shardforge.sql.catalog.policies import limited_by, policies_for
 from shardforge.sql.catalog.replication.publishing import publications, published, refusals
 from shardforge.sql.catalog.routines import Known
-from shardforge.sql.catalog.snapshot import CatalogSnapshot, StoredRelation
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.rebinding import NotRebindableError
 from shardforge.sql.session.plan_cache.dependencies import MAP_OF, Dependencies
 from shardforge.sql.session.plan_cache.tenants.mentions import enums_in, may_ask_for_oid, mentions

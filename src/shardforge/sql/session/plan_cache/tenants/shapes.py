@@ -16,8 +16,8 @@ from shardforge.encoding.storedtypes import ENUM_OIDS
 from shardforge.sql.catalog.bindings import Bindings, Sort
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Sequence, Table, View
 from shardforge.sql.catalog.expressions.form import unpacked
+from shardforge.sql.catalog.kinds import StoredRelation
 from shardforge.sql.catalog.sharing.libraries import is_unchecked
-from shardforge.sql.catalog.snapshot import StoredRelation
 from shardforge.sql.session.plan_cache.tenants.mentions import stored_pieces
 from shardforge.sql.types import oids
 
