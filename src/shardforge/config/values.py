@@ -32,16 +32,20 @@ def text(value: Any) -> str:
     return convert(value, str)
 
 
+def _matching(value: Any, pattern: str) -> str:
+    return str(convert(value, Annotated[str, Meta(pattern=rf"^(?:{pattern})\z")]))
+
+
 def name(value: Any) -> str:
     """A name of letters, digits, `_` and `-`."""
-    return convert(value, Annotated[str, Meta(pattern=r"^[A-Za-z][A-Za-z0-9_-]{0,62}\z")])
+    return _matching(value, r"[A-Za-z][A-Za-z0-9_-]{0,62}")
 
 
 def node(value: Any) -> int | str:
     """A node's number or name. A name begins with a letter, so no text is both."""
     if isinstance(value, str) and re.fullmatch(r"[A-Za-z][A-Za-z0-9._-]{0,62}", value):
         return value
-    return convert(int(value) if isinstance(value, str) else value, Annotated[int, Meta(ge=0, le=NODE_ID_MAX)])
+    return int(convert(int(value) if isinstance(value, str) else value, Annotated[int, Meta(ge=0, le=NODE_ID_MAX)]))
 
 
 _TAG = r"[A-Za-z][A-Za-z0-9_-]*=[A-Za-z0-9_.:-]+"
@@ -95,7 +99,7 @@ def folder(value: Any) -> str:
 
 def absolute_path(value: Any) -> str:
     """A path that is the same for every process, or ""."""
-    return convert(value, Annotated[str, Meta(pattern=r"^(/[^\x00-\x1f]*)?\z")])
+    return _matching(value, r"(/[^\x00-\x1f]*)?")
 
 
 def destination(value: Any) -> str:
