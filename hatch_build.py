@@ -1,9 +1,9 @@
-"""The compiled build: the hot modules in one library of C extensions, made by mypyc, in the wheel beside their sources.
+"""Hatch's build hook: compiles the hot modules with mypyc into one library, and adds it to the wheel.
 
-Hatch calls the hook for each wheel. Where C extensions cannot be made the wheel is pure Python, and its nodes say why.
-Two of Hatch's own environment variables choose: HATCH_BUILD_NO_HOOKS=true makes the plain wheel, and with
-HATCH_BUILD_HOOK_ENABLE_CUSTOM=true a build that cannot compile fails instead.
-Invariant: a compiled module behaves as its source does; the tests pass in both forms.
+If C extensions cannot be built, the wheel is pure Python, and its nodes log the reason. Two of Hatch's environment
+variables override that: HATCH_BUILD_NO_HOOKS=true builds the plain wheel, and HATCH_BUILD_HOOK_ENABLE_CUSTOM=true turns
+a compilation failure into a build failure.
+Invariant: a compiled module behaves like its source. The tests pass on both builds.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ COMPILED: Final = {
     ),
     "txn.stale": "reader store",
 }
-"""What is compiled, by package: where the time of point reads and small writes goes."""
+"""The compiled modules, by package. Point reads and small writes spend their time in them."""
 
 BYTE_LOOPS: Final = (
     "server.formats",
@@ -128,7 +128,7 @@ INTERPRETED: Final = {
     "sql.session.preparing.statements": "mypyc crashes on it",
     "storage.rows.valuecodec": "functions as class attributes",
 }
-"""Hot modules that mypyc (2.4) does not take, and why."""
+"""Hot modules that mypyc cannot compile, with the reason."""
 
 
 def modules() -> list[str]:
@@ -146,10 +146,10 @@ def source_of(module: str) -> Path:
 
 
 MYPYC: Final = "mypy==2.5.0"
-"""The release whose C is tested here. With another one a module may be refused, and the build would be plain."""
+"""The tested release. Another one could reject a module, which would result in a plain build."""
 
 FLAGS: Final = ("-O1", "-g0", "-w", "-fPIC", "-fwrapv", "-DNDEBUG", "-fvisibility=hidden")
-"""Names that are hidden are reached directly by the library's other files, not through its table of symbols."""
+"""Hidden visibility lets the library's files call each other directly, without the symbol table."""
 
 SKIPPED_PASSES: Final = (
     "branch-count-reg compare-elim cprop-registers dce dse forward-propagate if-conversion if-conversion2 "
@@ -158,31 +158,31 @@ SKIPPED_PASSES: Final = (
     "tree-ch tree-copy-prop tree-dominator-opts tree-dse tree-forwprop tree-fre tree-loop-optimize tree-phiprop "
     "tree-pta tree-reassoc tree-sink tree-slsr tree-sra"
 )
-"""Of GCC. They take two fifths of its time, and find next to nothing in mypyc's C, which is a row of calls."""
+"""GCC passes that take two fifths of its time and gain almost nothing, as mypyc's C consists mostly of calls."""
 
 EARLY_REUSE: Final = re.compile(r"if \((\w+_free_instance) == NULL\) \{\s+\1 = self;(.*?)return;", re.DOTALL)
 LATE_REUSE: Final = (
     r"static int clearing; if (\1 == NULL && !clearing) { clearing = 1;\2clearing = 0; \1 = self; return;"
 )
-"""See `_with_safe_reuse`. While one object is being cleared, others of its class are freed in the ordinary way."""
+"""See `_with_safe_reuse`. While one object is being cleared, others of its class bypass the cache."""
 
 OLD_THROW: Final = "(_m, type, value, traceback, NULL)"
 MODERN_THROW: Final = "(_m, value, NULL)"
 """The arguments of a coroutine's `throw` in mypyc's runtime, before and after `_with_modern_throw`."""
 
 CHUNK_BYTES_MAX: Final = 1_500_000
-"""Of C that the compiler takes at once. An edit repeats a whole chunk."""
+"""The size of one compilation unit. An edit recompiles its whole chunk."""
 
 
 class CompiledBuildHook(BuildHookInterface[Any]):
     """Adds the extension modules to a wheel."""
 
     def dependencies(self) -> list[str]:
-        """What a build in an environment of its own needs besides Hatch; nothing where nothing can be compiled."""
+        """The extra requirements of an isolated build. There are none without a compiler."""
         return [] if why_no_compiler() else [MYPYC, "setuptools>=84.2.1", "msgspec>=0.23.0"]
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Compile, and tell Hatch what to pack. An editable build runs from the source."""
+        """Compile the modules and add them to the wheel. An editable build runs from the source."""
         if version == "editable":
             return
         problem = why_no_compiler()
@@ -208,7 +208,7 @@ class CompiledBuildHook(BuildHookInterface[Any]):
 
 
 def why_no_compiler() -> str | None:
-    """What C extensions of this Python cannot be made for; None if they can."""
+    """The reason why C extensions cannot be built for this Python, or None if they can."""
     compiler = _compiler()
     if not compiler or shutil.which(compiler[0]) is None:
         return "there is no C compiler."
@@ -229,7 +229,7 @@ def _probe(flags: list[str]) -> subprocess.CompletedProcess[str]:
 
 
 def _fewer_passes() -> list[str]:
-    """The flags with which GCC does less; none for a compiler that does not know them."""
+    """The flags that disable GCC's passes. Empty if the compiler rejects them."""
     flags = [f"-fno-{name}" for name in SKIPPED_PASSES.split()]
     flags += ["-fira-algorithm=priority", "-ftrack-macro-expansion=0", "-pipe"]
     return flags if _probe(flags).returncode == 0 else []
@@ -240,7 +240,7 @@ def _compiler() -> list[str]:
 
 
 def _linker() -> list[str]:
-    """How this platform makes a module that finds Python's functions where it is loaded."""
+    """The platform's command for linking an extension module."""
     # python.org's Python for macOS names two architectures here, but the objects are compiled for this machine's alone.
     command = re.sub(r"\s-arch\s+\S+", "", sysconfig.get_config_var("LDSHARED") or "")
     return [*_compiler(), *shlex.split(command)[1:]]
@@ -251,7 +251,9 @@ def _python_headers() -> list[str]:
 
 
 def compile_modules(folder: Path) -> dict[str, str]:
-    """The files of all extension modules below `folder`, with their places in a wheel; made anew after a change."""
+    """Build the extension modules below `folder` unless they are current, and map each file to its path in
+    the wheel.
+    """
     library, finished = folder / "lib", folder / "fingerprint"
     fingerprint = _fingerprint()
     if not finished.is_file() or finished.read_text(encoding="ascii") != fingerprint:
@@ -264,7 +266,7 @@ def compile_modules(folder: Path) -> dict[str, str]:
 
 
 def _fingerprint() -> str:
-    """Of all that the extension modules follow from; a module's C depends on the types in others."""
+    """A digest of all inputs. It covers every module, because generated C depends on the types in other modules."""
     found = hashlib.sha256(repr((sys.version, _compiler())).encode())
     for file in (Path(__file__), Path("pyproject.toml"), *sorted(SOURCE.rglob("*.py"))):
         found.update(file.read_bytes())
@@ -272,7 +274,7 @@ def _fingerprint() -> str:
 
 
 def settings(folder: Path) -> Path:
-    """What mypy is told for mypyc, as a file. `make types` checks all: here only types count that C follows from."""
+    """Write mypy's configuration for mypyc. It checks only the types that affect the C; `make types` checks all."""
     others = sorted(set(packages_distributions()) - {PACKAGE, "librt", "msgspec", "mypy_extensions", "rocksdict"})
     file = folder / "mypy.ini"
     file.write_text(
@@ -290,8 +292,10 @@ follow_imports = skip
 
 
 def unchecked_imports(version: str) -> type[Any]:
-    """A plugin of mypy: of modules that are only imported, no function's body is checked. mypyc would have all checked,
-    which takes three times as long."""
+    """A mypy plugin that skips the function bodies of modules that are not compiled.
+
+    By default mypyc checks them, which takes three times as long.
+    """
     from mypy.options import Options
     from mypy.plugin import Plugin
 
@@ -307,21 +311,21 @@ def unchecked_imports(version: str) -> type[Any]:
 
 
 def _make_library(folder: Path, library: Path) -> None:
-    """Have mypyc write C, and compile it on all cores: one library for all, and a small door to it for each module."""
+    """Generate C and compile it on all cores, into one shared library and a small shim for each module."""
     from mypyc.build import mypycify
 
     paths = [str(source_of(module)) for module in modules()]
-    with contextlib.redirect_stdout(io.StringIO()) as said:
+    with contextlib.redirect_stdout(io.StringIO()) as output:
         try:
-            main, *doors = mypycify(
+            main, *shims = mypycify(
                 [f"--config-file={settings(folder)}", *paths],
                 multi_file=True,
                 group_name=PACKAGE,
                 target_dir=str(folder / "c"),
             )
         except SystemExit as error:
-            errors = [line for line in said.getvalue().splitlines() if ": error: " in line]
-            raise RuntimeError("\n".join(errors) if errors else said.getvalue()) from error
+            errors = [line for line in output.getvalue().splitlines() if ": error: " in line]
+            raise RuntimeError("\n".join(errors) if errors else output.getvalue()) from error
     gc.freeze()  # collecting what mypy has left would take seconds at the end of the process
     objects = Objects(folder / "objects", [*FLAGS, *(f"-I{path}" for path in main.include_dirs), *_python_headers()])
     headers = "".join(file.read_text(encoding="utf-8") for file in sorted((folder / "c").glob("*.h")))
@@ -331,68 +335,88 @@ def _make_library(folder: Path, library: Path) -> None:
     loops = [source for source in generated if Path(source).stem.replace("___", ".").endswith(BYTE_LOOPS)]
     others = [source for source in generated if source not in loops]
     passes = _fewer_passes()
-    of_doors = [*_linker(), *objects.precompiled("Python.h", [], "")]
+    of_shims = [*_linker(), *objects.precompiled("Python.h", [], "")]
     of_modules = [*_compiler(), "-c", *passes, *objects.precompiled(f"__native_internal_{PACKAGE}.h", passes, headers)]
     library.mkdir()
     with ThreadPoolExecutor(os.cpu_count()) as workers:
         parts = [workers.submit(objects.make, [*_compiler(), "-c"], runtime, headers)]
         parts += [workers.submit(objects.make, of_modules, chunk, headers) for chunk in _chunks(others)]
         parts.append(workers.submit(objects.make, [*_compiler(), "-c"], loops, headers, ("-O2",)))
-        made = {door.name: workers.submit(objects.make, of_doors, door.sources, "") for door in doors}
-        command = [*_linker(), *(str(part.result()) for part in parts), "-o", str(_place(library, main.name))]
+        made = {shim.name: workers.submit(objects.make, of_shims, shim.sources, "") for shim in shims}
+        command = [*_linker(), *(str(part.result()) for part in parts), "-o", str(_path_of(library, main.name))]
         subprocess.run(command, check=True)
-        for name, door in made.items():
-            shutil.copy(door.result(), _place(library, name))
+        for name, shim in made.items():
+            shutil.copy(shim.result(), _path_of(library, name))
     objects.forget_others()
 
 
 def _with_modern_throw(sources: list[str], folder: Path) -> list[str]:
-    """The files of mypyc's runtime, changed so that an exception is thrown into a coroutine as one argument.
+    """Patch mypyc's runtime so that it passes one argument to a coroutine's `throw`.
 
-    Three arguments cause a warning. Where warnings are errors, it would replace each cancellation.
+    mypyc passes three, which raises a DeprecationWarning (https://github.com/mypyc/mypyc/issues/1214). If warnings are
+    errors, that warning repatches every cancellation. To reproduce it, compile this function, and cancel a task that
+    runs it under `python -W error`:
+
+        async def wait() -> None:
+            await asyncio.sleep(60)
+
+    `test_an_exception_is_thrown_on_as_one_argument` checks the patch. Delete it once mypyc has the fix.
     """
     texts = {source: Path(source).read_text(encoding="utf-8") for source in sources}
-    mended = {source: text.replace(OLD_THROW, MODERN_THROW) for source, text in texts.items() if OLD_THROW in text}
-    if not mended:
+    patched = {source: text.replace(OLD_THROW, MODERN_THROW) for source, text in texts.items() if OLD_THROW in text}
+    if not patched:
         raise RuntimeError("mypyc's runtime throws into coroutines in a way that this build does not know")
-    return [_mended_copy(source, mended[source], folder) if source in mended else source for source in sources]
+    return [_patched_copy(source, patched[source], folder) if source in patched else source for source in sources]
 
 
 def _with_safe_reuse(sources: list[str], folder: Path) -> list[str]:
-    """Copies of the generated files, in which a freed object is offered for reuse only after its fields are cleared.
+    """Patch the generated C so that a freed object becomes reusable only after its fields are cleared.
 
-    mypyc keeps one freed object of each coroutine and closure, and offers it first. Clearing a field may run a
-    finalizer, or let another thread run. If that code takes the object, it loses its new fields, and the process may
-    crash.
+    mypyc caches one freed object for each coroutine and closure, and publishes it before it clears the fields. Clearing
+    a field can run a finalizer or release the GIL. If that code reuses the object, its new fields are cleared too, and
+    the process can crash. To reproduce it, compile `echo`, and run the rest in the interpreter:
+
+        async def echo(value: object) -> object:
+            return value
+
+        class Finalized:
+            def __del__(self):
+                made.append(echo(7))
+
+        made = []
+        echo(Finalized())
+        made[0].send(None)  # should raise StopIteration(7)
+
+    `test_a_coroutine_that_is_made_while_another_is_freed_keeps_its_arguments` checks the patch.
     """
-    copies, places = [], 0
+    copies, patches = [], 0
     for source in sources:
         text = Path(source).read_text(encoding="utf-8")
-        mended, count = EARLY_REUSE.subn(LATE_REUSE, text)
+        patched, count = EARLY_REUSE.subn(LATE_REUSE, text)
         if count != text.count("_free_instance = self;"):
             raise RuntimeError(f"{source} reuses freed objects in a way that this build does not know")
-        copies.append(_mended_copy(source, mended, folder))
-        places += count
-    if not places:
-        raise RuntimeError("mypyc's C does not reuse freed objects in the way that this build mends")
+        copies.append(_patched_copy(source, patched, folder))
+        patches += count
+    if not patches:
+        raise RuntimeError("mypyc's C does not reuse freed objects in the way that this build patches")
     return copies
 
 
-def _mended_copy(source: str, text: str, folder: Path) -> str:
-    copy = folder / "mended" / Path(source).name
+def _patched_copy(source: str, text: str, folder: Path) -> str:
+    copy = folder / "patched" / Path(source).name
     copy.parent.mkdir(exist_ok=True)
     copy.write_text(text, encoding="utf-8")
     return str(copy)
 
 
-def _place(library: Path, module: str) -> Path:
-    place = library.joinpath(*module.split(".")).with_suffix(sysconfig.get_config_var("EXT_SUFFIX"))
-    place.parent.mkdir(parents=True, exist_ok=True)
-    return place
+def _path_of(library: Path, module: str) -> Path:
+    path = library.joinpath(*module.split(".")).with_suffix(sysconfig.get_config_var("EXT_SUFFIX"))
+    path.parent.mkdir(parents=True, exist_ok=True)
+    return path
 
 
 def _chunks(files: list[str]) -> list[list[str]]:
-    """C files that are compiled together: neighbours in name, up to CHUNK_BYTES_MAX, the largest chunk first."""
+    """Group neighbouring C files into chunks of up to CHUNK_BYTES_MAX, the largest chunk first."""
     chunks: list[tuple[int, list[str]]] = []
     for file in files:
         size = Path(file).stat().st_size
@@ -403,7 +427,7 @@ def _chunks(files: list[str]) -> list[list[str]]:
 
 
 class Objects:
-    """What the compiler made, by a digest of all that it read, so that a build repeats only what has changed."""
+    """A cache of compiler outputs, keyed by a digest of their inputs."""
 
     def __init__(self, folder: Path, flags: list[str]) -> None:
         self._folder = folder
@@ -412,7 +436,7 @@ class Objects:
         folder.mkdir(exist_ok=True)
 
     def precompiled(self, header: str, flags: list[str], headers: str) -> list[str]:
-        """The flags with which the compiler reads a header in a tenth of the time. `headers`: the text behind it."""
+        """Precompile a header, and return the flags that include it. `headers` is the text that it depends on."""
         name = hashlib.sha256(repr((header, _compiler(), flags, self._flags, headers)).encode()).hexdigest()
         source, made = self._folder / f"{name}.h", self._folder / f"{name}.h.gch"
         self._used |= {source, made}
@@ -422,7 +446,7 @@ class Objects:
         return ["-include", str(source)]
 
     def make(self, command: list[str], sources: list[str], headers: str, more: tuple[str, ...] = ()) -> Path:
-        """What `command` makes of `sources`, as if they were one file. The flags in `more` override the usual ones."""
+        """Compile `sources` as one unit, and return the output file. The flags in `more` override the usual ones."""
         read = hashlib.sha256(repr((command, self._flags, more, headers)).encode())
         for source in sources:
             read.update(Path(source).read_bytes())
