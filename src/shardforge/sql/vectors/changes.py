@@ -1,6 +1,8 @@
-"""The keys of a table's rows that commits have changed: those that an index has yet to read, and its last ones.
+"""Tracks the keys of a table's rows that commits have changed: those not yet indexed, and those indexed recently.
 
-Unlike a change feed it keeps no versions and waits for no commit, as it need not tell values or their order.
+The keys arrive as *hints*, which are (commit timestamp, row key) pairs collected by watches at the shard leaders.
+Unlike a change feed, this keeps no row versions and waits for no commit, because it need not report values or their
+order.
 """
 
 from __future__ import annotations
@@ -21,15 +23,15 @@ from shardforge.txn.feeds.bookmarks import is_refusal
 from shardforge.txn.feeds.change_watcher import ChangeWatcher
 
 UNREAD_MAX: Final = limits.declare(__name__, "UNREAD_MAX", 40_000, small=8)
-"""Of more changed keys none is kept, and the table is scanned."""
+"""If more keys than this are unread, they are all discarded and the table is rescanned."""
 RECENT_MAX: Final = limits.declare(__name__, "RECENT_MAX", 20_000, small=8)
-"""Keys that are remembered for readers with older snapshots."""
+"""The number of recently indexed keys that are remembered for readers with older snapshots."""
 PENDING_MAX: Final = 5_000
-"""A query does without the index while more keys are being committed in one shard."""
+"""A query bypasses the index while more keys than this are being committed in one shard."""
 
 
 class ChangedKeys:
-    """Follows one table. Close it."""
+    """Tracks the changed keys of one table. It must be closed."""
 
     def __init__(self, coordinator: Coordinator, space: IndexSpace) -> None:
         self.noted = asyncio.Event()
@@ -42,23 +44,26 @@ class ChangedKeys:
         self._pulling = asyncio.Lock()
         self._pulled = Timestamp(0)
         self._pending: list[bytes] | None = None
-        """The keys that were being committed at the last pull, perhaps up to its timestamp; None: too many."""
+        """The keys that were being committed at the last pull, possibly at or before its timestamp.
+
+        None if too many.
+        """
         self._unread: dict[bytes, Timestamp] = {}
         self._recent: deque[tuple[Timestamp, dict[bytes, Timestamp]]] = deque()
-        """Keys with their last commits, by the timestamp at which they were read."""
+        """Recently indexed keys with their last commit timestamps, grouped by the timestamp at which they were read."""
         self._recent_count = 0
         self._since = INFINITY
         """The oldest snapshot whose differences from the index are known."""
         self._missed = Timestamp(0)
-        """No commit that was missed is later."""
+        """An upper bound on the timestamps of missed commits."""
 
     def close(self) -> None:
-        """End the watches."""
+        """Close the watches."""
         self.doubt(INFINITY)
         self._watcher.close()
 
     async def pull(self, snapshot: Timestamp = INFINITY) -> None:
-        """Ask the leaders for changes, unless that was done since a snapshot. Queries that wait share one pull."""
+        """Fetch changes from the leaders, unless that was done since `snapshot`. Waiting queries share one pull."""
         async with self._pulling:
             if self._pulled < snapshot and self._missed < INFINITY:
                 at = self._oracle.last if snapshot == INFINITY else max(snapshot, self._oracle.last)
@@ -74,15 +79,15 @@ class ChangedKeys:
         self.noted.set()
 
     def doubt(self, timestamp: Timestamp) -> None:
-        """Any row may have changed at the timestamp: only a scan can tell."""
+        """Record that any row may have changed at this timestamp, so that a full scan is needed."""
         self._missed = max(self._missed, timestamp, *self._unread.values())
         self.lost, self._since, self._unread = True, INFINITY, {}
         self.noted.set()
 
-    # ---- for the task that keeps the index ---------------------------------------------------------
+    # ---- for the maintenance task ------------------------------------------------------------------
 
     async def catch_up(self) -> None:
-        """Pull, and find out what new watches have missed. If that is much or unknown, the changes are `lost`."""
+        """Pull, and recover the changes that new watches have missed. If they are too many or unknown, set `lost`."""
         if self.noted.is_set() or self.lost:
             self.noted.clear()
             await self.pull()
@@ -98,12 +103,12 @@ class ChangedKeys:
             self.doubt(gap.until)
 
     def begin_scan(self) -> None:
-        """Keep keys from now on. The scan allocates its timestamp after this."""
+        """Start recording keys again. The scan must allocate its timestamp after this call."""
         self.lost = False
 
     def scanned(self, at: Timestamp) -> None:
-        """The index has all rows as of a timestamp."""
-        self.lost = self._missed > at  # a large commit may have a timestamp that is yet to come
+        """Record that the index has all rows as of this timestamp."""
+        self.lost = self._missed > at  # a large commit can have a timestamp that is still in the future
         if not self.lost:
             self._since, self._recent_count = at, 0
             self._recent.clear()
@@ -111,11 +116,11 @@ class ChangedKeys:
             self._unread = {key: timestamp for key, timestamp in self._unread.items() if timestamp > at}
 
     def unread(self, count: int) -> list[bytes]:
-        """Some of the keys that the index has yet to read."""
+        """Return up to `count` keys that the index has yet to read."""
         return list(islice(self._unread, count))
 
     async def unread_up_to(self, at: Timestamp) -> list[bytes] | None:
-        """Pull, and return all keys whose commits up to a timestamp the index may lack; None if they are not known."""
+        """Pull, and return all keys whose commits up to this timestamp the index may lack, or None if unknown."""
         await self.pull()
         if self.lost or self._watcher.gap is not None or self._watcher.closed < at:
             self.noted.set()
@@ -123,7 +128,7 @@ class ChangedKeys:
         return list(self._unread)
 
     def read(self, keys: Sequence[bytes], at: Timestamp) -> None:
-        """The index has these rows as of a timestamp."""
+        """Record that the index has these rows as of this timestamp."""
         unread = self._unread
         done = {key: unread[key] for key in keys if key in unread}
         for key, timestamp in done.items():
@@ -139,7 +144,10 @@ class ChangedKeys:
     # ---- for queries -------------------------------------------------------------------------------
 
     def differing(self, transaction: Transaction, most: int) -> list[bytes] | None:
-        """After `pull`: the keys that a transaction may see otherwise than the index; None: too many, or unknown."""
+        """Return the keys whose rows can differ between a transaction and the index. Call `pull` first.
+
+        Returns None if there are more than `most`, or if they are unknown.
+        """
         snapshot = transaction.snapshot
         if snapshot < self._since or len(self._unread) > most or transaction.streamed is not None:
             return None

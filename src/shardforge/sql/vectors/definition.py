@@ -1,4 +1,4 @@
-"""What the catalog says of a vector index, and how a stored row gives its vector."""
+"""Reads a vector index's definition from the catalog, and extracts vectors from stored rows."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ from shardforge.sql.plan.paths.indexed import stored
 
 
 class Definition(NamedTuple):
-    """All that decides an index's entries. TRUNCATE and rewrites change `storage`, and REINDEX changes `number`."""
+    """Everything that determines an index's entries.
+
+    TRUNCATE and rewrites change `storage`; REINDEX changes `number`.
+    """
 
     storage: int
     number: int
@@ -28,7 +31,7 @@ class Definition(NamedTuple):
     operator_class: str
     links: int
     breadth: int
-    """The options m and ef_construction."""
+    """`links` and `breadth` are the options m and ef_construction."""
 
 
 def definition_of(table: Table, index: Index) -> Definition:
@@ -47,17 +50,17 @@ def definition_of(table: Table, index: Index) -> Definition:
 
 
 def vector_indexes(table: Table) -> dict[Definition, Index]:
-    """The vector indexes over a table's own rows that queries may use."""
+    """Return the vector indexes that cover a table's own rows and that queries can use."""
     if table.partitioning is not None:
         return {}
     return {definition_of(table, one): one for one in table.indexes if one.method in NEAREST and one.state == "public"}
 
 
 class VectorReader:
-    """Stored rows -> their vectors in an index."""
+    """Computes the indexed vectors of stored rows."""
 
     def __init__(self, table: Table, definition: Definition, context: Any, catalog: CatalogSnapshot) -> None:
-        """`context` is that of expressions. Raises: 0A000 for one that does not bind."""
+        """`context` is the evaluation context. Raises 0A000 if an index expression cannot be bound."""
         if definition.expression is not None:
             vector = _bound(table, definition.expression, catalog)
         else:
@@ -72,7 +75,7 @@ class VectorReader:
         self._predicate = None if predicate is None else compile_expression(predicate, layout_of(columns))
 
     def vectors(self, pairs: Pairs) -> Sequence[bytes | str | None]:
-        """The vector of each row; None where it is NULL, or the predicate leaves the row out."""
+        """Return each row's vector, or None if it is NULL or the index predicate excludes the row."""
         vector, predicate, context = self._vector, self._predicate, self._context
         rows = self._reader.rows(pairs)
         return [vector(row, context) if predicate is None or predicate(row, context) else None for row in rows]
@@ -81,5 +84,5 @@ class VectorReader:
 def _bound(table: Table, text: str, catalog: CatalogSnapshot) -> Expression:
     expression = stored(table, text, catalog)
     if expression is None:
-        raise unsupported("a vector index over functions or types that users have defined")
+        raise unsupported("a vector index over user-defined functions or types")
     return expression

@@ -1,7 +1,8 @@
-"""The entries of a vector index: the row key of each vector in its graph.
+"""Maps each vector in an index's graph to its row key.
 
-A graph cannot give a vector up. When a row changes its vector or goes, its slot is *dead*: searches pass through it.
-A digest of each vector tells whether a row that was read again has changed it.
+A vector cannot be removed from a graph. When a row's vector changes or the row is deleted, its slot is marked *dead*:
+searches still traverse it, but do not return it. A digest of each vector shows whether a reread row's vector has
+changed.
 """
 
 from __future__ import annotations
@@ -21,65 +22,68 @@ from shardforge.sql.vectors.definition import Definition
 from shardforge.sql.vectors.graph import Graph
 
 KEY_BYTES: Final = 200
-"""About what a row key takes with its slot and its digest."""
+"""The approximate memory of a row key, with its slot and its digest."""
 DEAD_MIN: Final = 1000
-"""Fewer dead slots are not worth a new graph."""
+"""A graph with fewer dead slots than this is not worth rebuilding."""
 _SQUARE_MAX: Final = 1e36
-"""The distances between longer vectors may overflow."""
+"""The maximum squared length of a vector. Distances between longer vectors can overflow."""
 _ZEROS_LAST: Final = (COSINE, JACCARD)
-"""By these, no vector is farther than one of zeros. The graph cannot compare such a vector, and leaves it out."""
+"""Under these measures a zero vector is the farthest of all. The graph cannot compare it, and omits it."""
 
 
 class Entries:
-    """Changed on the event loop. `nearest` may run on a thread while nothing changes them."""
+    """The entries of one index, modified on the event loop.
+
+    `nearest` can run on a thread while they are not modified.
+    """
 
     def __init__(self, definition: Definition) -> None:
         self.definition = definition
         self.metric = metric_of_class(definition.operator_class)
         self.graph: Graph | None = None
-        """Made for the dimensions of the first vector."""
+        """Created with the dimensions of the first vector."""
         self.keys: list[bytes | None] = Pile()
-        """By slot; None where it is dead."""
+        """The row key of each slot, or None if the slot is dead."""
         self.digests = array("Q")
         self.slots: KeyTable[int] = KeyTable()
         self.odd: KeyTable[None] = KeyTable()
-        """Rows whose vectors have other dimensions, or are too long. Every search proposes them."""
+        """Rows whose vectors have different dimensions or are too long. Every search proposes them."""
         self.saved = 0
         """The number of slots at the last attempt to write the index's file."""
         self.outdated: list[bytes] = Pile()
-        """The keys of those slots that have died since."""
+        """The keys of the saved slots that have become dead since then."""
         self.checksum = b""
-        """That of the file; empty if there is none."""
+        """The checksum of the file, or empty if there is no file."""
 
     @property
     def memory(self) -> int:
-        """About the bytes of it all."""
+        """The approximate total memory in bytes."""
         return (0 if self.graph is None else self.graph.memory) + (len(self.keys) + len(self.odd)) * KEY_BYTES
 
     @property
     def is_worn(self) -> bool:
-        """Whether a third of the slots are dead, or the rows have other dimensions by now."""
+        """Whether a rebuild is due: a third of the slots are dead, or only vectors that do not fit the graph remain."""
         live = len(self.slots)
         return len(self.keys) - live > max(live // 2, DEAD_MIN) or (bool(self.keys) and not live and bool(self.odd))
 
     @property
     def needs_saving(self) -> bool:
-        """Whether the linked vectors differ from the saved ones by a tenth."""
+        """Whether the linked vectors differ from the saved ones by more than a tenth."""
         return self.graph is not None and 10 * max(self.graph.linked - self.saved, len(self.outdated)) > self.saved
 
     def unsaved(self) -> Iterator[bytes]:
-        """The keys whose entries are not as the file has them. Some come twice."""
+        """Yield the keys whose entries differ from the file. There can be duplicates."""
         yield from self.outdated
         yield from (key for slot in range(self.saved, len(self.keys)) if (key := self.keys[slot]) is not None)
         yield from self.odd
 
     def begin_saving(self) -> None:
-        """Count the linked vectors as saved, so that a failed attempt is not repeated at once."""
+        """Mark the linked vectors as saved in advance, so that a failed save is not retried immediately."""
         assert self.graph is not None, "something is linked"
         self.saved, self.outdated, self.checksum = self.graph.linked, Pile(), b""
 
     def put(self, keys: Sequence[bytes], vectors: Sequence[bytes | str | None]) -> None:
-        """Give each of some different rows this vector, or none."""
+        """Set the vector of each row, or remove it if None. The keys must be distinct."""
         new: list[tuple[bytes, bytes | str, int]] = []
         for key, vector in zip(keys, vectors, strict=True):
             digest = 0 if vector is None else xxh3_64_intdigest(vector.encode() if isinstance(vector, str) else vector)
@@ -120,28 +124,28 @@ class Entries:
         self.graph.add(rows if len(kept) == len(new) else rows[kept])
 
     def _prepared(self, vectors: Sequence[Any], graph: Graph) -> tuple[Any, list[float]]:
-        """The vectors as the graph takes them, and the squares of their lengths."""
+        """Return the vectors in the form that the graph needs, and their squared lengths."""
         rows = self.metric.kind.matrix_of(vectors, graph.dimensions)
         with np.errstate(all="ignore"):
             squares = np.vecdot(rows, rows)
             return rows / np.sqrt(squares)[:, None] if self.metric.measure is COSINE else rows, squares.tolist()
 
     def drop_graph(self) -> None:
-        """Free the vectors, which takes long where they are many."""
+        """Free the vectors. This is slow for a large graph."""
         self.graph = None
 
     def _with_dead(self, count: int) -> int:
-        """How many slots have `count` live ones among them."""
+        """Estimate how many slots must be searched to find `count` live ones."""
         return count * len(self.keys) // max(len(self.slots), 1)
 
     def is_quick(self, count: int, breadth: int) -> bool:
-        """Whether `nearest` may run on the event loop."""
+        """Whether `nearest` is fast enough to run on the event loop."""
         return self.graph is None or self.graph.is_quick(self._with_dead(count), breadth)
 
     def nearest(self, around: bytes | str, count: int, breadth: int) -> tuple[list[bytes], float] | None:
-        """The keys of the `count` nearest vectors, and a distance below which there is no other one.
+        """Return the keys of the `count` nearest vectors, and a distance below which there are no others.
 
-        None: the graph cannot compare its vectors with this one.
+        Returns None if the graph cannot compare its vectors with this one.
         """
         graph = self.graph
         if graph is None or len(around) != self.metric.kind.width * graph.dimensions:

@@ -1,13 +1,16 @@
-"""The linked entries of a vector index in a file, so that a restart need not link them again.
+"""Persists the linked entries of a vector index, so that a restart need not rebuild the graph.
 
-    the graph, as Faiss writes it | blocks of row keys and digests | where these begin | a checksum of all before
+The main file contains:
 
-A small second file is written more often. It says which state of the table the first one has, and for which keys not:
+    the graph, in Faiss's format | blocks of row keys and digests | the offset of those blocks | a checksum
 
-    the first file's checksum | a block with a bookmark | blocks of row keys | a checksum of all before
+A small state file is written more often. It holds a *bookmark*, which identifies the table state that the main file
+reflects, and the keys that are exceptions to it:
 
-Without it, all rows are compared with the entries. So neither file is synced, and one that is old, damaged or missing
-only costs time. All functions here block.
+    the main file's checksum | a block with the bookmark | blocks of row keys | a checksum
+
+Each checksum covers all preceding bytes. Without a state file, all rows are compared with the entries. A stale, corrupt
+or missing file therefore only costs time, so neither file is synced. All functions here block.
 """
 
 from __future__ import annotations
@@ -30,14 +33,14 @@ if TYPE_CHECKING:
 FORMAT: Final = 1
 _NUMBER: Final = struct.Struct("<Q")
 _BLOCK_KEYS: Final = 4096
-"""Encoded or decoded at once, in which the event loop waits."""
+"""The number of keys encoded or decoded in one call, during which the event loop is blocked."""
 _READ_BYTES: Final = 1 << 20
 
 Block = tuple[list[bytes | None], list[int]]
 
 
 class SavedState(NamedTuple):
-    """An index's file has the rows of a bookmark, except for some keys."""
+    """The table state that an index's file reflects: the rows as of `bookmark`, except for the `stale` keys."""
 
     bookmark: Bookmark
     stale: list[bytes]
@@ -49,7 +52,7 @@ def name_of(definition: Definition) -> str:
 
 
 def remove_others(directory: Path, definitions: Collection[Definition]) -> None:
-    """Remove the files of all other indexes. Raises OSError."""
+    """Remove the files of all indexes that are not in `definitions`. Can raise OSError."""
     names = set(map(name_of, definitions))
     for path in directory.glob("*"):
         if path.stem not in names:
@@ -57,7 +60,7 @@ def remove_others(directory: Path, definitions: Collection[Definition]) -> None:
 
 
 def save(entries: Entries, directory: Path) -> None:
-    """Write the entries that are linked. Raises OSError, RuntimeError."""
+    """Write the linked entries. Can raise OSError or RuntimeError."""
     graph = entries.graph
     assert graph is not None, "something is linked"
     path = directory / name_of(entries.definition)
@@ -80,8 +83,8 @@ def save(entries: Entries, directory: Path) -> None:
 
 
 def load(definition: Definition, directory: Path) -> Entries:
-    """The entries in an index's file. Raises OSError, RuntimeError, and ValueError for a damaged file."""
-    from shardforge.sql.vectors.entries import Entries  # see `VectorIndex._run`
+    """Load the entries from an index's file. Raises OSError, RuntimeError, or ValueError if the file is corrupt."""
+    from shardforge.sql.vectors.entries import Entries  # imported lazily: see `VectorIndex._keep_up`
     from shardforge.sql.vectors.graph import Graph
 
     path, entries = directory / name_of(definition), Entries(definition)
@@ -103,7 +106,7 @@ def load(definition: Definition, directory: Path) -> Entries:
 
 
 def save_state(entries: Entries, bookmark: Bookmark, unread: Iterable[bytes], directory: Path) -> None:
-    """Write down that saved entries have the rows of a bookmark, but for the `unread` ones. Raises OSError."""
+    """Record that the saved entries reflect `bookmark`, except for unsaved and `unread` keys. Can raise OSError."""
     path = _state_path(entries, directory)
     draft = path.with_suffix(".draft")
     stale = chain(entries.unsaved(), unread)
@@ -120,7 +123,7 @@ def save_state(entries: Entries, bookmark: Bookmark, unread: Iterable[bytes], di
 
 
 def load_state(entries: Entries, directory: Path) -> SavedState | None:
-    """The state of entries that were just loaded; None if its file is missing, damaged, or of other entries."""
+    """Load the state of freshly loaded entries. Returns None if its file is missing, corrupt or for other entries."""
     try:
         with _state_path(entries, directory).open("rb") as file:
             end, _ = _verified(file)
@@ -146,10 +149,10 @@ def _write_block(file: BinaryIO, value: object) -> None:
 
 
 def _verified(file: BinaryIO) -> tuple[int, bytes]:
-    """Return where a file's checksum begins, and the checksum. Raises ValueError if it is wrong."""
+    """Verify a file's checksum, and return its offset and value. Raises ValueError on a mismatch."""
     end = file.seek(0, 2) - _NUMBER.size
     if end < _NUMBER.size or (checksum := _checksum(file, end)) != file.read():
-        raise ValueError("its checksum is wrong")
+        raise ValueError("checksum mismatch")
     return end, checksum
 
 
@@ -158,7 +161,7 @@ def _number(file: BinaryIO) -> int:
 
 
 def _checksum(file: BinaryIO, length: int) -> bytes:
-    """The checksum of a file's first bytes, behind which the file then stands."""
+    """Return the checksum of a file's first `length` bytes, and leave the file positioned after them."""
     digest = xxh3_64()
     file.seek(0)
     while length and (data := file.read(min(length, _READ_BYTES))):

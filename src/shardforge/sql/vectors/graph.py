@@ -1,9 +1,8 @@
-"""Vectors by their slots, which count from 0: the first ones linked in an HNSW graph of Faiss, the rest in a tail.
+"""Stores vectors in slots numbered from 0. The older ones are linked in a Faiss HNSW graph, and the rest form a tail.
 
-Linking a vector takes a hundred times as long as reading it. So a new vector goes to the tail, where a search compares
-it at once, and is linked later. Faiss lets the interpreter go in every call that takes time.
-
-Nothing may change a graph while it is searched or saved: the caller sees to that.
+Linking a vector takes a hundred times as long as reading it. A new vector is therefore appended to the tail, which
+searches scan exhaustively, and is linked later. Faiss releases the GIL in every slow call. The caller must ensure that
+a graph is not modified while it is searched or saved.
 """
 
 from __future__ import annotations
@@ -18,15 +17,15 @@ import numpy as np
 from shardforge.sql.types.contrib.vector_metrics import COSINE, INNER_PRODUCT, JACCARD, L1, L2, Metric
 
 SMALL_NUMBERS: Final = 2_000_000
-"""This many numbers are compared in under a millisecond. A graph that has no more links none."""
+"""This many components can be compared in under a millisecond. An index that is no larger links no vectors."""
 TAIL_ROWS: Final = 256
-"""The newest vectors stay in the tail, where a search cannot miss them."""
+"""This many of the newest vectors stay in the tail, where a search cannot miss them."""
 BLOCK_NUMBERS: Final = 2_000_000
 """The tail grows by blocks of this size."""
 _LINKED_NUMBERS: Final = 12_000
-"""Linked at once with the default options: searches wait some ten milliseconds."""
+"""The components linked in one step with the default options, which blocks searches for about 10 ms."""
 COMPARED: Final = 30
-"""A walk through the graph costs about this many comparisons for each unit of its breadth."""
+"""A graph search costs about this many comparisons per unit of its breadth."""
 _KINDS: Final = {
     L2: faiss.METRIC_L2,
     INNER_PRODUCT: faiss.METRIC_INNER_PRODUCT,
@@ -37,10 +36,10 @@ _KINDS: Final = {
 
 
 class Graph:
-    """The vectors of one index. For the cosine distance they have length 1."""
+    """The vectors of one index. For cosine distance, they are normalized to length 1."""
 
     def __init__(self, metric: Metric, linked: Any) -> None:
-        """`linked`: an IndexHNSWFlat."""
+        """`linked` is an IndexHNSWFlat."""
         self.dimensions: int = linked.d
         self.size: int = linked.ntotal
         self.linked: int = linked.ntotal
@@ -54,14 +53,14 @@ class Graph:
 
     @classmethod
     def empty(cls, metric: Metric, dimensions: int, links: int, breadth: int) -> Graph:
-        """A graph in which a vector gets `links` neighbours, chosen among `breadth`."""
+        """Create an empty graph in which each vector gets `links` neighbours, chosen among `breadth` candidates."""
         linked = faiss.IndexHNSWFlat(dimensions, links, _KINDS[metric.measure])
         linked.hnsw.efConstruction = breadth
         return cls(metric, linked)
 
     @classmethod
     def read(cls, metric: Metric, path: str) -> Graph:
-        """The graph at the beginning of a file. Raises RuntimeError."""
+        """Read the graph at the start of a file. Can raise RuntimeError."""
         return cls(metric, faiss.read_index(path))
 
     def write(self, path: str) -> None:
@@ -70,13 +69,13 @@ class Graph:
 
     @property
     def memory(self) -> int:
-        """The bytes of all vectors, once they are linked."""
+        """The memory in bytes that all vectors will use once they are linked."""
         return self.size * (4 * self.dimensions + 8 * self._links + 32)
 
     # ---- growing -----------------------------------------------------------------------------------
 
     def add(self, rows: Any) -> None:
-        """Give the rows of a matrix the next slots."""
+        """Append the rows of a matrix to the tail, in the next slots."""
         while len(rows):
             number, offset = divmod(self.size - self._first, self._block_rows)
             if number == len(self._blocks):
@@ -88,12 +87,12 @@ class Graph:
 
     @property
     def needs_links(self) -> bool:
-        """Whether `link` has work."""
+        """Whether `link` has work to do."""
         return self.size - self.linked > TAIL_ROWS and self._numbers(self.size) > SMALL_NUMBERS
 
     def link(self) -> None:
         """Move the oldest vectors of the tail into the graph."""
-        faiss.omp_set_num_threads(1)  # it counts for the calling thread
+        faiss.omp_set_num_threads(1)  # this setting is per thread
         effort = self._numbers(1) * self._links * self._hnsw.hnsw.efConstruction / (16 * 64)
         count = min(max(int(_LINKED_NUMBERS / effort), 2), 128, self.size - self.linked)
         offset = self.linked - self._first
@@ -113,14 +112,14 @@ class Graph:
         return breadth * COMPARED < self.linked
 
     def is_quick(self, count: int, breadth: int) -> bool:
-        """Whether a search takes two milliseconds at most."""
+        """Whether a search takes at most about 2 ms."""
         compared = min(max(breadth, 2 * count) * COMPARED, self.linked) + self.size - self.linked
         return self._numbers(compared) <= 2 * SMALL_NUMBERS
 
     def nearest(self, around: Any, count: int, breadth: int) -> tuple[list[int], float]:
-        """The slots of the `count` nearest vectors, and the distance of the last one, as SQL computes it.
+        """Return the slots of the `count` nearest vectors, and the distance of the last one as SQL computes it.
 
-        The walk through the graph keeps `breadth` candidates. Where that would take as long, all vectors are compared.
+        The graph search keeps `breadth` candidates. If it would be no faster, all vectors are compared instead.
         """
         faiss.omp_set_num_threads(1)
         kind, query = _KINDS[self._measure], around.reshape(1, -1)
@@ -133,7 +132,7 @@ class Graph:
                 scores, slots = faiss.knn(query, rows, min(count, len(rows)), kind)
                 found.append((scores, slots + first))
         scores, slots = (np.concatenate(part, axis=1)[0] for part in zip(*found, strict=True))
-        if self._measure in (INNER_PRODUCT, COSINE, JACCARD):  # Faiss gives their similarity
+        if self._measure in (INNER_PRODUCT, COSINE, JACCARD):  # Faiss returns similarities for these
             scores = -scores
         best = np.argsort(scores, kind="stable")[:count]
         last = float(scores[best[-1]])
@@ -146,7 +145,7 @@ class Graph:
             wishes = faiss.SearchParametersHNSW()  # type: ignore[attr-defined, unused-ignore]
             wishes.efSearch = breadth
             scores, slots = self._hnsw.search(query, count, params=wishes)
-            if slots[0, -1] >= 0:  # else the walk was caught, as among many equal vectors
+            if slots[0, -1] >= 0:  # otherwise the search got stuck, such as among many equal vectors
                 return scores, slots
         flat: Any = faiss.downcast_index(self._hnsw.storage)
         scores, slots = flat.search(query, count)

@@ -1,14 +1,14 @@
-"""One vector index: the task that builds it and keeps it up with its table, and the search.
+"""Implements one vector index: the task that builds it and keeps it in sync with its table, and the search.
 
-The task does the first of these that is due, again and again:
+The task repeatedly runs the first of these steps that is due:
 
-    scan    compare rows with the entries, at the start and when changes were missed. Queries do without the index.
-            Entries from a file need only the rows that have changed since its bookmark, unless that is refused.
-    read    read the rows that commits have changed. Queries read those themselves until then.
-    renew   scan into new entries, when many slots are dead. Queries go on with the old ones.
-    link    move vectors from the tail into the graph, on a thread.
-    save    write the graph to its file, when it has changed by a tenth.
-    mark    write a new bookmark for that file, now and then.
+    scan    Compare all rows with the entries, at startup and after missed changes. Queries bypass the index.
+            Entries loaded from a file need only the rows changed since its bookmark, if the shards still know them.
+    read    Index the rows that commits have changed. Until then, queries read those rows themselves.
+    renew   Rebuild the entries when many slots are dead. Queries continue to use the old ones.
+    link    Move vectors from the tail into the graph, on a thread.
+    save    Write the graph to its file when it has changed by a tenth.
+    mark    Periodically write a new bookmark for that file.
 """
 
 from __future__ import annotations
@@ -49,30 +49,30 @@ if TYPE_CHECKING:
 
 
 ROWS_A_TURN: Final = 256
-"""Rows that are read and entered between two yields: some milliseconds."""
+"""The number of rows that are read and indexed between two yields, which takes a few milliseconds."""
 READS_A_LINK: Final = 8
-"""Turns of reading that go before one of linking: unread rows cost each query far more than unlinked ones."""
+"""Read steps per link step. Unread rows cost each query far more than unlinked ones."""
 GATHER_SECONDS: Final = 0.02
-"""Commits of so short a time are read together."""
+"""Commits within this interval are read as one batch."""
 BOOKMARK_SECONDS = 30.0
-"""The bookmark is renewed this often, also if only other tables change. Shards refuse an old one."""
+"""The interval at which the bookmark is renewed, even if only other tables change. Shards reject an old one."""
 BACKOFF: Final = Backoff(1.0, 300.0)
-"""The first and the longest pause after a failure."""
+"""The initial and maximum backoff after a failure."""
 DIFFERING_MIN: Final = 1000
-"""This many rows that differ from the index are read by their keys, or a quarter of the table."""
+"""A query reads up to this many rows that differ from the index by key, or a quarter of the table if larger."""
 
 log = logging.getLogger("shardforge.vectors")
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicaContext:
-    """What the vector indexes of a process share."""
+    """The resources shared by the vector indexes of a process."""
 
     catalog: CatalogStore
     blocking: Blocking
     clock: Clock
     context: Any
-    """The context of the indexes' expressions."""
+    """The evaluation context for index expressions."""
     directory: Path | None
     lacks_space: Callable[[], bool]
     memory_left: Callable[[], int]
@@ -80,20 +80,20 @@ class ReplicaContext:
 
 
 class NoMemoryError(Exception):
-    """The indexes have more than `vectors.memory`."""
+    """The indexes exceed `vectors.memory`."""
 
 
 class VectorIndex:
-    """An index in this process, until `close`."""
+    """One vector index in this process. It is maintained until `close`."""
 
     def __init__(self, around: ReplicaContext, database: str, table: Table, index: Index) -> None:
         self.definition: Definition = definition_of(table, index)
         self.name = index.name
         self.refused = False
-        """Whether it was given up for lack of memory."""
+        """Whether the index was abandoned for lack of memory."""
         self.progress = IndexProgress(database, table.id, index.id, max(0, int(table.row_estimate)))
         self.building = True
-        """Whether the task has more to do than to follow a few commits."""
+        """Whether the task is doing more than applying a few recent commits."""
         self._idle = asyncio.Event()
         self._around = around
         self._coordinator = around.catalog.coordinator
@@ -103,12 +103,12 @@ class VectorIndex:
         self._entries: Entries | None = None
         self._renewed: Entries | None = None
         self._loaded: files.SavedState | None = None
-        """The state of the entries that came from the file, until they have caught up."""
+        """The saved state of entries that were loaded from the file, until they have caught up."""
         self._bookmark: Bookmark | None = None
-        """The last one that was taken for the present file."""
+        """The latest bookmark taken for the current file."""
         self._bookmark_due_ns = 0
         self._lock = asyncio.Lock()
-        """Held while the entries are searched or changed."""
+        """Held while the entries are searched or modified."""
         job = Job(
             "vector index",
             Lifetime.INCARNATION,
@@ -117,7 +117,7 @@ class VectorIndex:
             at_once=True,
             backoff=BACKOFF,
             end=self._free_all,
-            stop_owner=partial(self._give_up, "is given up"),
+            stop_owner=partial(self._give_up, "was abandoned"),
             subject=index.id,
         )
         self._task = self._coordinator.client.host.jobs.start(job, around.tasks)
@@ -125,25 +125,25 @@ class VectorIndex:
         self._task.add_done_callback(lambda _: self._idle.set())
 
     async def close(self) -> None:
-        """End the task, and give the memory back."""
+        """Stop the task, and release the memory."""
         await cancel_all([self._task])
 
     async def wait_until_current(self) -> None:
-        """Return when the task has nothing left to do."""
-        self._changes.noted.set()  # a leader may be about to tell of a commit
+        """Wait until the task is idle."""
+        self._changes.noted.set()  # a leader may be about to report a commit
         while not self._task.done() and (self._changes.noted.is_set() or not self._idle.is_set()):
             self._idle.clear()
             await self._idle.wait()
 
     @property
     def memory(self) -> int:
-        """About the bytes that it holds."""
+        """The approximate memory in bytes."""
         return sum(entries.memory for entries in (self._entries, self._renewed) if entries is not None)
 
     # ---- searching ---------------------------------------------------------------------------------
 
     async def propose(self, transaction: Transaction, around: bytes | str, count: int, breadth: int) -> Proposal | None:
-        """Return the `count` nearest rows, and all that the transaction may see otherwise than the index has them."""
+        """Return the `count` nearest rows, plus all rows whose version in the transaction can differ from the index."""
         await self._changes.pull(await transaction.read_timestamp())
         async with self._lock:
             entries = self._entries
@@ -157,12 +157,12 @@ class VectorIndex:
             found = search() if entries.is_quick(count, breadth) else await self._on_thread(search)
             if found is None:
                 return None
-            if transaction.reads is not None:  # any new row may be a nearer one
+            if transaction.reads is not None:  # any new row could be nearer
                 transaction.reads.spans += [[start, end] for start, end in self._changes.spans]
             return Proposal([*found[0], *differing, *entries.odd], found[1], len(entries.slots))
 
     async def _on_thread[T](self, call: Callable[[], T]) -> T:
-        """The result of a call that has ended when this does, cancelled or not: it must not outlast the lock."""
+        """Run a call on a thread, and wait for it even if cancelled, because it must not outlive the lock."""
         running = asyncio.ensure_future(self._around.blocking.run(call))  # noqa: TID251
         try:
             return await shielded(running)
@@ -175,7 +175,7 @@ class VectorIndex:
     async def _keep_up(self) -> None:
         try:
             if self._entries is None:
-                # Most nodes never need Faiss, whose import takes a tenth of a second.
+                # Import lazily: most nodes never need Faiss, and importing it takes 0.1 s.
                 await self._on_thread(partial(import_module, "shardforge.sql.vectors.entries"))
                 self._entries = await self._on_thread(partial(self._stored_entries, self._around.memory_left()))
             while await self._step():
@@ -184,7 +184,7 @@ class VectorIndex:
             self.refused = True
             self._give_up("does not fit into vectors.memory")
             self._task.cancel()
-            await unpatched.sleep(0)  # the cancellation arrives here, and not while the entries are freed
+            await unpatched.sleep(0)  # receive the cancellation here, and not while the entries are freed
         except BaseException:
             self._changes.noted.set()
             raise
@@ -213,7 +213,7 @@ class VectorIndex:
             await self._on_thread(entries.drop_graph)
 
     def _stored_entries(self, room: int) -> Entries:
-        """The entries in the index's file, or none. They may take `room` bytes."""
+        """Load the entries from the index's file, or return empty ones. They can use up to `room` bytes."""
         from shardforge.sql.vectors.entries import Entries
 
         directory = self._around.directory
@@ -223,14 +223,14 @@ class VectorIndex:
                     raise NoMemoryError
                 entries = files.load(self.definition, directory)
             except (OSError, RuntimeError, ValueError) as error:
-                log.warning("vector index %s is built again, as its file cannot be read: %s", self.name, error)
+                log.warning("rebuilding vector index %s, because its file cannot be read: %s", self.name, error)
             else:
                 self._loaded = files.load_state(entries, directory)
                 return entries
         return Entries(self.definition)
 
     async def _step(self) -> bool:
-        """Do some of what is due. False: nothing was."""
+        """Run one step of the work that is due. Returns False if there was none."""
         entries, changes = self._entries, self._changes
         assert entries is not None, "the task has made them"
         await changes.catch_up()
@@ -264,20 +264,20 @@ class VectorIndex:
 
     @asynccontextmanager
     async def _reading(self) -> AsyncIterator[tuple[Transaction, VectorReader]]:
-        """A snapshot, and a reader that knows the layouts of all its rows. The task holds no lock on the table."""
+        """Provide a snapshot, and a reader that can decode all its rows. The task holds no lock on the table."""
         catalog = self._around.catalog
         transaction = self._coordinator.begin(Isolation.REPEATABLE_READ, read_only=True)
         try:
-            # The entries get no row before its commit is known: older snapshots have to be told of it.
+            # A row must not be indexed before its commit is recorded, because older snapshots must learn of it.
             await self._changes.pull(await transaction.read_timestamp())
-            await catalog.catch_up()  # the snapshot may have rows of a definition that is about to be installed
+            await catalog.catch_up()  # the snapshot can contain rows of a definition not yet installed
             snapshots = (catalog.current(database.name) for database in catalog.databases())
             tables = ((one, own) for one in snapshots if (own := one.table_by_id(self._table_id)) is not None)
             snapshot, table = next(
                 (pair for pair in tables if self.definition in vector_indexes(pair[1])), (None, None)
             )
             if snapshot is None or table is None:
-                raise QueryError(f'index "{self.name}" does not exist', "42704")  # it is about to be closed
+                raise QueryError(f'index "{self.name}" does not exist', "42704")  # the index is about to be closed
             if self._reader is None or self._reader.table is not table:
                 self._reader = VectorReader(table, self.definition, self._around.context, snapshot)
             yield transaction, self._reader
@@ -287,7 +287,7 @@ class VectorIndex:
     async def _scan(self, entries: Entries) -> None:
         changes = self._changes
         self.building = True
-        async with self._lock:  # no search is under way, and none begins before the scan has ended
+        async with self._lock:  # wait for running searches; none starts until the scan has ended
             changes.begin_scan()
         try:
             async with self._reading() as (transaction, reader):
@@ -304,7 +304,7 @@ class VectorIndex:
 
     async def _renew(self, worn: Entries) -> None:
         self.building = True
-        if self._around.memory_left() < worn.memory:  # no room for both: queries do without for a while
+        if self._around.memory_left() < worn.memory:  # no room for both copies: queries bypass the index meanwhile
             self._changes.doubt(self._coordinator.oracle.last)
             self._entries = type(worn)(self.definition)
         else:
@@ -312,13 +312,13 @@ class VectorIndex:
             try:
                 async with self._reading() as (transaction, reader):
                     await self._enter_all(renewed, transaction, reader)
-                self._entries = renewed  # rows that have changed meanwhile are still among the unread ones
+                self._entries = renewed  # rows that changed meanwhile are still marked unread
             finally:
                 self._renewed = None
         await self._free(worn)
 
     async def _enter_changed(self, entries: Entries, transaction: Transaction, reader: VectorReader) -> bool:
-        """Do what `_enter_all` does, by the changes since the file's bookmark. Return False if they are not known."""
+        """Like `_enter_all`, using the changes since the file's bookmark. Returns False if they are unknown."""
         if self._loaded is None:
             return False
         bookmark, stale = self._loaded
@@ -339,14 +339,14 @@ class VectorIndex:
         except QueryError as error:
             if not is_refusal(error):
                 raise
-            log.info("vector index %s is compared with all rows, as the changes since its file are unknown", self.name)
+            log.info("rescanning the table of vector index %s: the changes since it was saved are unknown", self.name)
             self._loaded = None
             return False
         await enter(stale)
         return True
 
     async def _enter_all(self, entries: Entries, transaction: Transaction, reader: VectorReader) -> None:
-        """Make the entries those of a snapshot's rows. No search uses them meanwhile."""
+        """Make the entries match the rows of a snapshot. No search uses them meanwhile."""
         before = len(entries.keys)
         present = bytearray(before)
         entries.odd.clear()
@@ -382,17 +382,17 @@ class VectorIndex:
             raise NoMemoryError
 
     async def _save(self, entries: Entries) -> None:
-        """Write the file. Only this task changes the entries, so searches go on meanwhile."""
+        """Write the file. Only this task modifies the entries, so searches can continue meanwhile."""
         directory, self._bookmark, self._bookmark_due_ns = self._around.directory, None, 0
         entries.begin_saving()
         if directory is not None and not self._around.lacks_space():
             try:
                 await self._on_thread(partial(files.save, entries, directory))
             except (OSError, RuntimeError) as error:
-                log.warning("vector index %s is not saved, and a restart will build it again: %s", self.name, error)
+                log.warning("could not save vector index %s, so a restart will rebuild it: %s", self.name, error)
 
     async def _save_bookmark(self, entries: Entries) -> None:
-        """Write down by which rows the file differs from the table. It allocates no timestamp, so idle nodes rest."""
+        """Record how the file differs from the table. This allocates no timestamp, so idle nodes stay idle."""
         around, at = self._around, self._coordinator.oracle.last
         assert around.directory is not None, "the entries have a file"
         self._bookmark_due_ns = around.clock.monotonic_ns() + int(BOOKMARK_SECONDS * 1e9)
@@ -407,11 +407,11 @@ class VectorIndex:
                 await self._on_thread(partial(files.save_state, entries, bookmark, unread, around.directory))
             self._bookmark = bookmark
         except OSError as error:
-            log.warning("the bookmark of vector index %s is not saved: %s", self.name, error)
+            log.warning("could not save the bookmark of vector index %s: %s", self.name, error)
 
 
 async def _vectors_of(keys: list[bytes], transaction: Transaction, reader: VectorReader) -> list[bytes | str | None]:
-    """The vector of each key's row, or None."""
+    """Return the vector of each key's row, or None if it has none."""
     stored = await transaction.get_many(keys)
     pairs = [(key, value) for key, value in zip(keys, stored, strict=True) if value is not None]
     found = dict(zip([key for key, _ in pairs], await run_preemptible(reader.vectors, pairs), strict=True))

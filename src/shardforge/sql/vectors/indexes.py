@@ -1,7 +1,7 @@
-"""The vector indexes of one process.
+"""Manages the vector indexes of one process.
 
-A node that is alone builds all that the catalog has. In a cluster a process builds an index at its first search, or
-when it has the index's file from an earlier run.
+A standalone node builds every index in the catalog. In a cluster, a process builds an index when it is first searched,
+or at startup if it has the index's file from an earlier run.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ log = logging.getLogger("shardforge.vectors")
 
 
 class VectorIndexes:
-    """The executor's `VectorSearch`."""
+    """Implements the executor's `VectorSearch` interface."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class VectorIndexes:
         directory: Path | None,
         lacks_space: Callable[[], bool],
     ) -> None:
-        """`directory` is that of the indexes' files; None: there are none."""
+        """`directory` holds the index files. If it is None, the indexes are not persisted."""
         evaluation = EvalContext(settings=SESSIONLESS, session=SESSIONLESS, clock=clock, random=Random(0))
         context = ExecContext(coordinator=catalog.coordinator, eval=evaluation)
         self._around = ReplicaContext(catalog, blocking, clock, context, directory, lacks_space, self._memory_left)
@@ -56,7 +56,7 @@ class VectorIndexes:
         self._is_alone = catalog.coordinator.client.is_alone
         self._defined: dict[Definition, tuple[str, Table, Index]] = {}
         self._by_table: dict[TablePlace, list[Definition]] = {}
-        """The tables that have vector indexes."""
+        """The definitions of each table that has vector indexes."""
         snapshots = [catalog.current(database.name) for database in catalog.databases()]
         with_vectors = [one for one in snapshots if one.extensions.named("vector") is not None]
         self._follow([(one.database.id, table.id) for one in with_vectors for table in one.tables()])
@@ -65,17 +65,17 @@ class VectorIndexes:
             for definition in self._defined:
                 if (directory / files.name_of(definition)).exists():
                     self._kept(definition)
-            self._tidy_soon([])  # an index may have been dropped while this node was away
+            self._tidy_soon([])  # an index may have been dropped while this node was down
 
     async def close(self) -> None:
-        """Give up all indexes. Their files stay."""
+        """Close all indexes. Their files are kept."""
         self._closed = True
         self._follow(list(self._by_table))
         await self._tidying.join()
 
     @property
     def memory(self) -> int:
-        """About the bytes of all indexes."""
+        """The approximate memory of all indexes in bytes."""
         return sum(index.memory for index in self._indexes.values())
 
     def _memory_left(self) -> int:
@@ -89,17 +89,20 @@ class VectorIndexes:
         return None if kept is None else await kept.propose(transaction, around, count, breadth)
 
     def _kept(self, definition: Definition) -> VectorIndex | None:
-        """An index of the catalog, which is built from now on if it is not here yet."""
+        """Return the index with this definition, and start building it if necessary.
+
+        None if it is not in the catalog.
+        """
         if definition not in self._indexes and definition in self._defined:
             self._indexes[definition] = VectorIndex(self._around, *self._defined[definition])
         return self._indexes.get(definition)
 
     def progress(self) -> list[IndexProgress]:
-        """How far the indexes are that are being built."""
+        """Return the progress of the indexes that are being built."""
         return [index.progress for index in self._indexes.values() if index.building]
 
     async def wait_until_current(self) -> None:
-        """Return when every index has caught up with the catalog and with its table, or has been given up."""
+        """Wait until every index has caught up with the catalog and with its table, or has been abandoned."""
         await self._tidying.join()
         for index in list(self._indexes.values()):
             await index.wait_until_current()
@@ -108,15 +111,15 @@ class VectorIndexes:
 
     def _published(self, revision: Revision) -> None:
         places = {(change.database_id, change.id): None for change in revision.changes if change.kind == "relation"}
-        if any(change.kind == "database" for change in revision.changes):  # it may have gone, or have another name
+        if any(change.kind == "database" for change in revision.changes):  # it may have been dropped or renamed
             places.update(dict.fromkeys(self._by_table))
         dropped = {(change.database_id, change.id) for change in revision.changes if change.descriptor is None}
         self._follow(list(places), dropped)
 
     def _follow(self, places: list[TablePlace], dropped: Collection[TablePlace] = ()) -> None:
-        """Begin to build the new indexes of these tables, and to free those that are gone.
+        """Start building the new indexes of these tables, and freeing the dropped ones.
 
-        At a standby, a `dropped` table may have given its numbers to one whose rows lie elsewhere.
+        On a standby, the ids of a `dropped` table may have been reused by a table whose rows are stored elsewhere.
         """
         void = {definition for place in dropped for definition in self._by_table.get(place, ())}
         former = [definition for place in places for definition in self._by_table.pop(place, ())]
@@ -124,7 +127,7 @@ class VectorIndexes:
             del self._defined[definition]
         wanted = [] if self._closed else [definition for place in places for definition in self._define(place)]
         gone = [one for one in former if one in self._indexes and (one in void or one not in self._defined)]
-        if gone:  # there may be room now
+        if gone:  # memory may be available now
             refused = [one for one, index in self._indexes.items() if index.refused and one not in gone]
             self._tidy_soon([self._indexes.pop(definition) for definition in gone + refused])
             wanted += refused
@@ -132,7 +135,7 @@ class VectorIndexes:
             self._kept(definition)
 
     def _define(self, place: TablePlace) -> list[Definition]:
-        """Note the vector indexes that a table has now, and return them."""
+        """Record a table's current vector indexes, and return their definitions."""
         snapshot = self._around.catalog.snapshot_of(place[0])
         table = None if snapshot is None else snapshot.table_by_id(place[1])
         if snapshot is None or table is None or not (found := vector_indexes(table)):
@@ -145,7 +148,7 @@ class VectorIndexes:
         _ = self._tidying.spawn(self._tidy(gone), "dropped vector indexes")
 
     async def _tidy(self, gone: list[VectorIndex]) -> None:
-        """Close indexes, and remove the files that no index of the catalog has."""
+        """Close indexes, and remove the files that belong to no index in the catalog."""
         for index in gone:
             await index.close()
         directory = self._around.directory
@@ -153,4 +156,4 @@ class VectorIndexes:
             try:
                 await self._around.blocking.run(partial(files.remove_others, directory, list(self._defined)))
             except OSError as error:
-                log.warning("the file of a dropped vector index stays: %s", error)
+                log.warning("could not remove the file of a dropped vector index: %s", error)
