@@ -331,6 +331,6 @@ def test_what_would_take_long_is_refused() -> None:
             read_remote_filter(refused)
         assert caught.value.sqlstate == "08P01"
     volatile = next(proc.oid for proc in procs() if proc.proname == "pg_sleep")
-    with pytest.raises(NetworkError, match="may not have"):
+    with pytest.raises(NetworkError, match="is not allowed"):
         read_remote_filter(made([terms.Value(0), terms.Call(volatile, [0], 2278)], []))
     assert msgspec.msgpack.decode(made([terms.Column(0)], [0]))

@@ -1,19 +1,20 @@
-"""This package runs query plans.
+"""Executes query plans.
 
-`Executable(plan)` compiles a plan, which a session runs with its `ExecContext` and the statement's
-parameters. Each execution has its own `Run`. Most plans become a tree of operators, whose cursors give batches of
-rows. `dml` changes rows, `constraints` checks them, and `fastpath` runs short statements without operators.
+`Executable(plan)` compiles a plan, which a session runs with its `ExecContext` and the statement's parameters. Each
+execution has its own `Run`. Most plans become a tree of operators, whose cursors return batches of rows. `dml` modifies
+rows, `constraints` checks them, and `fastpath` runs short statements without operators.
 
 Invariants:
-- An `Executable` holds no state of an execution, so several sessions may run it at once.
-- A cursor never gives an empty batch.
-- Any expression may yield to other sessions, so code here relies on locks and snapshots, never on running alone.
+- An `Executable` holds no per-execution state, so several sessions can run it concurrently.
+- A cursor never returns an empty batch.
+- Any expression can yield to other sessions, so this code relies on locks and snapshots, never on running
+  uninterrupted.
 """
 
 from shardforge.sql.execute.context import ExecContext
 from shardforge.sql.execute.executable import Executable, Rows
 
-INTERRUPTIBLE = True  # the alarm may stop it: any expression may yield, so it relies on its locks alone
-CALLS_MAY_YIELD = True  # the alarm may stop what it calls: any expression may yield
+INTERRUPTIBLE = True  # can be preempted: any expression can yield, so it relies only on its locks
+CALLS_MAY_YIELD = True  # its callees can be preempted: any expression can yield
 
 __all__ = ["ExecContext", "Executable", "Rows"]

@@ -1,4 +1,4 @@
-"""Where a plan's access leads: keys and spans from values."""
+"""Computes the keys and key spans that an access path of a plan must read."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ type Pairs = list[Pair]
 
 
 def _has_null(values: list[Any]) -> bool:
-    """`None in values` would compare each value with None."""
+    """Test for NULL by identity. `None in values` would compare each value with None for equality."""
     return any(value is None for value in values)
 
 
 class AccessReader:
-    """An access of the plan: the keys or spans that it selects, from the values that it is given."""
+    """A compiled access path. It turns run-time values into the keys or spans to read."""
 
     def __init__(self, table: Table, access: Access, layout: Layout) -> None:
         self.access = access
         self.space = space_of(table, access.index)
         self.primary = access.index.primary
         self.used = table.id if access.whole else access.index.id
-        """Whose scans it counts as (`usage`)."""
+        """The id of the table or index under which `usage` counts these scans."""
         self._matches = [self._match(match, layout) for match in access.equal]
         self._low = self._bound(access.low, layout)
         self._high = self._bound(access.high, layout)
@@ -46,22 +46,22 @@ class AccessReader:
         may_be_whole = access.whole or self._ctids is not None
         self.owns = self.space.owner() if may_be_whole else None
         self.sieve = filter_of_owner(self.space) if may_be_whole else None
-        """The filter by which its scans seek past the rows of other tables."""
+        """The filter that lets scans seek past the rows of other tables."""
         self.inverted = InvertedReader(table, access, layout) if access.searches else None
         self.arms = [AccessReader(table, arm, layout) for arm in access.arms]
         self._only_if = None if access.only_if is None else compile_expression(access.only_if, layout)
         self.within = None if access.within is None else AccessReader(table, access.within, layout)
         self.single = access.single
         self.read = 0
-        """The entries that it has read so far. EXPLAIN ANALYZE shows them, and has readers of its own."""
+        """The number of entries read so far. EXPLAIN ANALYZE reports it, and compiles its own readers."""
         self.first_goal = 0
-        """The goal with which a subquery's scan last began; 0 until it has run. It is only a hint for `ReadAhead`."""
+        """The row goal at the start of the last subquery scan, or 0 if none has run. Only a hint for `ReadAhead`."""
         self._has_lists = any(match.many for match in access.equal)
         self._nulls = sum([match.null for match in access.equal])
         self._entry_key = self.space.unique_key if access.point else None
         places = [match.expression.index for match in access.equal if isinstance(match.expression, tree.Param)]
         self._parameters = places if len(places) == len(access.equal) else None
-        """Which parameters the values are, where all of them are parameters."""
+        """The parameter index of each equality value, or None unless all the values are parameters."""
 
     @staticmethod
     def _match(match: Match, layout: Layout) -> Function:
@@ -81,14 +81,14 @@ class AccessReader:
         return lambda row, ctx: Limit(function(row, ctx), inclusive, False, _before_null(more, row, ctx))
 
     def arms_for(self, row: Any, ctx: Any) -> list[AccessReader]:
-        """The arms of a union that may find something in this execution."""
+        """Return the arms of a union that can match rows in this execution."""
         return [arm for arm in self.arms if arm._only_if is None or arm._only_if(row, ctx)]
 
     def _shard_values(self, row: Any, ctx: Any) -> list[Any] | None:
         return None if self._shard is None else [value(row, ctx) for value in self._shard]
 
     def key(self, row: Any, ctx: Any) -> bytes | None:
-        """The one key of a `single` access; None when a value is NULL."""
+        """Return the only key of a `single` access, or None if a value is NULL."""
         if self._parameters is None:
             values = [match(row, ctx) for match in self._matches]
         else:
@@ -103,7 +103,7 @@ class AccessReader:
         return None if _has_null(shard) else self._entry_key(values, shard)
 
     def keys(self, row: Any, ctx: Any) -> list[bytes]:
-        """The keys of a point access, each once."""
+        """Return the keys of a point access, without duplicates."""
         if self.single:
             key = self.key(row, ctx)
             return [] if key is None else [key]
@@ -122,7 +122,7 @@ class AccessReader:
         return list(product(*lists))
 
     def spans(self, row: Any, ctx: Any) -> list[Bounds]:
-        """The spans of any other access, each once."""
+        """Return the spans of a non-point access, without duplicates."""
         if self.access.whole:
             return self.space.whole() if self._shard is None else self._spans_of((), row, ctx)
         if self.access.region is not None:
@@ -146,11 +146,11 @@ class AccessReader:
         return self.space.spans(values, low, high, shard, not_null=self.access.not_null, finds_null=True)
 
     def _finds_nothing(self, values: tuple[Any, ...]) -> bool:
-        """Whether a value is NULL that IS NULL has not asked for."""
+        """Whether one of the values is NULL in a condition other than IS NULL, so that no row can match."""
         return None in values and sum([value is None for value in values]) > self._nulls
 
     def _spans_in(self, region: Region, row: Any, ctx: Any) -> list[Bounds]:
-        """The spans of a region. They may overlap."""
+        """Return the spans that cover a region. They can overlap."""
         assert self._operand is not None, "a region has one"
         given = self._operand(row, ctx)
         if given is None:
@@ -174,6 +174,6 @@ def _distinct(array: Any) -> tuple[Any, ...]:
 
 
 def _before_null(functions: list[Function], row: Any, ctx: Any) -> tuple[Any, ...]:
-    """The values up to the first NULL. The columns before it may decide a comparison of rows."""
+    """Evaluate the values up to the first NULL. The columns before it can still decide a row comparison."""
     values = [function(row, ctx) for function in functions]
     return tuple(values[: values.index(None)] if None in values else values)

@@ -1,7 +1,8 @@
-"""Aggregate calls, compiled: what a group's state is, how it takes rows, and how it ends as a value.
+"""Compiles aggregate calls into accumulators, which create, update and finalize the state of each group.
 
-Aggregates with DISTINCT or ORDER BY, ordered-set and hypothetical-set ones collect their input and end in one go.
-Most groups have few rows, so what a state costs to begin and to end matters as much as what a row costs.
+Aggregates with DISTINCT or ORDER BY, ordered-set aggregates and hypothetical-set aggregates collect their input and
+compute the result at the end. Most groups have few rows, so the cost of creating and finalizing a state matters as much
+as the cost per row.
 """
 
 from __future__ import annotations
@@ -34,29 +35,30 @@ from shardforge.sql.types.registry import format_type, sort_key
 
 _KEY = itemgetter(0)
 NARROW_BYTES: Final = 56
-"""About the memory of a number, or a date, in a list."""
+"""The approximate memory used by a number or a date in a list."""
 IN_SET_BYTES: Final = 100
-"""The same in a set."""
+"""The approximate memory used by a number or a date in a set."""
 SET_MAX: Final = limits.declare(__name__, "SET_MAX", 256, small=2)
-"""A group with more distinct values sorts them, which can go on in a file."""
+"""A group with more distinct values than this switches from a set to a sort, which can spill to disk."""
 
 
 class Growth:
-    """What states have taken of one batch. Rows are listed, because they are measured quicker together."""
+    """The memory that one batch has added to aggregate states. Rows are listed because measuring in bulk is faster."""
 
     def __init__(self) -> None:
         self.size = 0
-        """Bytes by which states have grown, beside these rows. It is negative if they have shrunk."""
+        """Bytes by which the states have grown, excluding the rows listed below. Negative if they have shrunk."""
         self.kept: list[Row] = []
-        """Arguments that states keep in memory."""
+        """Arguments that the states keep in memory."""
         self.collected: list[Row] = []
-        """The keys and values of rows that states can put on disk. Flat tuples are the quickest to measure."""
+        """The keys and values of rows that the states can spill. Flat tuples are the fastest to measure."""
 
 
 class Accumulator(Protocol):
-    """One aggregate call, compiled. A state that is a MergeSort may be put on disk between two calls.
+    """A compiled aggregate call.
 
-    `account` has the file for that. `growth` None: nobody counts the state's memory.
+    A state that is a MergeSort can be spilled between two calls, to the file of `account`. If `growth` is None, the
+    state's memory is not tracked.
     """
 
     def begin(self, ctx: Any, account: Account) -> Any: ...
@@ -65,7 +67,7 @@ class Accumulator(Protocol):
 
 
 def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
-    """The accumulator of an aggregate call."""
+    """Compile an aggregate call."""
     if call.direct_args and hypothetical_set(call.name) is not None:
         return _Hypothetical(call, layout)
     direct = tuple(arg.type for arg in call.direct_args)
@@ -85,7 +87,7 @@ def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
     if call.filter is None:
         quick = _by_row(call, found, layout)
     else:
-        # Subqueries and calls that may have side effects take turns, row by row.
+        # With subqueries or possible side effects, the filter and the arguments must alternate row by row.
         inner = None if is_delicate((call.filter, call.args)) else _by_row(replace(call, filter=None), found, layout)
         quick = None if inner is None else _Filtered(inner, call.filter, layout)
     if quick is not None:
@@ -94,7 +96,7 @@ def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
 
 
 def _by_row(call: tree.AggregateCall, found: AggregateImplementation, layout: Layout) -> ByRow | None:
-    """The accumulator of a call without a FILTER, if it is one of the simple kinds."""
+    """Return a batch accumulator for a call without FILTER, or None if the call is not of a simple kind."""
     if call.star and call.name == "count":
         return _CountRows()
     if len(call.args) != 1 or call.order_by:
@@ -116,25 +118,25 @@ def _order_of(key: tree.SortKey) -> Order:
 
 
 class ByRow(ABC):
-    """An accumulator that can take a batch of rows of many groups in one go."""
+    """An accumulator that can process a batch whose rows belong to many groups in a single call."""
 
     @abstractmethod
     def begin(self, ctx: Any, account: Account) -> Any:
-        """The state of a new group."""
+        """Return the initial state of a group."""
 
     @abstractmethod
     def add(self, state: Any, rows: Sequence[Row], ctx: Any, growth: Growth | None) -> Any:
-        """The state of a group that has taken these rows."""
+        """Add the rows to a group's state, and return the new state."""
 
     @abstractmethod
     def end(self, state: Any, ctx: Any) -> Any:
-        """The value of a group."""
+        """Return the final value of a group."""
 
     @abstractmethod
     def add_to_each(
         self, groups: list[list[Any]], place: int, rows: list[Row], ctx: Any, growth: Growth | None
     ) -> None:
-        """Add each row to its group, whose states have this accumulator's at `place`."""
+        """Add each row to the corresponding group. `place` is this accumulator's index in a group's states."""
 
 
 class _CountRows(ByRow):
@@ -200,7 +202,7 @@ class _OneArgument(ByRow):
 
 
 class _Filtered(ByRow):
-    """Another accumulator, which gets only the rows that pass a FILTER."""
+    """Wraps another accumulator, and passes it only the rows that satisfy a FILTER clause."""
 
     def __init__(self, inner: ByRow, condition: tree.Expression, layout: Layout) -> None:
         self._inner = inner
@@ -223,7 +225,7 @@ class _Filtered(ByRow):
 
 
 class _Plain:
-    """Any other aggregate that takes rows as they come."""
+    """The general accumulator for aggregates that process rows in input order."""
 
     def __init__(self, call: tree.AggregateCall, found: AggregateImplementation, layout: Layout) -> None:
         self._found = found
@@ -262,37 +264,37 @@ class _Plain:
 
 
 def _collection(account: Account) -> MergeSort:
-    """Collected rows: tuples that begin with what they are sorted by."""
+    """Return a sorter for collected rows, which are tuples whose first element is the sort key."""
     return MergeSort(sort_by_first, _KEY, account.file)
 
 
 class _Direct:
-    """The arguments before WITHIN GROUP. One that uses columns has the same value for every row of a group."""
+    """The direct arguments, written before WITHIN GROUP. One that uses columns is constant within a group."""
 
     def __init__(self, call: tree.AggregateCall, layout: Layout) -> None:
         self._functions = [compile_expression(arg, layout) for arg in call.direct_args]
         self._varies = bool(walk.references(call.direct_args) & layout.keys())
 
     def of_row(self, row: Row, ctx: Any) -> Row | None:
-        """The values that are kept with a row; None when all groups have the same."""
+        """Return the values to store with a row, or None if they are the same for all groups."""
         return tuple([function(row, ctx) for function in self._functions]) if self._varies else None
 
     def of_group(self, given: Row | None, ctx: Any) -> Row:
-        """The values for a group; `given` are those of one of its rows."""
+        """Return the values for a group. `given` is the result of `of_row` for one of its rows."""
         if self._varies:
             return (None,) * len(self._functions) if given is None else given
         return tuple([function((), ctx) for function in self._functions])
 
 
 class _Collected:
-    """DISTINCT and ORDER BY: the input is sorted first."""
+    """An aggregate with DISTINCT or ORDER BY, which sorts its input first."""
 
     def __init__(self, call: tree.AggregateCall, found: AggregateImplementation, layout: Layout) -> None:
         self._found = found
         self._distinct = call.distinct
         self._arguments = [compile_expression(arg, layout) for arg in call.args]
         order_by = call.order_by
-        if call.distinct:  # equal rows stand together then
+        if call.distinct:  # sort by the arguments too, so that duplicates are adjacent
             compared = tuple(map(tree.keyed, call.args, call.orders)) or call.args
             order_by += tuple(tree.SortKey(value, descending=False, nulls_first=False) for value in compared)
         self._order = [order_key(key, layout) for key in order_by]
@@ -334,7 +336,7 @@ class _Collected:
 
 
 class _FewValues:
-    """The distinct values of a group, and the account whose file they go to when they become many."""
+    """The distinct values of a group, and the account to spill to if they become too many."""
 
     def __init__(self, account: Account) -> None:
         self.values: set[Any] = set()
@@ -344,7 +346,7 @@ class _FewValues:
 class _Distinct(ByRow):
     """DISTINCT over one narrow argument whose values are their own sort keys, such as an id.
 
-    A group keeps a set. When that grows large, the group goes on with the state of `_Collected`.
+    Each group starts with a set. If the set grows too large, the group switches to a `_Collected` state.
     """
 
     def __init__(self, call: tree.AggregateCall, found: AggregateImplementation, layout: Layout) -> None:
@@ -372,7 +374,7 @@ class _Distinct(ByRow):
             states[place] = self._with(states[place], value, ctx, growth)
 
     def _with(self, state: Any, value: Any, ctx: Any, growth: Growth | None) -> Any:
-        """The state of a group that has one more value."""
+        """Add one value to a group's state, and return the new state."""
         if value is None and self._found.strict:
             return state
         if not isinstance(state, _FewValues):
@@ -440,7 +442,7 @@ def _values_of(first: list[Any], others: Iterator[list[Any]]) -> Iterator[Any]:
 
 
 class _Hypothetical:
-    """rank(args) WITHIN GROUP (ORDER BY ...): where a row of the arguments would stand."""
+    """A hypothetical-set aggregate such as rank(args) WITHIN GROUP (ORDER BY ...), which ranks a row made of `args`."""
 
     def __init__(self, call: tree.AggregateCall, layout: Layout) -> None:
         compute = hypothetical_set(call.name)

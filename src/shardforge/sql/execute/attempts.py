@@ -1,13 +1,13 @@
-"""The effects of a statement's failed attempt that its savepoint does not undo.
+"""Handles the side effects of a failed statement attempt that its savepoint does not undo.
 
-At READ COMMITTED, PostgreSQL evaluates a statement once. A retry here must look the same:
+At READ COMMITTED, PostgreSQL evaluates a statement once. A statement that is retried here must appear to do the same:
 
-    values of sequences       are drawn again by the next attempt
+    sequence values           are reused by the next attempt
     advisory locks            are released when the statement ends
     settings, notifications   are rolled back
     anything else             fails the statement with 40001
 
-Invariant: effects are observed in the session, so no declaration of a function can hide them.
+Invariant: side effects are observed in the session, so a function cannot hide them by how it is declared.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from shardforge.txn.coordinator import Transaction
 
 
 def _not_retried() -> QueryError:
-    """The error of a statement whose failed attempt cannot be undone."""
+    """Return the error for a statement whose failed attempt cannot be undone."""
     return QueryError(
         "could not serialize access due to concurrent update",
         "40001",
@@ -30,7 +30,7 @@ def _not_retried() -> QueryError:
 
 
 class Attempts:
-    """The attempts of one statement. It has to be ended."""
+    """Tracks side effects across the attempts of one statement. The caller must call `end`."""
 
     def __init__(self, session: ExecHost, transaction: Transaction, *, has_savepoint: bool) -> None:
         self._session, self._transaction, self._has_savepoint = session, transaction, has_savepoint
@@ -45,12 +45,12 @@ class Attempts:
         self._settings, self._channels = session.settings.mark(), session.channels.mark()
 
     def after_statement_triggers(self) -> None:
-        """Keep the effects of BEFORE STATEMENT triggers, unless a savepoint makes a retry fire these again."""
+        """Keep the effects of BEFORE STATEMENT triggers, unless a retry rolls back to a savepoint and refires them."""
         if not self._has_savepoint:
             self._mark()
 
     def undo(self) -> None:
-        """Prepare the next attempt. Raises: 40001."""
+        """Undo the failed attempt's side effects before a retry. Raises 40001 if that is impossible."""
         session = self._session
         if self._permanent_state() != self._before or self._has_released_older_lock():
             raise _not_retried()
@@ -72,7 +72,10 @@ class Attempts:
         return False
 
     def end(self) -> None:
-        """Release the advisory locks of the failed attempts. Any sooner, a waiter could get one between two."""
+        """Release the advisory locks of the failed attempts.
+
+        If they were released earlier, a waiter could acquire one between two attempts.
+        """
         if self._is_outermost:
             self._session.sequences.end_attempts()
         if self._last_lock > self._first_lock:

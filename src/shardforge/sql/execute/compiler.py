@@ -1,4 +1,4 @@
-"""From a plan to operators."""
+"""Compiles a plan into a tree of operators."""
 
 from __future__ import annotations
 
@@ -45,27 +45,27 @@ Wrap = Callable[[Node, Operator], Operator]
 
 
 class Compiler:
-    """Makes operators; `wrap` may put something around each (EXPLAIN ANALYZE counts there)."""
+    """Builds operators from plan nodes. `wrap` can wrap each one, as EXPLAIN ANALYZE does to count rows."""
 
     def __init__(self, wrap: Wrap | None = None, *, fast_paths: bool = True, singly: bool = False) -> None:
         self.singly = singly
         """Whether the plan runs row by row (`Run.singly`)."""
         self.fast_paths = fast_paths
-        """Whether the operators may take shortcuts. A session can turn them off."""
+        """Whether operators are allowed to use shortcuts. A session can disable them."""
         self._wrap = wrap
         self._given: Operator | None = None
         self._made: list[Operator] = []
         self.scans: list[scans.TableScanOperator] = []
 
     def compile_over(self, node: Node, given: Operator) -> Operator:
-        """The operators of a plan over rows that `given` yields."""
+        """Compile a plan whose `GivenRows` leaf is the operator `given`."""
         before, self._given = self._given, given
         made = self.compile(node)
         self._given = before
         return made
 
     def compile(self, node: Node) -> Operator:
-        """The operator of a node and everything below it."""
+        """Compile a node and its subtree."""
         made = self._sources(node)
         if made is None:
             made = self._operators(node)
@@ -74,7 +74,7 @@ class Compiler:
         return made if self._wrap is None else self._wrap(node, made)
 
     def has_effects(self, since: int = 0) -> bool:
-        """Whether any of the operators that it has made has side effects, from that with this number on."""
+        """Whether any operator compiled so far, starting at index `since`, has side effects."""
         return any(operator.has_effects for operator in self._made[since:])
 
     def _sources(self, node: Node) -> Operator | None:
@@ -183,11 +183,14 @@ class Compiler:
         return scan
 
     def _in_reserve(self, node: Node) -> Operator:
-        """The operator of a plan that an execution may change to. EXPLAIN ANALYZE counts in all plans."""
+        """Compile an alternative plan that an execution can switch to, lazily if possible.
+
+        Under EXPLAIN ANALYZE it is compiled immediately, because every plan needs its counters.
+        """
         return Reserve(node, _compiled) if self._wrap is None and may_compile_late(node) else self.compile(node)
 
     def _adaptive_join(self, look_ups: IndexJoin, kind: str, hashed: nodes.Hashed) -> Operator:
-        lefts = basic.GivenRows(look_ups.left.columns)  # the real ones have begun, and must not be narrowed
+        lefts = basic.GivenRows(look_ups.left.columns)  # the real input is already open, and must not be narrowed
         right = self._in_reserve(hashed.right)
         hashing = joins.HashJoin(
             kind, look_ups.columns, lefts, right, hashed.left_keys, hashed.right_keys, hashed.condition

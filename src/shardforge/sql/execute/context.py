@@ -1,7 +1,7 @@
-"""The context of a statement: the session's side (`ExecContext`) and one execution (`Run`).
+"""Defines the execution state of a session (`ExecContext`) and of one execution of a plan (`Run`).
 
-Expressions are called with either as `ctx`: both have `params`, `eval` and `outer`. Operators and plans hold no
-state of an execution, so one plan may run many times at once: all of it is here.
+Expressions accept either one as `ctx`, since both have `params`, `eval` and `outer`. All per-execution state is held
+here, not in operators or plans, so one plan can run many times concurrently.
 """
 
 from __future__ import annotations
@@ -38,16 +38,16 @@ Row = tuple[Any, ...]
 
 NO_LIMIT = sys.maxsize
 AS_FETCHED = -1
-"""For how many rows of a query are wanted: nobody knows, and other statements run between them."""
+"""A value for the number of wanted rows: the number is unknown, and other statements run between fetches."""
 DEFAULT_WORK_MEMORY = 256 * 1024 * 1024
 BATCH_ROWS = limits.declare(__name__, "BATCH_ROWS", 1024, small=4)
-"""Rows that an operator hands on at once, about."""
+"""The approximate number of rows in a batch that an operator returns."""
 PORTION_ROWS = limits.declare(__name__, "PORTION_ROWS", 250, small=2)
-"""Rows that are changed between two pauses: some ten milliseconds, and a heartbeat is due every fifty."""
+"""Rows modified between two yields. That takes about 10 ms, and a heartbeat is due every 50 ms."""
 
 
 def portions[T](changes: Sequence[T], size: int = PORTION_ROWS) -> Iterator[Sequence[T]]:
-    """The changes, so many at once that a node may be busy with them; then `Run.changed` is due."""
+    """Split the changes into portions small enough not to stall the node. Call `Run.changed` after each one."""
     for start in range(0, len(changes), size):
         yield changes[start : start + size]
 
@@ -66,7 +66,7 @@ class LargeQueries(Protocol):
     def rows_min(self) -> int: ...
     @property
     def rows_held(self) -> int:
-        """So many rows are kept back before the first goes out, as the query may begin again until then."""
+        """The number of rows to buffer before sending the first. Until then, the query can still be restarted."""
         ...
 
     def rows_worth(self, scans: Sequence[Scan]) -> int: ...
@@ -79,15 +79,15 @@ class LargeQueries(Protocol):
 
 
 class ManyRowsError(Exception):
-    """A query has read so many rows that columns answer it sooner. It has given out none yet."""
+    """A query has read enough rows that the columnar engine would be faster. It has not returned any row yet."""
 
 
 class OverBudgetError(Exception):
-    """One of two rival plans has read all the rows that its turn allows. It has given out none."""
+    """One of two competing plans has used up its budget of rows to read. It has not returned any row yet."""
 
 
 class ExecContext:
-    """One session's statements: coordinator, evaluation context, transaction, and checks due at commit."""
+    """The state shared by a session's statements: coordinator, evaluation context, transaction and deferred checks."""
 
     __slots__ = (
         "budget",
@@ -127,40 +127,43 @@ class ExecContext:
         self.large = large
         self.usage: Usage = Usage() if session is None else session.instance.usage
         self.keys_read = 0
-        """The keys that scans have read since the session last took this count, those of routines too."""
+        """The keys read by scans, including those in routines, since the session last collected this count."""
         self.spill: Spill = SpillSpace() if session is None else CountedSpace(session.instance.spill, session.counts)
         self.budget: Budget = Budget() if session is None else session.instance.budget
         self.transaction: Transaction | None = None
         self.newest: Newest | None = None
-        """The view of its statements that run at once, made for the first of them."""
+        """The read view for statements that run synchronously. It is created on first use."""
         self.params: Sequence[object] = ()
         self.outer: dict[ColumnId, object] = {}
         self.deferral = Deferral()
         self.running: dict[Running, Node] = {}
-        """The plans of the statements that have begun and not ended."""
+        """The plans of the statements in progress."""
         self.ddl_count = 0
-        """How often the session has changed its catalog. A statement notices the DDL of its routines by this."""
+        """The number of catalog changes by this session.
+
+        A statement uses it to detect DDL in routines that it calls.
+        """
 
     def account(self) -> Account:
-        """An account with a `work_memory` of its own, for rows that outlive their statement. It has to be closed."""
+        """Return an account with its own `work_memory`, for rows that outlive a statement. The caller must close it."""
         return Account(Allowance(self.work_memory, self.budget, self.spill))
 
     def spools(self) -> Spools:
-        """A maker of long lists, which have a `work_memory` of their own."""
+        """Return a factory for lists that can spill to disk, with its own `work_memory`."""
         return Spools(self.work_memory, self.budget, self.spill)
 
     def virtual_context(self) -> VirtualContext:
-        """The context from which catalog tables make their rows."""
+        """Return the context from which the system catalog tables generate their rows."""
         return self.session.virtual_context()
 
     async def before_commit(self, transaction: Transaction) -> None:
-        """Check what was deferred. Raises: 23503 and its kin; the transaction is then rolled back."""
+        """Run the deferred checks. Raises 23503 or a related error, after which the transaction is rolled back."""
         if self.deferral:
             self.transaction = transaction
             await self.check_deferred_now(everything=True)
 
     async def check_deferred_now(self, *, everything: bool = False) -> None:
-        """Do the work that is no longer deferred, or all of it. Triggers among it may bring about more."""
+        """Run the work that is no longer deferred, or with `everything` all of it. Its triggers can queue more work."""
         while (due := self.deferral.take(self, everything=everything)) is not None:
             run = Run(self, ())
             run.redefined = self.session.overlay
@@ -168,7 +171,7 @@ class ExecContext:
             await run.finish()
 
     def transaction_ended(self) -> None:
-        """Forget the transaction and what was deferred in it."""
+        """Discard the transaction and its deferred work."""
         self.deferral.close()
         self.deferral = Deferral()
         self.running.clear()
@@ -176,7 +179,7 @@ class ExecContext:
 
 
 class Running:
-    """While this is entered, a plan is among `ExecContext.running`."""
+    """A context manager that registers a plan in `ExecContext.running`."""
 
     __slots__ = ("_context", "_plan")
 
@@ -192,28 +195,28 @@ class Running:
 
 
 class Planning(Protocol):
-    """The way to a newer plan, for a statement that takes a newer snapshot while it runs (rule R9)."""
+    """Replans a statement that takes a newer snapshot while it runs (rule R9)."""
 
     @property
     def executable(self) -> Any:
-        """The plan in force."""
+        """The current plan."""
         ...
 
     @property
     def has_other_tables(self) -> bool:
-        """Whether it uses other tables than the one before."""
+        """Whether the current plan uses different tables from the previous one."""
         ...
 
     async def renew(self, transaction: Transaction) -> bool:
-        """Take the snapshot, unless there is one. Returns whether `executable` is another one now. Raises: 40001."""
+        """Take a snapshot if there is none yet, and return whether `executable` has changed. Can raise 40001."""
         ...
 
 
 class Run:
-    """One execution of a plan.
+    """The state of one execution of a plan.
 
-    `outer` holds the current values of columns that inner plans take from enclosing ones; ids are unique in a
-    statement. `memo` is private to operators, keyed by them.
+    `outer` holds the current values of the columns that inner plans read from enclosing plans. Column ids are unique
+    within a statement. `memo` holds private state of operators, keyed by operator.
     """
 
     __slots__ = (
@@ -249,7 +252,7 @@ class Run:
     )
 
     def __init__(self, context: ExecContext, params: Sequence[Any], view: Reader | None = None) -> None:
-        """`view`: what it reads by, if not by the session's transaction."""
+        """If `view` is given, the run reads through it instead of through the session's transaction."""
         reader = context.transaction if view is None else view
         assert reader is not None, "a statement runs in a transaction"
         self.exec = context
@@ -259,101 +262,101 @@ class Run:
         self.reader: Reader = reader
         self.memo: dict[Any, Any] = {}
         self.subqueries: dict[Any, Any] = {}
-        """As `memo`, for the results of subqueries. These outlast a step of a recursion."""
+        """Like `memo`, but for subquery results, which stay valid across the iterations of a recursive query."""
         self.computed: dict[Any, Any] = {}
-        """The values of the parts of expressions that no row decides, by their functions."""
+        """Cached values of the subexpressions that do not depend on the row, keyed by compiled function."""
         self.ctes: dict[int, Iterable[list[Row]]] = {}
-        """Rows that stand in for those of a WITH query: the working table of a recursive one."""
+        """Rows that replace those of a WITH query. This holds the working table of a recursive query."""
         self.ahead: Any = None
-        """The `ReadAhead` of the subquery that is about to run, until its scan takes it."""
+        """The `ReadAhead` of the subquery that is about to run. The subquery's scan removes it from here."""
         self.counted: Any = None
-        """The `KeptEntries` of the index that has won a race, until its scan takes them."""
+        """The `KeptEntries` of the index that has won a race. That index's scan removes them from here."""
         self.stops = False
-        """Whether the plan has side effects and rows may be left untaken. Such rows must have none."""
+        """Whether the plan has side effects and the consumer can stop early. Unfetched rows must cause no effects."""
         self.singly = False
-        """Whether the order of effects can show, so that each row passes all operators before the next is computed."""
+        """Whether the order of side effects is observable, so each row must pass all operators before the next."""
         self.retries = 0
-        """How many earlier attempts of the statement have met a changed row."""
+        """The number of earlier attempts of the statement that found a concurrently modified row."""
         self.resumes = False
-        """Whether locked rows go out as they are fetched, so that the statement cannot begin again."""
+        """Whether locked rows are returned as they are fetched, which means that the statement cannot be retried."""
         self._allowance: Allowance | None = None
         self.seen = 0
-        """Rows read of tables."""
+        """The number of rows read from tables."""
         self.budget = NO_LIMIT
-        """The plan that runs gives way to its rival when more have been read (`adaptive.choice`)."""
+        """When `seen` exceeds this, the running plan is abandoned for its competitor (`adaptive.choice`)."""
         self.seen_max = NO_LIMIT
         self.has_seen: Callable[[Run], None] | None = None
-        """Told when there are more. Raises ManyRowsError, or may set another `seen_max`."""
+        """Called when `seen` exceeds `seen_max`. It can raise ManyRowsError or set a new `seen_max`."""
         self._account: Account | None = None
         self._spools: Spools | None = None
         self.written: KeySet | None = None
-        """The keys that it has written, where WITH has changes: a later one of these leaves those rows alone."""
+        """The keys written so far, if the statement has data-modifying CTEs. Later modifications skip those rows."""
         self.failed: int | None = None
-        """Which of the rows being inserted the error is about."""
+        """The index, among the rows being inserted, of the row that caused the error."""
         self.after: WorkQueue | None = None
-        """Checks, actions of foreign keys and triggers that wait until the statement has made its changes."""
+        """Checks, foreign key actions and triggers that are queued until the statement has made its changes."""
         self.in_after_work = False
-        """Whether it has made them, and that work is being done."""
+        """Whether the statement has made its changes and is running the queued work."""
         self.redefined: CatalogSnapshot | None = None
-        """The catalog for queued work, if the transaction's own DDL may have changed its tables since the plan."""
+        """The catalog to use for queued work, if the transaction's own DDL may have changed tables since planning."""
         self.ddl_count = context.ddl_count
         self.planning: Planning | None = None
-        """None where no other session can change the statement's definitions."""
+        """None if no other session can change the definitions that the statement uses."""
 
     @property
     def transaction(self) -> Transaction:
-        """The reader of a statement that locks or writes."""
+        """The reader as a transaction, for a statement that locks or writes."""
         reader = self.reader
         assert isinstance(reader, Transaction), "only queries run without a transaction"
         return reader
 
     def moment(self) -> int:
-        """A number that changes when the statement changes a setting that it reads. What it has kept is stale then."""
+        """Return a version that changes when the statement alters a setting that it reads, invalidating its caches."""
         return self.eval.settings.version if self.singly else 0
 
     async def replanned(self) -> bool:
-        """Whether the statement has another plan for its next snapshot, which is allocated now."""
+        """Take the statement's next snapshot now, and return whether the statement has a new plan for it."""
         return self.planning is not None and await self.planning.renew(self.transaction)
 
     def allowance(self) -> Allowance:
-        """The memory that all its accounts share. Most statements keep no rows, so it is made only when needed."""
+        """Return the memory allowance shared by all accounts. It is created lazily, since most statements need none."""
         if self._allowance is None:
             self._allowance = Allowance(self.exec.work_memory, self.exec.budget, self.exec.spill)
         return self._allowance
 
     def end(self) -> None:
-        """Its rows are not needed any more."""
+        """Release the memory allowance once the run's rows are no longer needed."""
         if self._allowance is not None:
             self._allowance.end()
 
     @property
     def account(self) -> Account:
-        """The account of what is kept to the statement's end."""
+        """The account for data that is kept until the end of the statement."""
         if self._account is None:
             self._account = Account(self)
         return self._account
 
     @property
     def spools(self) -> Spools:
-        """The maker of the lists that grow with the rows that it changes."""
+        """The factory for lists whose size grows with the number of modified rows."""
         if self._spools is None:
             self._spools = self.exec.spools()
         return self._spools
 
     def abandon(self) -> None:
-        """It has failed, or begins again: give back the memory and the files of its lists."""
+        """Release the memory and files of the run's lists, after a failure or before a retry."""
         if self._spools is not None:
             self._spools.close()
 
     def queue(self, task: Task, items: Sequence[Any], *, alone: bool = True) -> None:
-        """Have a task done for these items when the statement has made its changes. `alone`: see `WorkQueue.add`."""
+        """Queue a task for these items until the statement has made its changes. See `WorkQueue.add` for `alone`."""
         if items:
             if self.after is None:
                 self.after = WorkQueue(self.spools)
             self.after.add(task, items, alone=alone)
 
     def put_rows(self, table: Table, rows: Iterable[tuple[bytes, bytes]]) -> None:
-        """Write locked rows, which were encoded for this descriptor."""
+        """Write rows that are already locked and were encoded for this table descriptor."""
         check_write(self.exec.session, table)
         for key, value in rows:
             if self.written is not None:
@@ -361,9 +364,9 @@ class Run:
             self.transaction.put(key, value)
 
     def put_all(self, table: Table, writes: Sequence[tuple[bytes, bytes | None]], unique: Sequence[bytes]) -> None:
-        """Write or delete keys, which were encoded for this descriptor. The `unique` ones are locked.
+        """Write or delete keys that were encoded for this table descriptor. The `unique` keys must be locked.
 
-        It yields: a row may have many entries.
+        This yields to other sessions, because one row can have many index entries.
         """
         check_write(self.exec.session, table)
         for some in parts(writes):
@@ -373,25 +376,25 @@ class Run:
             unique = ()
 
     async def load(self, table: Table, keys: Sequence[bytes], unique: Sequence[bytes], source: Source) -> None:
-        """Add new rows that `source` has encoded for this descriptor, and keeps until COMMIT (`Transaction.load`)."""
+        """Add new rows that `source` has encoded for this descriptor and holds until COMMIT (`Transaction.load`)."""
         check_write(self.exec.session, table)
         await self.transaction.load(keys, unique, source)
 
     async def finish(self) -> None:
-        """The end of the statement: its writes can be seen, and what waits for that is done until nothing is left."""
+        """End the statement: make its writes visible to the transaction, and run queued work until none is left."""
         self.transaction.writes.hidden = self.written = None
         while (queued := self.after) is not None:
             self.after = None
             await self.work_off(queued, self.exec.deferral.keep_deferred(queued, self.exec))
 
     async def work_off(self, queued: WorkQueue, tasks: set[Task]) -> None:
-        """Do the work of these tasks. Each part sees all that was written before it."""
+        """Run the queued work of these tasks. Each piece of work sees all earlier writes."""
         if not tasks:
             return
         transaction = self.transaction
         self.in_after_work = True
         if transaction.isolation is Isolation.READ_COMMITTED:
-            transaction.begin_statement()  # a view that is newer than the locks which led to this work
+            transaction.begin_statement()  # the snapshot must be newer than the locks that led to this work
         if self.redefined is None and not self.exec.coordinator.is_alone:
             await lock_referenced(transaction, queued.referenced(tasks, self.exec.session))
         try:
@@ -406,7 +409,7 @@ class Run:
         transaction.writes.hidden = None
 
     def see(self, rows: int) -> None:
-        """Count rows that were read of a table. Raises ManyRowsError, OverBudgetError."""
+        """Count rows read from a table. Can raise ManyRowsError or OverBudgetError."""
         self.seen += rows
         self.exec.keys_read += rows
         if self.seen > self.budget:
@@ -417,6 +420,6 @@ class Run:
                 self.has_seen(self)
 
     async def changed(self) -> None:
-        """Let others run after a portion of changes, and what a large transaction wrote leave the memory."""
+        """Yield after a portion of changes, and let a large transaction flush its buffered writes."""
         yield_point()
         await self.transaction.stream()

@@ -1,4 +1,4 @@
-"""Where the rows with some ctids are (`types.tid`)."""
+"""Maps ctids (`types.tid`) to the key spans that contain their rows."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shardforge.sql.types.tid import NUMBER_MAX, Tid
 
 
 class CtidSpans:
-    """The spans of one table. Requires: its `ctid_column`, if it has one, decides a row's whole key."""
+    """Finds the spans for ctids of one table. Its `ctid_column`, if any, must determine a row's entire key."""
 
     def __init__(self, table: Table) -> None:
         space = self._space = space_of(table, table.indexes[0])
@@ -22,7 +22,7 @@ class CtidSpans:
         number = ctid_column(table)
         self._is_numbered = number is not None
         self._digested: list[Bounds] = []
-        """Where the rows are whose ctids are digests of their keys."""
+        """The spans of the rows whose ctids are digests of their keys."""
         if number is None or (number != ROWID_COLUMN and space.kind == "colocated"):
             self._digested = space.whole()
         elif number != ROWID_COLUMN:
@@ -31,7 +31,7 @@ class CtidSpans:
                 self._digested += space.spans(low=Limit(NUMBER_MAX, inclusive=False))
 
     def of(self, ctids: Iterable[Tid]) -> list[Bounds]:
-        """Spans that have these rows. They may overlap."""
+        """Return spans that contain the rows with these ctids. The spans can overlap."""
         keys: list[bytes] = []
         may_be_digest = False
         for ctid in ctids:
@@ -40,6 +40,6 @@ class CtidSpans:
                 may_be_digest |= ctid.key is None
                 if self._is_numbered:
                     keys.append(self._space.unique_key((ctid.number,), (ctid.number,)))
-            elif self._table_of(ctid.key) is not None:  # it may have been read from another table
+            elif self._table_of(ctid.key) is not None:  # the ctid may come from another table
                 keys.append(ctid.key)
         return [(key, key + b"\x00") for key in keys] + (self._digested if may_be_digest else [])

@@ -1,4 +1,4 @@
-"""Cursors: the executions of operators, which give their rows a batch at a time.
+"""Defines cursors. A cursor is one execution of an operator, and returns rows a batch at a time.
 
     cursor = operator.open(run)
     try:
@@ -7,7 +7,7 @@
     finally:
         cursor.close()
 
-They are classes with coroutines because mypyc compiles no asynchronous generator. An interpreted class may
+Cursors are classes with coroutine methods because mypyc cannot compile asynchronous generators. Interpreted classes can
 derive from `Cursor` and `Staged`.
 """
 
@@ -23,7 +23,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.context import BATCH_ROWS, Row
 
 ALL_ROWS: Final = 1 << 50
-"""The goal of a reader that will take every row. A larger goal means the same."""
+"""The goal of a consumer that will fetch every row. Any larger goal has the same meaning."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -32,18 +32,19 @@ class Cursor(ABC):
 
     @abstractmethod
     async def next(self, goal: int) -> list[Row] | None:
-        """Some rows, at least one; None at the end, after which it is not asked again. The list must not be changed.
+        """Return a non-empty batch of rows, or None at the end. Do not modify the list, or call again after None.
 
-        `goal` is at least 1: that many rows will surely be taken. More or fewer may come, and more may be asked for.
+        `goal` is the number of rows that the consumer is certain to use, at least 1. The batch can be larger or
+        smaller, and the consumer can ask for more.
         """
 
     @abstractmethod
     def close(self) -> None:
-        """Give back what it holds, at whatever point it is. A second call does nothing."""
+        """Release the cursor's resources. This is valid in any state, and is idempotent."""
 
 
 class Pace:
-    """The sizes of the batches that a source reads: the first is as small as the goal, and later ones grow."""
+    """Chooses the batch sizes of a source. The first batch is as small as the goal, and later ones grow."""
 
     def __init__(self) -> None:
         self._first = 0
@@ -52,13 +53,13 @@ class Pace:
         self._taken = 0
 
     def size(self, goal: int) -> int:
-        """How many rows to read next."""
+        """Return the number of rows to read next."""
         size = goal
         if not self._taken:
             self._first = goal
         elif goal >= self._goal:
             size = 2 * self._size
-        elif goal < self._first:  # the goal shrinks by the rows that came through, which tells how many do
+        elif goal < self._first:  # the goal drops by the rows that passed the filters, which gives their selectivity
             size = min(self._taken, goal * self._taken // (self._first - goal) + 1)
         self._goal, self._size = goal, min(max(size, goal), BATCH_ROWS)
         self._taken += self._size
@@ -66,7 +67,7 @@ class Pace:
 
 
 class Listed(Cursor):
-    """Rows that are there already, and then those of `rest`."""
+    """Returns rows that are already materialized, followed by those of `rest`."""
 
     def __init__(self, rows: Sequence[Row], rest: Cursor | None = None) -> None:
         self._rows = rows
@@ -86,7 +87,7 @@ class Listed(Cursor):
 
 
 class Rationed(Cursor):
-    """The rows of another cursor, never more than the goal at once, or `singly`."""
+    """Splits another cursor's batches so that none exceeds the goal, or one row if `singly` is set."""
 
     def __init__(self, source: Cursor, singly: bool = False) -> None:
         self._source = source
@@ -107,7 +108,7 @@ class Rationed(Cursor):
         return self._rows[at : self._at]
 
     def put_back(self, count: int) -> None:
-        """Have the last rows of the last batch come again."""
+        """Push back the last `count` rows of the last batch, so that they are returned again."""
         self._at -= count
 
     def close(self) -> None:
@@ -116,20 +117,20 @@ class Rationed(Cursor):
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Staged(Cursor):
-    """A cursor that waits for input now and then, and makes any number of batches of it without waiting."""
+    """A cursor that works in stages: it awaits some input, then produces any number of batches synchronously."""
 
     def __init__(self) -> None:
         self._ready: Iterator[list[Row]] | None = None
         self._held: list[Any] = []
         self.ended = False
-        """Set by `stage` when it gives its last batches."""
+        """Set by `stage` when it returns its last batches."""
 
     @abstractmethod
     async def stage(self, goal: int) -> Iterator[list[Row]]:
-        """The next batches, which may be empty."""
+        """Return an iterator over the next batches. Empty batches are allowed."""
 
     def hold[T](self, resource: T) -> T:
-        """Have a cursor or an account closed with this cursor."""
+        """Register a cursor or an account to be closed together with this cursor."""
         self._held.append(resource)
         return resource
 
@@ -155,11 +156,11 @@ class Staged(Cursor):
 
 
 def chunks(rows: Sequence[Row], size: int = BATCH_ROWS) -> Iterator[list[Row]]:
-    """`rows` in batches."""
+    """Split `rows` into batches."""
     for start in range(0, len(rows), size):
         yield list(rows[start : start + size])
 
 
 def one_batch(rows: list[Row]) -> Iterator[list[Row]]:
-    """A stage of one batch."""
+    """Return a stage that consists of one batch."""
     return iter([rows])

@@ -1,4 +1,4 @@
-"""The rows of an index-only scan: columns from an entry's key, and from the row's key, which is the entry's value."""
+"""Decodes the rows of an index-only scan from an index entry's key and from its value, which is the row's key."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shardforge.storage.rows.key_columns import read_key
 
 
 class EntryReader:
-    """(entry's key, row's key) -> a row of the wanted columns. The index `tells` them."""
+    """Builds rows of the wanted columns from (entry key, row key) pairs. The index must cover them (`tells`)."""
 
     def __init__(self, table: Table, index: Index, attnums: Sequence[int]) -> None:
         entry, row = IndexSpace(table, index), IndexSpace(table, table.indexes[0])
@@ -29,7 +29,7 @@ class EntryReader:
         self._texts = [(place, key_text(part.order)) for place, part in parts if part.order and place in self._places]
 
     def rows(self, entries: list[tuple[bytes, bytes]]) -> list[Row]:
-        """The rows of some entries."""
+        """Decode index entries into rows."""
         places, texts = self._places, self._texts
         if not places:
             return [()] * len(entries)
@@ -46,5 +46,5 @@ class EntryReader:
 
 
 def _needed(told: list[tuple[int, int]], attnums: Sequence[int]) -> list[tuple[int, int]]:
-    """The first columns of a key, up to the last one that is wanted."""
+    """Return the leading columns of a key, up to the last wanted one."""
     return told[: max([place + 1 for place, (attnum, _) in enumerate(told) if attnum in attnums], default=0)]

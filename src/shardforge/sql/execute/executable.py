@@ -1,12 +1,12 @@
-"""A compiled plan, which can run any number of times, and in several sessions at once.
+"""Defines `Executable`, a compiled plan that can run any number of times, and in several sessions concurrently.
 
-This file has the ordinary way of a statement: `run` collects all its rows, and `stream` hands them out in batches.
-A statement about few rows may also have a fast path (`fastpath/`), which its session tries first.
+This module is the general execution path: `run` collects all rows of a statement, and `stream` returns them in batches.
+A statement that touches few rows can also have a fast path (`fastpath/`), which the session tries first.
 
-At READ COMMITTED, a statement may meet a row that has changed since its snapshot. It then begins again with a new
-snapshot, before it has handed out any row. Most statements have written nothing by then. The others take their writes
-back (`precautions.py`), and their other effects (`attempts.py`).
-If DDL was committed before the new snapshot, a new plan replaces this one.
+At READ COMMITTED, a statement can find a row that was modified after its snapshot. It is then retried with a new
+snapshot, before it has returned any row. Most statements have written nothing at that point. The others roll back their
+writes (`precautions.py`) and their other side effects (`attempts.py`). If DDL was committed before the new snapshot, a
+new plan replaces this one.
 """
 
 from __future__ import annotations
@@ -55,16 +55,16 @@ from shardforge.telemetry import ways
 from shardforge.txn.coordinator import LockStrength
 
 ATTEMPT: Final = "\0attempt"
-"""The name of the savepoint before a statement that may begin again. No SQL can spell this name."""
+"""The name of the savepoint set before a statement that may be retried. SQL cannot express this name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """The result of a statement: how many rows it has returned or changed, and the rows that it returns."""
+    """The result of a statement: the number of rows returned or modified, and the returned rows."""
 
     count: int
     rows: Sequence[Row]
-    """For a change these are the rows of RETURNING. If there are many, they may lie in a file."""
+    """For DML, these are the RETURNING rows. A large result can be spilled to a file."""
 
 
 class Executable:
@@ -81,33 +81,32 @@ class Executable:
     ) -> None:
         """Compile the plan.
 
-        With `packed`, rows may stay in their stored form, except those that `run` returns.
-        With `counters`, every operator counts its rows and its time for EXPLAIN ANALYZE.
-        `like` is for `for_tables`.
+        With `packed`, rows can stay in their stored encoding, except those that `run` returns. With `counters`, every
+        operator records its row count and time for EXPLAIN ANALYZE. `like` is used by `for_tables`.
         """
         self.plan = plan
         self._fast_paths = fast_paths
         self.is_outline = False
-        """Whether its partitions have still to be chosen. It then describes the statement, and must not run."""
+        """Whether its partitions have yet to be chosen. If so, it only describes the statement and must not run."""
         self.precautions: Precautions = precautions_for(plan.root) if like is None else like[0].precautions
         wrap = None if counters is None else counters.wrap
         compiler = Compiler(wrap, fast_paths=fast_paths, singly=self.precautions.singly)
         self.compiled: Node = plan.root if like is None else like[1]
-        """The nodes that the operators are made from. They decode columns late."""
+        """The plan nodes that the operators are built from, rewritten to decode columns as late as possible."""
         if like is None and counters is None:
             self.compiled = with_stored_rows(plan.root, packed=packed)
         self.root = compiler.compile(self.compiled)
         self._is_change = isinstance(self.root.inner if isinstance(self.root, Counted) else self.root, Change)
         self.has_effects = compiler.has_effects()
-        """Whether computing a row has side effects, so that it matters how many rows are taken."""
+        """Whether computing a row has side effects, in which case the number of rows fetched matters."""
         self.short_query: ShortQuery | None = None
-        """The fast path of a query for few rows."""
+        """The fast path, if this is a query that reads few rows."""
         self.one_row: OneRow | None = None
-        """The fast path of a change of one row."""
+        """The fast path, if this statement modifies a single row."""
         self.way: str = ways.ORDINARY
-        """The way that a session tries first."""
+        """The execution path that a session tries first."""
         self._large_query: LargeQuery | None = None
-        """The query, if the columnar copy may answer it."""
+        """Set if the query is eligible to run on the columnar copy."""
         if counters is not None:
             counters.scans = compiler.scans
             return
@@ -120,9 +119,9 @@ class Executable:
             self._large_query = LargeQuery(plan.query, plan.root)
 
     def for_tables(self, plan: Plan, compiled: Node) -> Executable:
-        """This plan for other tables of the same definitions, given the copies of `plan` and `compiled`.
+        """Return this plan for other tables with the same definitions, given copies of `plan` and `compiled`.
 
-        All operators are made anew, so none can keep the storage of this one's tables.
+        All operators are rebuilt, so none can keep a reference to the storage of the original tables.
         """
         return Executable(plan, fast_paths=self._fast_paths, like=(self, compiled))
 
@@ -137,12 +136,15 @@ class Executable:
             self.way = self.short_query.way
 
     def foresight(self) -> Foresight | None:
-        """What tells the keys of an INSERT before it runs. None if only running it can tell them."""
+        """Return the object that predicts an INSERT's keys before it runs, or None if they cannot be predicted."""
         is_plain = self.plan.failure is None and self.plan.given is None and not self.is_outline
         return self.root.foresight if is_plain and isinstance(self.root, Insert) else None
 
     def only_lock(self, context: ExecContext, params: Sequence[Any]) -> tuple[bytes, LockStrength] | None:
-        """The one row that an UPDATE locks first, and how. None if it has no such row, or may fail before that."""
+        """Return the key and lock strength of the single row that an UPDATE locks first.
+
+        Returns None if there is no such row, or if the statement can fail before locking it.
+        """
         row = self.root.only_row if isinstance(self.root, Change) else None
         if row is None or self.plan.failure is not None or self.plan.given is not None:
             return None
@@ -154,7 +156,7 @@ class Executable:
     async def run(
         self, context: ExecContext, params: Sequence[Any], max_rows: int = 0, planning: Planning | None = None
     ) -> Rows:
-        """Run the statement to its end. A query stops after `max_rows` rows, unless that is 0."""
+        """Run the statement to completion. A query stops after `max_rows` rows, unless that is 0."""
         self.check(params)
         if self._is_change:
             return await self._change(context, params, planning)
@@ -176,9 +178,9 @@ class Executable:
     async def _run_to_end(
         self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning | None, fired: Any = None
     ) -> Rows:
-        """Run a statement that may have to begin again, and then its AFTER triggers and checks.
+        """Run a statement, retrying it if necessary, and then run its AFTER triggers and checks.
 
-        `fired` notes the BEFORE STATEMENT triggers that a former plan of the statement has fired already.
+        `fired` records the BEFORE STATEMENT triggers that an earlier plan of the statement has already fired.
         """
         if self.precautions.needs_savepoint:
             savepoints = context.session.savepoints
@@ -192,7 +194,7 @@ class Executable:
         if run is not None:
             if run.after or self.precautions.hides_own_writes:
                 await run.finish()
-            run.memo.clear()  # it may refer to the run, whose files would then wait for the collector
+            run.memo.clear()  # break reference cycles, or the run's files would stay open until garbage collection
         return result
 
     async def _attempt(self, wanted: int, run: Run) -> Rows:
@@ -210,9 +212,9 @@ class Executable:
     async def _attempt_until_done(
         self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning | None, fired: Any
     ) -> tuple[Run | None, Rows]:
-        """Run the statement until it meets no changed row, and return that run with its result.
+        """Retry the statement until it finds no concurrently modified row. Return that run and its result.
 
-        The run is None if a newer plan has taken over, because that plan has finished its own run.
+        The returned run is None if a newer plan took over, because that plan has finished its own run.
         """
         precautions, work = self.precautions, partial(self._attempt, wanted)
         choices = Choices() if precautions.skips else None
@@ -277,24 +279,24 @@ class Executable:
         return run
 
     def check(self, params: Sequence[Any] | None) -> None:
-        """Raise the error that the statement has before it reads any row. `params` is None if they are unknown."""
+        """Raise any error that is detectable before reading a row. `params` is None if the parameters are unknown."""
         assert not self.is_outline, "a statement gets its partitions when it is admitted"
         if self.plan.failure is not None:
-            raise copy(self.plan.failure)  # the plan must not keep the traceback of one run
+            raise copy(self.plan.failure)  # copied so that the plan does not retain this run's traceback
         if self.plan.given is not None and params is not None:
             self.plan.given.check(params)
 
     def stream(
         self, context: ExecContext, params: Sequence[Any], wanted: int = 0, planning: Planning | None = None
     ) -> AsyncGenerator[list[Row]]:
-        """The rows of a query or of RETURNING, in batches. The caller takes at most `wanted`, or all if that is 0."""
+        """Return the rows of a query or of RETURNING in batches. The caller fetches at most `wanted` (0 means all)."""
         self.check(params)
         return self._stream(context, params, wanted, planning)
 
     async def open(
         self, context: ExecContext, params: Sequence[Any], wanted: int, planning: Planning
     ) -> AsyncGenerator[list[Row]]:
-        """Like `stream`, but `wanted` may be AS_FETCHED: the rows are then computed only as a cursor fetches them."""
+        """Like `stream`, but `wanted` can be AS_FETCHED, which computes rows only as a cursor fetches them."""
         batches = self.stream(context, params, wanted, planning)
         return await open_query(context, self.plan.root, batches) if wanted == AS_FETCHED else batches
 
@@ -346,8 +348,8 @@ class Executable:
     ) -> AsyncGenerator[list[Row]]:
         """Run a query that may turn out to be large.
 
-        Its first rows are held back. If it reads many rows before any has left, it begins again on the columnar copy.
-        If that copy cannot answer it, it begins a third time, by rows and with a new snapshot.
+        The first rows are buffered. If the query reads many rows before any is returned, it restarts on the columnar
+        copy. If that copy cannot answer it, it falls back to the row executor with a new snapshot.
         """
         context, params, large = run.exec, run.params, run.exec.large
         assert large is not None, "asked by the caller"
@@ -360,7 +362,7 @@ class Executable:
                     if run.seen_max < NO_LIMIT and len(held) + len(batch) <= large.rows_held:
                         held += batch
                         continue
-                    run.seen_max = NO_LIMIT  # its first row is about to leave, so it cannot begin again
+                    run.seen_max = NO_LIMIT  # the first row is about to be returned, so a restart is impossible
                     for kept in chunks(held):
                         yield kept
                     held = []
@@ -394,7 +396,7 @@ class Executable:
     async def analyze(
         self, context: ExecContext, params: Sequence[Any], planning: Planning | None, audience: Audience
     ) -> list[str]:
-        """Run the statement the ordinary way, and report how many rows each node gave and how long it took."""
+        """Run the statement on the general path, and report the row count and time of each node."""
         columnar = self.explain_columnar(context, params)
         if columnar and self._large_query is not None and self._large_query.was_large(Run(context, params)):
             async with aclosing(self.stream(context, params, 0, planning)) as batches:
@@ -408,12 +410,12 @@ class Executable:
         return self.explain(audience, counters.annotation) + columnar
 
     def explain(self, audience: Audience, annotation: Callable[[Node], str] | None = None) -> list[str]:
-        """The lines of EXPLAIN: the plan, and its fast path if it has one."""
+        """Return the EXPLAIN output: the plan, and its fast path if it has one."""
         lines = self.plan.explain(audience, annotation)
         return lines if self.way == ways.ORDINARY else [*lines, f"Fast Path: {self.way}"]
 
     def explain_columnar(self, context: ExecContext, params: Sequence[Any]) -> list[str]:
-        """The lines of EXPLAIN about the columnar copy, for a query that may read many rows."""
+        """Return the EXPLAIN lines about the columnar copy, for a query that may read many rows."""
         if self._large_query is None or context.large is None:
             return []
         return self._large_query.explain(Run(context, params), context.large)

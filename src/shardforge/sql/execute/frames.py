@@ -1,7 +1,7 @@
-"""Window frames: which rows of its partition each row looks at.
+"""Computes window frames: for each row, the rows of its partition that a window function sees.
 
-RANGE with an offset moves the row's sort value by the offset and looks for the bound (see `window_range`), so it needs
-one ORDER BY key. Source: PostgreSQL 15, src/backend/executor/nodeWindowAgg.c.
+RANGE with an offset applies the offset to the row's sort value and searches for that bound (see `window_range`), so it
+requires exactly one ORDER BY key. Source: PostgreSQL 15, src/backend/executor/nodeWindowAgg.c.
 """
 
 from __future__ import annotations
@@ -24,24 +24,24 @@ type Numbers = array[int]
 
 
 class Bounds(NamedTuple):
-    """For each row, where its frame begins, and one past where it ends."""
+    """The start (inclusive) and end (exclusive) of each row's frame."""
 
     first: Numbers
     last: Numbers
 
 
 class FrameFinder:
-    """The frames of one window definition."""
+    """Computes the frames of one window definition."""
 
     def __init__(self, frame: tree.Frame, order_by: Sequence[tree.SortKey], layout: Layout) -> None:
         self._frame = frame
         self._start = compile_optional(frame.start_offset, layout)
         self._end = compile_optional(frame.end_offset, layout)
         self.growing = frame.start == "unbounded_preceding" and not frame.exclude
-        """Each frame contains the one before it."""
+        """Whether each frame contains the previous one."""
         self.excludes = bool(frame.exclude)
         self.shares_results = frame.end == "unbounded_following" or (frame.end == "current" and frame.mode != "rows")
-        """A row within the previous frame has the same one, unless the start has moved."""
+        """Whether a row inside the previous row's frame has the same frame, provided that the start has not moved."""
         self._offset_range = frame.mode == "range" and (
             frame.start in ("preceding", "following") or frame.end in ("preceding", "following")
         )
@@ -62,9 +62,9 @@ class FrameFinder:
     # ---- bounds ----------------------------------------------------------------------------------
 
     def bounds(self, rows: Sequence[Row], peer_start: Sequence[int], peer_end: Sequence[int], ctx: Any) -> Bounds:
-        """The frames, exclusions aside."""
+        """Return the frame bounds, ignoring the EXCLUDE clause."""
         frame, total = self._frame, len(rows)
-        # An offset names no column, but the value of a subquery in it stands in every row.
+        # An offset cannot reference a column, but the value of a subquery in it is carried in every row.
         start = self._offset(self._start, "starting", rows[0], ctx) if total else None
         end = self._offset(self._end, "ending", rows[0], ctx) if total else None
         firsts: Iterable[int]
@@ -121,7 +121,7 @@ class FrameFinder:
     def _range_bounds(
         self, rows: Sequence[Row], peer_start: Sequence[int], peer_end: Sequence[int], start: Any, end: Any, ctx: Any
     ) -> Bounds:
-        """RANGE with offsets: both ends only ever move on from row to row."""
+        """Compute the bounds for RANGE with offsets. Both ends only move forward from row to row."""
         frame, total = self._frame, len(rows)
         values = Pile(self._range.value(self._value(row, ctx)) for row in each(rows))
         keys = Pile(None if value is None else self._range.key(value) for value in each(values))
@@ -156,8 +156,8 @@ class FrameFinder:
         return self._range.bound(ctx.eval, value, offset, up=up, low=is_start is not self._descending)
 
     def _reaches(self, key: Any, bound: Any, *, is_start: bool) -> bool:
-        """Whether the frame of the row with this bound begins (or has ended) at the row with this key."""
-        if key is None or bound is None:  # only the place of NULLs orders these rows
+        """Whether the row with this key is at or past the frame's start bound, or past its end bound."""
+        if key is None or bound is None:  # only NULLS FIRST or NULLS LAST orders these rows
             if is_start:
                 return key is not None or bound is None if self._nulls_first else key is None or bound is not None
             return key is not None if self._nulls_first else bound is not None
@@ -170,7 +170,7 @@ class FrameFinder:
     def finder(
         self, rows: Sequence[Row], peer_start: Sequence[int], peer_end: Sequence[int], ctx: Any
     ) -> Callable[[int], Sequence[int]]:
-        """A function from a row's number to the numbers of the rows in its frame."""
+        """Return a function that maps a row number to the numbers of the rows in its frame."""
         firsts, lasts = self.bounds(rows, peer_start, peer_end, ctx)
         exclude = self._frame.exclude
 
@@ -190,7 +190,7 @@ class FrameFinder:
 
 
 def _within(bounds: Iterable[int], total: int) -> Numbers:
-    """One bound for each of `total` rows."""
+    """Clamp the bounds, one for each row, to the range from 0 to `total`."""
     return array("q", (min(max(bound, 0), total) for _, bound in zip(each(range(total)), bounds, strict=True)))
 
 

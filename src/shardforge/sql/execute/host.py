@@ -1,7 +1,7 @@
-"""What the executor asks of its session: the interface of `ExecContext.session`.
+"""Defines the interface that the executor requires of its session (`ExecContext.session`).
 
-Each protocol names only what the executor uses. Its docstring names the implementation, which documents each call.
-This module is not compiled. So compiled code takes any object for these types, and a stand-in passes.
+Each protocol lists only what the executor uses. Its docstring names the implementing class, which documents the
+methods. This module is not compiled, so compiled code accepts any object for these types, including a stand-in.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class ExecHost(Protocol):
-    """A session, as the executor sees it (`Session`)."""
+    """The executor's view of a session (`Session`)."""
 
     counts: DatabaseCounts
     irreversible_calls: int
@@ -58,7 +58,7 @@ class ExecHost(Protocol):
 
 
 class OpenCursor(Protocol):
-    """A cursor of the session (`Cursor`). A retry cannot move it back."""
+    """An SQL cursor of the session (`Cursor`). A retry cannot rewind it."""
 
     position: int
 
@@ -71,14 +71,14 @@ class HasCatalog(Protocol):
 
 
 class PlannedPartition(Protocol):
-    """The plan of a partition that an INSERT has reached while it ran (`preparing/late_partitions.py`)."""
+    """The plan for a partition that an INSERT first reached at run time (`preparing/late_partitions.py`)."""
 
     @property
     def change(self) -> TableChange: ...
 
 
 class TriggerCalls(Protocol):
-    """Runs the conditions and the functions of triggers (`Routines`)."""
+    """Evaluates trigger conditions and calls trigger functions (`Routines`)."""
 
     async def applies(self, trigger: Trigger, event: Event) -> bool: ...
     async def fire(self, trigger: Trigger, event: Event) -> Any: ...
@@ -86,7 +86,7 @@ class TriggerCalls(Protocol):
 
 
 class Savepoints(Protocol):
-    """The transaction's savepoints. A statement that begins again undoes its last attempt by one."""
+    """The transaction's savepoints. A statement uses one to undo a failed attempt before it retries."""
 
     def begin(self, name: str) -> None: ...
     def release(self, name: str) -> None: ...
@@ -94,14 +94,14 @@ class Savepoints(Protocol):
 
 
 class Undoable(Protocol):
-    """State of a session that a failed attempt can roll back without a savepoint (`Settings`, `SessionChannels`)."""
+    """Session state that a failed attempt can roll back without a savepoint (`Settings`, `SessionChannels`)."""
 
     def mark(self) -> Any: ...
     def rollback_to(self, mark: Any) -> None: ...
 
 
 class AdvisoryJournal(Protocol):
-    """The advisory locks that were taken, in order, so that a failed attempt can give back its own (`SessionLocks`)."""
+    """An ordered log of advisory lock operations, used to release a failed attempt's locks (`SessionLocks`)."""
 
     journal: list[tuple[bytes, bool, int]]
 
@@ -109,7 +109,7 @@ class AdvisoryJournal(Protocol):
 
 
 class Instance(Protocol):
-    """What the sessions of one process share."""
+    """The state shared by all sessions of one process."""
 
     catalog: CatalogStore
     budget: Budget

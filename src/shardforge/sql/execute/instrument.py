@@ -1,4 +1,4 @@
-"""Counting what each node of a plan does, for EXPLAIN ANALYZE."""
+"""Collects row counts and timings for each plan node, for EXPLAIN ANALYZE."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from shardforge.sql.plan.nodes import Node
 
 
 class Counters:
-    """Rows, loops and time of the nodes of one execution."""
+    """The row counts, loop counts and timings of the nodes of one execution."""
 
     def __init__(self, evaluation: EvalContext) -> None:
         self._clock = evaluation.clock_us
@@ -19,17 +19,17 @@ class Counters:
         self.scans: list[TableScanOperator] = []
 
     def wrap(self, node: Node, operator: Operator) -> Operator:
-        """The operator, counted."""
+        """Wrap an operator so that its rows and time are recorded."""
         counted = Counted(operator, self)
         self._of[id(node)] = counted
         return counted
 
     def now_us(self) -> int:
-        """The clock."""
+        """Return the current time in microseconds."""
         return self._clock()
 
     def annotation(self, node: Node) -> str:
-        """The text that EXPLAIN ANALYZE adds to a node's line, and further lines."""
+        """Return the text that EXPLAIN ANALYZE appends to a node's line. It can span several lines."""
         read = [scan.access.read for scan in self.scans if scan.node is node]
         return self._times(node) + (f"\nRows Read: {sum(read)}" if read else "")
 
@@ -45,7 +45,7 @@ class Counters:
 
 
 class Counted(Operator):
-    """An operator and its counters; time includes the operators below."""
+    """An operator with counters. Its time includes that of its inputs."""
 
     def __init__(self, inner: Operator, counters: Counters) -> None:
         super().__init__(inner.columns)

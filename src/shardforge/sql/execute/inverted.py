@@ -1,7 +1,8 @@
-"""Rows by the terms of an inverted index.
+"""Finds rows through the terms of an inverted index.
 
-All terms that a question needs are looked up side by side. Once the entries of one are all read, the rows are among
-them; the others are read on only while many are left. The scan checks the condition itself afterwards.
+A search condition becomes a `Question`: a term, or a Boolean combination of terms. All required terms are scanned in
+lockstep. The first one to be exhausted gives the candidate rows, and the others are read further only while many
+candidates remain. The table scan rechecks the condition afterwards.
 """
 
 from __future__ import annotations
@@ -21,16 +22,16 @@ from shardforge.sql.plan.accesses import Access, Search
 from shardforge.txn.scan import Scan
 
 FEW: Final = limits.declare(__name__, "FEW", 200, small=2)
-"""Rows that are fetched rather than looked for under another term."""
+"""With at most this many candidates, the rows are fetched instead of being intersected with another term."""
 KEPT_MAX: Final = 4 * BATCH_ROWS
-"""Up to this many entries that were counted are kept for the scan that follows."""
+"""The maximum number of counted entries that are kept for the subsequent scan."""
 
 Keys = dict[bytes, None]
-"""Keys of rows, in the order in which they were found."""
+"""Row keys, in the order in which they were found."""
 
 
 class InvertedReader:
-    """The searches of an access."""
+    """Runs the inverted index searches of an access path."""
 
     def __init__(self, table: Table, access: Access, layout: Layout) -> None:
         self.rows = IndexSpace(table, table.indexes[0])
@@ -39,15 +40,15 @@ class InvertedReader:
         only = access.searches[0] if len(access.searches) == 1 and not access.searches[0].many else None
         self._is_exact = None if only is None else term_class(only.term_class, only.type_oid).is_exact
         self.may_settle = None if only is None or self._is_exact is None else only.condition
-        """The condition that needs no check in the executions in which the reader `is_exact`."""
+        """The condition that needs no recheck in executions for which `is_exact` is true."""
 
     def is_exact(self, run: Run) -> bool:
-        """Whether all rows that it finds in this execution pass `may_settle`. Requires: no outer row is needed."""
+        """Whether all rows found in this execution satisfy `may_settle`. The search must not need an outer row."""
         value = self._searches[0][1]((), run)
         return value is not None and self._is_exact is not None and self._is_exact(value)
 
     def question(self, row: Any, run: Run) -> tuple[bool, Question]:
-        """(whether any row can pass, what is asked of them)."""
+        """Return whether any row can match, and the combination of terms that matching rows must have."""
         asked: list[Question] = []
         for search, value_of in self._searches:
             value = value_of(row, run)
@@ -63,7 +64,7 @@ class InvertedReader:
         return term_class(search.term_class, search.type_oid).asks[search.function, search.place]
 
     async def row_keys(self, question: Question, run: Run) -> Keys:
-        """The keys of the rows that may pass."""
+        """Return the keys of the candidate rows."""
         if isinstance(question, Some):
             if question.least == len(question.parts):
                 return await self._all(question.parts, run)
@@ -79,7 +80,7 @@ class InvertedReader:
         return found
 
     async def entries_up_to(self, question: Question, run: Run, most: int) -> int:
-        """A bound on the rows that may pass: the entries of the rarest needed term. Counting ends beyond `most`."""
+        """Return an upper bound on the candidates: the entry count of the rarest required term. Stops past `most`."""
         if question is None:
             return most + 1
         if not isinstance(question, Some):
@@ -94,7 +95,7 @@ class InvertedReader:
         return count
 
     async def _all(self, parts: Sequence[Question], run: Run) -> Keys:
-        """Terms first, the rarest of which decides; then whatever is more than a term, while many rows are left."""
+        """Intersect the parts: first the plain terms, then the compound parts while many candidates remain."""
         terms = [part for part in parts if not isinstance(part, Some)]
         rows = await self._rarest(terms, run) if terms else None
         for part in parts:
@@ -134,7 +135,7 @@ class InvertedReader:
         return {key: None for key, number in counts.items() if number >= count}
 
     def entries(self, term: Any, run: Run) -> Scan:
-        """The entries of one term, whose values are the keys of rows."""
+        """Open a scan of one term's entries, whose values are row keys."""
         return run.reader.open_scan(self._spans(term), reverse=False)
 
     def _spans(self, term: Any) -> list[Bounds]:
@@ -146,9 +147,9 @@ class InvertedReader:
 
 
 async def count_up_to(spans: list[Bounds], run: Run, most: int, kept: list[tuple[bytes, bytes]] | None = None) -> int:
-    """The number of entries in some spans. Counting ends once there are more than `most`.
+    """Count the entries in the spans, stopping once there are more than `most`.
 
-    `kept` gets the first entries, which are all unless they are very many.
+    The first entries are appended to `kept`, up to KEPT_MAX.
     """
     count = 0
     scan = run.reader.open_scan(spans, reverse=False)
@@ -163,7 +164,7 @@ async def count_up_to(spans: list[Bounds], run: Run, most: int, kept: list[tuple
 
 
 def _numbered(question: Question, column: int) -> Question:
-    """The question with terms of one column of the index."""
+    """Return the question with all its terms bound to this column of the index."""
     if isinstance(question, Term | Between):
         return question._replace(column=column)
     if isinstance(question, Some):

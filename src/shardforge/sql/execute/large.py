@@ -1,8 +1,8 @@
-"""Decides when a query leaves its rows and begins again with the columnar copy.
+"""Decides when a query abandons the row executor and restarts on the columnar copy.
 
-A query goes to columns once rows have cost it about what columns will cost, so it takes at most twice as long as by
-the better way. The planner's estimate moves that point. Tables that are not in the copy are copied in the background
-meanwhile, and the query goes on with rows until they are there.
+A query switches once row execution has cost about as much as columnar execution would, so it takes at most twice as
+long as with the better choice. The planner's estimate shifts that threshold. Tables that are missing from the columnar
+copy are loaded in the background, and the query continues on rows until they are ready.
 """
 
 from __future__ import annotations
@@ -15,29 +15,29 @@ from shardforge.sql.execute.context import LargeQueries, ManyRowsError, Run
 from shardforge.sql.plan import costs, nodes
 
 LOOK_ROWS: Final = 1000
-"""A query whose tables are being copied looks after this many rows whether they are there."""
+"""While its tables are being copied, a query checks whether they are ready each time it reads this many rows."""
 SURE_FACTOR: Final = 4
-"""A plan whose estimate is this many times the cost of columns goes there after half as many rows."""
+"""If a plan's estimate exceeds this multiple of the columnar cost, it switches after half as many rows."""
 SHORT_FACTOR: Final = 3
-"""A plan that a LIMIT is expected to end sooner than columns would may read this many times as many rows."""
+"""The row threshold is multiplied by this if a LIMIT is expected to make the plan cheaper than columnar."""
 KNOWN_MAX: Final = 16
-"""This many sets of parameters are remembered with which a query was large."""
+"""The maximum number of remembered parameter sets for which a query was large."""
 KNOWN_RUNS: Final = 20
-"""After this many runs such a set begins with rows again, as the data may have changed."""
+"""After this many runs, a remembered parameter set starts on rows again, because the data may have changed."""
 
 
 class LargeQuery:
-    """A query that the columnar copy may answer. All its executions share this."""
+    """A query that is eligible for the columnar copy. All its executions share this object."""
 
     def __init__(self, query: tree.Query, root: nodes.Node) -> None:
         self.query = query
         self.root = root
         self._known: dict[int, int] = {}
-        """By the hash of parameters with which it was large: how many more runs go to columns at once."""
+        """Maps the hash of each parameter set that made the query large to its remaining directly columnar runs."""
 
     @cached_property
     def scans(self) -> list[tree.Scan]:
-        """The query's scans of tables."""
+        """The query's table scans."""
         return [node for node in walk.nodes(self.query) if isinstance(node, tree.Scan)]
 
     @cached_property
@@ -45,11 +45,11 @@ class LargeQuery:
         return walk.has(self.query, tree.Limit)
 
     def was_large(self, run: Run) -> bool:
-        """Whether it has gone to columns with these parameters lately."""
+        """Whether the query recently switched to the columnar copy with these parameters."""
         return bool(self._known) and _hash(run) in self._known
 
     def goes_at_once(self, run: Run, large: LargeQueries) -> bool:
-        """Whether columns answer without a look at rows. If not, the run raises ManyRowsError when they do."""
+        """Whether to use the columnar copy immediately. If not, the run raises ManyRowsError when it should switch."""
         runs = self._known.pop(_hash(run), 0) if self._known else 0
         if runs and large.takes(self.query, run) and large.is_ready(run):
             self._known[_hash(run)] = runs - 1
@@ -72,19 +72,19 @@ class LargeQuery:
             run.seen_max = run.seen + LOOK_ROWS
 
     def patience(self, run: Run, large: LargeQueries) -> float:
-        """How many seconds the query waits for tables that are not in the copy yet."""
+        """Return the seconds that the query should wait for tables that are not yet in the columnar copy."""
         return large.patience(run, self.root.cost / 1e6, self.root.rows * len(self.query.outputs))
 
     def explain(self, run: Run, large: LargeQueries) -> list[str]:
-        """The lines of EXPLAIN about the columnar copy."""
+        """Return the EXPLAIN lines about the columnar copy."""
         return large.explain(self.query, run, self.scans, self.rows_max(large))
 
     def rows_max(self, large: LargeQueries) -> int:
-        """How many rows the query reads before it goes to columns."""
+        """Return the number of rows that the query reads before it switches to the columnar copy."""
         rows = large.rows_worth(self.scans)
         if self.root.cost > rows * costs.ROW * SURE_FACTOR:
             return rows // 2
-        # Without a LIMIT, a low estimate is known to be wrong by now: these parameters are common values.
+        # Without a LIMIT, reaching this point proves a low estimate wrong: the parameters are common values.
         return rows * SHORT_FACTOR if self._has_limit and self.root.cost < rows * costs.ROW else rows
 
 

@@ -1,8 +1,9 @@
-"""The data of large objects, page by page, in a transaction.
+"""Reads and writes large objects, page by page, within a transaction.
 
-Whoever changes an object locks its row of metadata first. So pages need no locks of their own, but for those that are
-changed in part: these are read as they are now. A hole between pages reads as zeros. Others have their turns after each
-portion of pages.
+A writer first locks the object's metadata row. Pages therefore need no locks of their own, except partially overwritten
+ones, whose latest version must be read. A gap between pages reads as zeros. The code yields to other sessions after
+each batch of pages.
+
 Source: PostgreSQL 15, src/backend/storage/large_object/inv_api.c.
 """
 
@@ -20,7 +21,7 @@ from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.txn.coordinator import Coordinator, LockStrength, Transaction, WaitPolicy
 
 PORTION: Final = 128
-"""Pages that are read or written at a time."""
+"""The number of pages that are read or written in one batch."""
 _PAGENO_MAX: Final = 2**31 - 1
 
 
@@ -32,40 +33,40 @@ class LargeObjectStore:
         self._metadata = RowWriter(tables.metadata)
         self._pages = RowWriter(tables.pages)
 
-    # ---- what is known of each -------------------------------------------------------------------
+    # ---- metadata --------------------------------------------------------------------------------
 
     async def get(self, transaction: Transaction, oid: int) -> LargeObject | None:
-        """An object, as the transaction sees it; None: there is none."""
+        """Return an object's metadata as the transaction sees it, or None if the object does not exist."""
         value = await transaction.get(self._metadata.row_key((oid, 0, None)))
         return None if value is None else LargeObject.of_row(self._metadata.decode(value))
 
     async def newest(self, coordinator: Coordinator, oid: int) -> LargeObject | None:
-        """An object as it was last committed; None: there is none."""
+        """Return an object's latest committed metadata, or None if the object does not exist."""
         value = await coordinator.read_latest(self._metadata.row_key((oid, 0, None)))
         return None if value is None else LargeObject.of_row(self._metadata.decode(value))
 
     async def find(self, transaction: Transaction, oid: int) -> LargeObject:
-        """An object that must exist. Raises: 42704."""
+        """Like `get`, but raise 42704 if the object does not exist."""
         found = await self.get(transaction, oid)
         if found is None:
             raise missing(oid)
         return found
 
     async def all(self, transaction: Transaction) -> AsyncGenerator[list[LargeObject]]:
-        """Every object."""
+        """Yield the metadata of all objects, in batches."""
         for start, end in self._metadata.primary.whole():
             async with aclosing(transaction.scan(start, end)) as chunks:
                 async for chunk in chunks:
                     yield [LargeObject.of_row(self._metadata.decode(value)) for _, value in chunk]
 
     async def locked(self, transaction: Transaction, oid: int) -> LargeObject | None:
-        """An object as it is now, which nobody else changes until the transaction ends; None: there is none."""
+        """Lock an object until the transaction ends, and return its latest metadata, or None if it does not exist."""
         key = self._metadata.row_key((oid, 0, None))
         [lock] = await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
         return None if lock.value is None else LargeObject.of_row(self._metadata.decode(lock.value))
 
     def put(self, transaction: Transaction, found: LargeObject) -> None:
-        """Store what is known of a locked object."""
+        """Write the metadata of a locked object."""
         row = found.stored()
         transaction.put(self._metadata.row_key(row), self._metadata.encode(row))
 
@@ -74,7 +75,7 @@ class LargeObjectStore:
     async def _scan(
         self, transaction: Transaction, oid: int, first: int, last: int = _PAGENO_MAX
     ) -> AsyncGenerator[list[tuple[bytes, int, bytes]]]:
-        """Portions of (key, number, data) of the pages that there are from `first` to `last`."""
+        """Yield batches of (key, page number, data) for the existing pages from `first` to `last`."""
         decode = self._pages.decode
         low, high = Limit(first, inclusive=True), Limit(last, inclusive=True)
         for start, end in self._pages.primary.spans((oid,), low, high):
@@ -86,7 +87,7 @@ class LargeObjectStore:
                         await yield_now()
 
     async def size(self, transaction: Transaction, oid: int) -> int:
-        """How many bytes an object has."""
+        """Return an object's size in bytes."""
         for start, end in self._pages.primary.spans((oid,)):
             async with aclosing(transaction.scan(start, end, reverse=True, limit=1)) as chunks:
                 async for chunk in chunks:
@@ -96,7 +97,7 @@ class LargeObjectStore:
         return 0
 
     async def read(self, transaction: Transaction, oid: int, offset: int, length: int) -> bytes:
-        """`length` bytes from `offset` on, or what there is of them."""
+        """Read up to `length` bytes at `offset`."""
         if length <= 0:
             return b""
         end = offset + length
@@ -112,7 +113,7 @@ class LargeObjectStore:
                     piece = data[place - start : end - start]
                     pieces.append(piece)
                     place += len(piece)
-        if place < end:  # a page that others follow may be short, as if it had zeros at its end
+        if place < end:  # a page other than the last can be short, and reads as if padded with zeros
             pieces.append(bytes(max(min(end, await self.size(transaction, oid)) - place, 0)))
         return sliced.joined(pieces)
 
@@ -122,7 +123,7 @@ class LargeObjectStore:
             return
         end = offset + len(data)
         for first in range(offset // PAGE, -(-end // PAGE), PORTION):
-            # The garbage collector knows of a replaced page only by its lock. New pages need none.
+            # The garbage collector learns of an overwritten page only through its lock. New pages need no lock.
             replaces = end - first * PAGE >= PAGE and bool(await self._newest(transaction, oid, first))
             for number in range(first, min(first + PORTION, -(-end // PAGE))):
                 start = number * PAGE
@@ -140,13 +141,13 @@ class LargeObjectStore:
         transaction.put(self._pages.row_key(row), self._pages.encode(row), blind=True)
 
     async def _newest(self, transaction: Transaction, oid: int, number: int) -> bytes:
-        """The current content of a page of a locked object."""
+        """Lock a page of a locked object, and return its latest content."""
         key = self._pages.row_key((oid, number, b""))
         [lock] = await transaction.lock([key], LockStrength.UPDATE, WaitPolicy.BLOCK)
         return b"" if lock.value is None else bytes(self._pages.decode(lock.value)[2])
 
     async def truncate(self, transaction: Transaction, oid: int, length: int) -> None:
-        """Cut a locked object at `length`, or extend it with zeros."""
+        """Truncate a locked object to `length`, or extend it with zeros."""
         number, rest = divmod(length, PAGE)
         last = (await self._newest(transaction, oid, number))[:rest]
         await self._remove(transaction, oid, number + 1)

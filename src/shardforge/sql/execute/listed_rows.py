@@ -1,4 +1,4 @@
-"""The rows of a long VALUES, computed from its cells (`tree.ListedRows`)."""
+"""Computes the rows of a long VALUES list from its cells (`tree.ListedRows`)."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from shardforge.sql.execute.expressions import Function, compile_expression
 
 
 def listed_rows(listed: tree.ListedRows) -> Callable[[Any, Any], list[Any]]:
-    """A function that gives all rows; of a single column, its values.
+    """Return a function that computes all rows, or the bare values if there is only one column.
 
-    All are computed before the first is used, as PostgreSQL computes constants while it plans: a value that is too long
-    is reported before the duplicate key of an earlier row.
+    All rows are computed before the first is used, because PostgreSQL evaluates constants at planning time. For
+    example, a value that is too long is reported before a duplicate key in an earlier row.
     """
     cells, width = compile_expression(listed.cells, {}), listed.width
     steps = [_step(form, indirect=indirect) for form, indirect in zip(each(listed.forms), listed.indirect, strict=True)]
@@ -33,7 +33,7 @@ def listed_rows(listed: tree.ListedRows) -> Callable[[Any, Any], list[Any]]:
 
 
 def _step(form: tree.Expression, *, indirect: bool) -> Function | None:
-    """The function from a cell, as a row of one value, to its result; None where that is the value itself."""
+    """Return a function that converts a cell, passed as a one-value row, or None if no conversion is needed."""
     while isinstance(form, tree.Relabel):
         form = form.arg
     if isinstance(form, tree.Placeholder):

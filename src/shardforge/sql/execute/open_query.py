@@ -1,4 +1,4 @@
-"""A query whose rows are fetched between other statements, which change nothing of what it sees."""
+"""Runs a query whose rows are fetched between other statements, isolated from those statements' changes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ type Batches = AsyncGenerator[list[Row]]
 
 
 async def open_query(context: ExecContext, plan: Node, batches: Batches) -> Batches:
-    """The batches, read as of now. No row is read before the first is asked for. They have to be closed."""
+    """Fix the query's view of the data now, and return its batches, which the caller must close.
+
+    No row is read until the first is fetched.
+    """
     opened = _in_view(context, plan, batches)
     await anext(opened)
     return opened
@@ -27,7 +30,7 @@ async def _in_view(context: ExecContext, plan: Node, batches: Batches) -> Batche
         view = held.enter_context(closing(CursorView(transaction)))
         held.enter_context(Running(context, plan))
         try:
-            batch: list[Row] | None = []  # the first one only says that the query is open
+            batch: list[Row] | None = []  # the first batch is empty, and only signals that the query is open
             while batch is not None:
                 yield batch
                 with view:

@@ -1,4 +1,4 @@
-"""Sorting of many values in portions: one call of `sorted` would not yield."""
+"""Sorts large lists in portions, because a single call of `sorted` would block the event loop."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from shardforge.scheduler.chunks import Pile
 from shardforge.scheduler.yielding import each, parts, yield_point
 
 AT_ONCE: Final = 10_000
-"""Some three milliseconds, for what the interpreter compares fast."""
+"""Values sorted in one call, for types that Python compares quickly. This takes about 3 ms."""
 SLOW_AT_ONCE: Final = 1_000
-"""The same for anything else: a comparison may call functions."""
+"""Values sorted in one call for all other types, whose comparisons can call functions."""
 _FAST: Final = frozenset({int, float, str, bytes})
 _FIRST: Final = itemgetter(0)
 SAMPLED: Final = 16
-"""Values of the sample for each portion, so that hardly one is much longer than the others."""
+"""Sampled values per portion, so that the portions have similar sizes."""
 
 
 def order_of(by: Sequence[Any], *, descending: bool = False) -> Sequence[int]:
-    """The places of the values in order, equal ones as they stand.
+    """Return the indexes of the values in stable sorted order.
 
-    Many values are first divided among the limits that a sample gives. Those that equal a limit are in order already.
+    A large input is first partitioned by pivots taken from a sample. Values equal to a pivot need no further sorting.
     """
     at_once = AT_ONCE if by and type(by[0]) in _FAST else SLOW_AT_ONCE
     if len(by) <= at_once:
@@ -35,7 +35,7 @@ def order_of(by: Sequence[Any], *, descending: bool = False) -> Sequence[int]:
     for value in sample[SAMPLED::SAMPLED]:
         if not limits or limits[-1] != value:
             limits.append(value)
-    # Arrays, because the garbage collector takes 60 ms to look through a list of a million scattered numbers.
+    # Use arrays, because the garbage collector takes 60 ms to traverse a list of a million scattered integers.
     divided = [array("q") for _ in range(2 * len(limits) + 1)]
     for part in parts(range(len(by))):
         for at in part:
@@ -60,7 +60,7 @@ def put_in_order(rows: list[Any], order: Sequence[int]) -> None:
 
 
 def sort_by_first(rows: list[Any]) -> None:
-    """Sort tuples by their first items, stably."""
+    """Sort tuples by their first element. The sort is stable."""
     if len(rows) <= SLOW_AT_ONCE:
         rows.sort(key=_FIRST)
     else:

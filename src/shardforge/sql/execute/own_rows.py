@@ -1,6 +1,6 @@
-"""Where nobody asks for an order, a transaction's own rows come last, in the order in which it wrote them.
+"""Makes unordered scans return a transaction's own rows last, in the order in which it wrote them.
 
-PostgreSQL gives them so. Tests of applications rely on it, and most run inside one transaction
+PostgreSQL returns them in this order. Application tests rely on it, and most of them run inside one transaction
 (docs/internals/storage-and-repair.md).
 """
 
@@ -17,16 +17,16 @@ from shardforge.sql.execute.cursors import Cursor, Staged, chunks, one_batch
 from shardforge.txn.writes import WriteBuffer
 
 WRITES_MAX: Final = limits.declare(__name__, "WRITES_MAX", 10_000, small=2)
-"""The limit on written rows and index entries. Beyond it scans keep key order: each would have to look at them all."""
+"""Above this many written rows and index entries, scans use key order, because each would have to visit them all."""
 
 
 def has_own(writes: WriteBuffer, spans: Sequence[Bounds]) -> bool:
-    """Whether `OwnLast` has something to do in a scan of these spans."""
+    """Whether the transaction has written to these spans, and few enough keys for `OwnLast` to apply."""
     return len(writes.values) <= WRITES_MAX and any(writes.touches(start, end) for start, end in spans)
 
 
 class OwnLast(Staged):
-    """The pairs of a cursor, those that the transaction had written when the scan began behind all others."""
+    """Reorders a cursor's pairs so that those the transaction wrote before the scan began come last."""
 
     def __init__(self, source: Cursor, writes: WriteBuffer) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""Cursors over what an access selects: the entries of an index, and pairs of a row's key and its stored bytes."""
+"""Defines cursors over the data that an access path selects: index entries, and (row key, stored row) pairs."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ from shardforge.txn.remote_filter import filter_of_owner
 
 _COMPLEMENT: Final = bytes([255 - byte for byte in range(256)])
 MERGED_MAX: Final = 4 * BATCH_ROWS
-"""About this many entries of all spans are in memory while the spans are merged."""
+"""The approximate total number of entries that are buffered while spans are merged."""
 _SIEVED_MIN: Final = 8
-"""Fewer rows are fetched sooner than the spans of all buckets are made."""
+"""With fewer rows than this, fetching them is faster than building the spans of all buckets to filter them."""
 
 
 def pairs(
     reader: AccessReader, run: Run, row: Any = (), remote_filter: RemoteFilter | None = None, *, fetches: bool = True
 ) -> Cursor:
-    """(row key, stored row) of everything that is selected; what does not pass the remote filter may be missing.
+    """Open a cursor over the selected (row key, stored row) pairs. Rows that fail the remote filter can be omitted.
 
-    Without `fetches`, the entries of an index may stand in for their rows.
+    If `fetches` is false, the cursor can return index entries instead of their rows.
     """
     run.exec.usage.of(reader.used).scans += 1
     if reader.inverted is not None:
@@ -41,7 +41,7 @@ def pairs(
 
 
 def entries(reader: AccessReader, run: Run, row: Any = (), remote_filter: RemoteFilter | None = None) -> Cursor:
-    """(key, value) of the selected entries of an index that is not inverted. The primary index's are the rows."""
+    """Open a cursor over the selected entries of a non-inverted index. The primary index's entries are rows."""
     access = reader.access
     if access.point:
         return Points(run, reader.keys(row, run))
@@ -56,13 +56,13 @@ def entries(reader: AccessReader, run: Run, row: Any = (), remote_filter: Remote
 
 
 async def present(keys: list[bytes], run: Run) -> Pairs:
-    """The pairs under those of the keys that have a value."""
+    """Return (key, value) for each of the keys that exists."""
     values = await run.reader.get_many(keys)
     return [(key, value) for key, value in zip(keys, values, strict=False) if value is not None]
 
 
 async def fetched(reader: AccessReader, found: Pairs, run: Run, fetches: bool) -> Pairs:
-    """(row key, stored row) for entries of the access's index, which count as read. `fetches`: as for `pairs`."""
+    """Fetch (row key, stored row) for these index entries, and count them as read. See `pairs` for `fetches`."""
     run.see(len(found))
     reader.read += len(found)
     owns = reader.owns
@@ -75,9 +75,9 @@ async def fetched(reader: AccessReader, found: Pairs, run: Run, fetches: bool) -
 
 
 async def entries_up_to(reader: AccessReader, run: Run, most: int, kept: Pairs | None = None) -> int:
-    """The number of entries that an access selects. Counting ends once there are more than `most`.
+    """Count the entries that an access path selects, stopping once there are more than `most`.
 
-    `kept` gets the first entries, if they are small and counting reads them in the order in which a scan would.
+    The first entries are appended to `kept` if they are small and are counted in the order that a scan would use.
     """
     count = 0
     if reader.arms:
@@ -97,7 +97,7 @@ async def entries_up_to(reader: AccessReader, run: Run, most: int, kept: Pairs |
 
 
 class KeptEntries(Cursor):
-    """All entries of an access, which were read to count them. The scan that begins next takes them from its run."""
+    """All entries of an access path, saved from counting them. The next scan takes them from `Run.counted`."""
 
     def __init__(self, access: Access, found: Pairs) -> None:
         self.access = access
@@ -112,11 +112,11 @@ class KeptEntries(Cursor):
         return some or None
 
     def close(self) -> None:
-        """It holds nothing."""
+        """There is nothing to release."""
 
 
 class Fetched(Cursor):
-    """The rows that a cursor over entries leads to."""
+    """Fetches the rows that the entries of another cursor point to."""
 
     def __init__(self, reader: AccessReader, source: Cursor, run: Run, fetches: bool) -> None:
         self._reader = reader
@@ -135,7 +135,7 @@ class Fetched(Cursor):
 
 
 class Points(Cursor):
-    """The pairs under some keys."""
+    """Looks up a list of keys."""
 
     def __init__(self, run: Run, keys: list[bytes]) -> None:
         self._run = run
@@ -152,11 +152,11 @@ class Points(Cursor):
         return None
 
     def close(self) -> None:
-        """It holds nothing."""
+        """There is nothing to release."""
 
 
 class Spans(Cursor):
-    """The pairs of one span after the other."""
+    """Scans spans one after another."""
 
     def __init__(
         self, run: Run, spans: list[Bounds], reverse: bool = False, remote_filter: RemoteFilter | None = None
@@ -172,7 +172,7 @@ class Spans(Cursor):
 
 
 class Merged(Cursor):
-    """The pairs of all spans, in the order of what follows the first `skip` bytes of their keys."""
+    """Merges the pairs of several spans, ordered by the key suffix after the first `skip` bytes."""
 
     def __init__(
         self, run: Run, spans: list[Bounds], skip: int, reverse: bool, remote_filter: RemoteFilter | None
@@ -183,11 +183,11 @@ class Merged(Cursor):
         self._remote_filter = remote_filter
         self._pace = Pace()
         self._rests: list[Bounds | None] = list(spans)
-        """What has not been read of each span."""
+        """The unread remainder of each span."""
         self._waiting: list[Pairs] = [[] for _ in spans]
-        """The pairs of each span that have been read and not given out, the next one last."""
+        """The buffered pairs of each span, in reverse order, so that the next one is last."""
         self._drained = list(range(len(spans)))
-        """The spans of which more has to be read before the next pair is known."""
+        """The spans whose buffers must be refilled before the next pair can be chosen."""
         self._heap: list[tuple[bytes, int]] = []
         self._most = 0
 
@@ -228,15 +228,15 @@ class Merged(Cursor):
                 self._drained.append(number)
 
     def _place(self, key: bytes) -> bytes:
-        """No key is a prefix of another, so complements sort the other way round."""
+        """Return the heap key. No key is a prefix of another, so complementing the bytes reverses the order."""
         return key[self._skip :].translate(_COMPLEMENT) if self._reverse else key[self._skip :]
 
     def close(self) -> None:
-        """It holds nothing between two reads."""
+        """No resources are held between reads."""
 
 
 def _to_fetch(reader: AccessReader, found: Collection[bytes], run: Run, row: Any) -> list[bytes]:
-    """The row keys that an access has gathered, in order, without those outside its spans of the primary index."""
+    """Sort the row keys that an access path has collected, and drop those outside its primary index spans."""
     keys: list[bytes] = list(in_order(found))
     if reader.within is None or len(keys) < _SIEVED_MIN:
         return keys
@@ -250,7 +250,7 @@ def _to_fetch(reader: AccessReader, found: Collection[bytes], run: Run, row: Any
 
 
 class _Searched(Cursor):
-    """The rows that an inverted index finds; all of the table where the question says nothing."""
+    """Returns the rows that an inverted index finds, or the whole table if the search constrains no term."""
 
     def __init__(self, reader: AccessReader, inverted: InvertedReader, run: Run, row: Any) -> None:
         self._reader = reader
@@ -289,7 +289,7 @@ class _Searched(Cursor):
 
 
 class _United(Cursor):
-    """The rows that any arm of a union finds, in the order of their keys."""
+    """Returns the rows that any arm of a union finds, in key order."""
 
     def __init__(self, reader: AccessReader, run: Run, row: Any) -> None:
         self._reader = reader
@@ -311,7 +311,7 @@ class _United(Cursor):
         if arm.primary and arm.access.point:
             keys.update(dict.fromkeys(arm.keys(self._row, self._run)))
             return roomy(keys)
-        place = 0 if arm.primary or arm.inverted is not None else 1  # of the row's key
+        place = 0 if arm.primary or arm.inverted is not None else 1  # the position of the row key in a pair
         source = pairs(arm, self._run, self._row, fetches=False)
         try:
             while (found := await source.next(ALL_ROWS)) is not None:
@@ -322,4 +322,4 @@ class _United(Cursor):
         return keys
 
     def close(self) -> None:
-        """It holds nothing between two reads."""
+        """No resources are held between reads."""

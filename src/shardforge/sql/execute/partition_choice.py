@@ -1,9 +1,12 @@
-"""Which partitions a statement needs, by the values with which it is about to run.
+"""Prunes partitions before a statement runs, using the values of that execution.
 
-A scan needs those that may have rows for its conditions. An INSERT needs those that its rows belong to. An UPDATE or
-DELETE needs those that it reads, and those that rows may move to.
-Invariant: what is not known before the statement runs excludes nothing. So a choice is never too small.
-Only an INSERT may leave out the partitions of unknown rows, which it then reaches when it runs (`_may_reach`).
+A scan needs the partitions that can contain rows matching its conditions. An INSERT needs those that its rows belong
+to. An UPDATE or DELETE needs those that it reads, and those that rows can move to.
+
+Invariant: a value that is unknown before the statement runs excludes no partition, so the chosen set is never too
+small. The one exception is an INSERT, which can omit the partitions of unknown rows and open them at run time
+(`_may_reach`).
+
 Source: PostgreSQL 15, src/backend/partitioning/partprune.c (initial pruning).
 """
 
@@ -35,17 +38,17 @@ from shardforge.sql.types import oids
 
 _UNKNOWN: Final = object()
 _OF_A_RUN: Final = (tree.ColumnRef, tree.Subquery, tree.Placeholder, tree.ListedRows, tree.RowFact, tree.DomainCast)
-"""Expressions that need a row, or that may run a query."""
+"""Expression types that need a row or can run a query, and so cannot be evaluated in advance."""
 _TIMES: Final = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL)
 
 type Names = tuple[str, ...]
-"""The columns of a partition key. A tree's levels number their columns differently. A computed one has no name."""
+"""The column names of a partition key, with "" for an expression. Column numbers differ between tree levels."""
 type Found = dict[int, set[int]]
 type Select = Callable[[PartitionMap, Names], Iterable[int]]
 
 
 class _Value:
-    """An expression whose value may be known before the statement runs."""
+    """An expression that can possibly be evaluated before the statement runs."""
 
     def __init__(self, expression: Expression) -> None:
         parts = list(walk.nodes(expression))
@@ -55,14 +58,14 @@ class _Value:
         self._reads_settings = any(map(_may_read_settings, parts))
 
     def of(self, given: Parameters, *, has_parameters: bool, is_steady: bool) -> Any:
-        """The value, or _UNKNOWN. `is_steady`: nothing changes the session's settings while the statement runs."""
+        """Return the value, or _UNKNOWN. `is_steady` means that the statement cannot change session settings."""
         if self._reads_settings and not is_steady:
             return _UNKNOWN
         if self._function is None or (self._has_parameters and not has_parameters):
             return _UNKNOWN
         try:
             return self._function((), given)
-        except DatabaseError:  # the statement raises it, if it gets so far
+        except DatabaseError:  # the statement itself raises the error if it reaches this expression
             return _UNKNOWN
 
 
@@ -80,7 +83,7 @@ def _may_read_settings(part: object) -> bool:
 
 
 type _Values = Callable[[_Value], Any]
-"""The values of one execution."""
+"""Evaluates expressions for one execution."""
 
 
 class _Conditions:
@@ -95,7 +98,7 @@ class _Conditions:
         self._tests: dict[object, list[tuple[Test, _Value]]] = {}
 
     def select(self, values: _Values, known: PartitionMap, names: Names) -> Iterable[int]:
-        """The partitions of one level that may have rows for them."""
+        """Return the partitions at one level that can contain matching rows."""
         found = [(test, value) for test, own in self._of(known, names) if (value := values(own)) is not _UNKNOWN]
         return known.holders([test for test, _ in found], [listed(test, value) for test, value in found])
 
@@ -110,14 +113,17 @@ class _Conditions:
 
 
 class _NewRow:
-    """Selects the partition of a row that is inserted, or that an UPDATE makes."""
+    """Selects the partition of an inserted row, or of the new version of an updated row."""
 
     def __init__(self, columns: Mapping[str, Expression]) -> None:
         self.columns = columns
         self._values: dict[str, _Value] = {}
 
     def select(self, values: _Values, unknown: Select, known: PartitionMap, names: Names) -> Iterable[int]:
-        """The row's partition at one level; none if the statement will fail. `unknown` selects for an unknown key."""
+        """Return the row's partition at one level, or none if the statement will fail.
+
+        If the partition key is unknown, `unknown` makes the selection.
+        """
         key = []
         for name in names:
             if name not in self._values and name in self.columns:
@@ -127,7 +133,7 @@ class _NewRow:
             key.append(value)
         try:
             found = known.find(key)
-        except DatabaseError:  # the statement raises it, if it gets so far
+        except DatabaseError:  # the statement itself raises the error if it reaches this row
             return known.names
         return () if found is None else (found,)
 
@@ -141,16 +147,16 @@ def _none(known: PartitionMap, names: Names) -> Iterable[int]:
 
 
 def changes_of_partitioned(parts: Iterable[object]) -> list[tree.Insert | tree.Update | tree.Delete]:
-    """The changes of partitioned tables among the nodes of a statement."""
+    """Return the INSERT, UPDATE and DELETE nodes of a statement that target partitioned tables."""
     changes = (part for part in parts if isinstance(part, (tree.Insert, tree.Update, tree.Delete)))
     return [change for change in changes if change.table.partitioning is not None]
 
 
 class PartitionChoice:
-    """Chooses the partitions for the executions of one statement. It knows no partition itself."""
+    """Chooses the partitions for each execution of one statement. It stores no reference to any partition."""
 
     def __init__(self, bound: tree.BoundStatement, readings: Sequence[Reading]) -> None:
-        """`bound` has numbered scans, and `readings` are the places at which its plan reads them."""
+        """The scans of `bound` must be numbered. `readings` lists where its plan reads each of them."""
         parts = list(walk.nodes(bound))
         self._is_steady = not any(map(_may_change_settings, parts))
         self._read = [part.table for part in parts if type(part) is tree.Scan]
@@ -165,13 +171,14 @@ class PartitionChoice:
         """False if every execution needs all partitions."""
 
     def choose(self, catalog: CatalogSnapshot, given: Parameters, *, has_parameters: bool) -> Chosen:
-        """The partitions of one execution. Without `has_parameters`, they suit any values of the parameters."""
+        """Choose the partitions of one execution. Without `has_parameters`, the choice is valid for any parameters."""
         values = partial(_Value.of, given=given, has_parameters=has_parameters, is_steady=self._is_steady)
         read: dict[int, Found] = {}
         for conditions in self._conditions:
             number = conditions.number
             _descend(catalog, self._scanned[number], partial(conditions.select, values), read.setdefault(number, {}))
-        for number in self._scanned.keys() - read.keys():  # a rule has dropped the scan, and may not do so again
+        # A planner rule removed the scan, but might not when replanning.
+        for number in self._scanned.keys() - read.keys():
             _descend(catalog, self._scanned[number], _all, read.setdefault(number, {}))
         changed: dict[int, Found] = {}
         for change, rows in self._changes:
@@ -192,9 +199,10 @@ class PartitionChoice:
         return Chosen(_frozen(read), _frozen(changed))
 
     def _may_reach(self, catalog: CatalogSnapshot, insert: tree.Insert) -> bool:
-        """Whether an INSERT may plan and lock a partition only when it has a row for it.
+        """Whether an INSERT can defer planning and locking a partition until it has a row for it.
 
-        It must not read that tree, or run users' code that could. Replica identities are checked when it is planned.
+        The statement must not read the same partition tree, or run user code that could. Replica identities are checked
+        at planning time.
         """
         updates = insert.conflict is not None and insert.conflict.assignments is not None
         if not self._is_steady or (updates and publications(catalog)):
@@ -213,7 +221,7 @@ def _descend(catalog: CatalogSnapshot, table: Table, select: Select, found: Foun
 
 
 def _add_moves(catalog: CatalogSnapshot, table: Table, row: _NewRow, values: _Values, found: Found) -> None:
-    """Add the partitions to which an UPDATE may move the rows of those that are `found`."""
+    """Add the partitions to which an UPDATE can move rows from the partitions in `found`."""
     below = [oid for oids_below in found.values() for oid in oids_below]
     tables = [table, *filter(None, map(catalog.table_by_id, below))]
     if any(one.triggers and (has_before(one, UPDATE) or any(t.enabled == "R" for t in one.triggers)) for one in tables):
@@ -243,7 +251,7 @@ def _may_change_settings(part: object) -> bool:
 
 
 def _new_rows(change: tree.Insert | tree.Update | tree.Delete) -> list[dict[str, Expression]]:
-    """The expressions that a change gives to the columns of its new rows, by the names of these columns."""
+    """Return, for each new row of a statement, the expressions assigned to its columns, keyed by column name."""
     if isinstance(change, tree.Delete):
         return []
     names = {attnum: name for name, attnum in _attnums(change.table).items()}
@@ -258,7 +266,7 @@ def _new_rows(change: tree.Insert | tree.Update | tree.Delete) -> list[dict[str,
 
 
 def _rows_of(source: object) -> list[dict[ColumnId, Expression]]:
-    """Expressions for some columns of a relation. Each of its rows has the values of one of these dictionaries."""
+    """Return expressions for some columns of a relation. Each of its rows matches one of the dictionaries."""
     match source:
         case tree.Values(columns=columns, rows=rows):
             return [dict(zip(columns, row, strict=True)) for row in each(rows)]

@@ -1,4 +1,4 @@
-"""The precautions against seeing a plan's own writes, and against reordered or repeated effects. PURE."""
+"""Decides how to keep a plan from seeing its own writes, and from reordering or repeating side effects. PURE."""
 
 from __future__ import annotations
 
@@ -16,43 +16,43 @@ from shardforge.sql.plan import nodes
 from shardforge.sql.plan.lazy import LazyColumn
 
 _UNDONE: Final = effects.CHANGES & ~(effects.LOCK | effects.NOTICE)
-"""The changes that a retry needs a savepoint for. Advisory locks are released without one."""
+"""The side effects that a retry must undo with a savepoint. Advisory locks are released without one."""
 _OF_TRIGGERS: Final = effects.CUSTOM_SETTING | effects.SEQUENCE
-"""The changes of a BEFORE trigger that calls without an effect of their own can see."""
+"""The side effects of a BEFORE trigger that otherwise effect-free calls can observe."""
 _OPERATIONS: Final = {nodes.Insert: INSERT, nodes.Update: UPDATE, nodes.Delete: DELETE}
 
 
 class Precautions(NamedTuple):
-    """The precautions of one plan."""
+    """The precautions that one plan requires."""
 
     changes_in_with: bool
-    """Whether WITH has changes, so that two parts of the statement may meet the same row."""
+    """Whether it has data-modifying CTEs, so that two parts of the statement can modify the same row."""
     keeps_with: bool
-    """Whether it changes rows and has WITH, whose queries then last to its end."""
+    """Whether it modifies rows and has CTEs, which must then stay open until the statement ends."""
     collects: bool
-    """Whether a query may begin again, so that it hands out no row before it has all."""
+    """Whether it is a query that can be retried, so that it must collect all rows before returning any."""
     hides_own_writes: bool
-    """Whether it may read after it has written. It must then see the tables as they were before."""
+    """Whether it can read after it has written. Those reads must see the tables as they were before it began."""
     needs_savepoint: bool
-    """Whether it may have written by the time it begins again, so that those writes must be taken back."""
+    """Whether it can have written before a retry, so that those writes must be rolled back."""
     stops: bool
-    """Whether a part of it may leave rows of another part untaken."""
+    """Whether one of its operators can stop before consuming all of its input."""
     skips: bool
-    """Whether it says SKIP LOCKED."""
+    """Whether it uses SKIP LOCKED."""
     resumes: bool
-    """Whether nothing but its outputs and LIMIT come behind its locks, so that a cursor can take them row by row."""
+    """Whether only projections and LIMIT are above its locking node, so that a cursor can lock row by row."""
     changes_keys: bool
-    """Whether it may change unique keys, and can begin again after it has waited for one (`dml/key_locks.py`)."""
+    """Whether it can modify unique keys, and so be retried after waiting for one (`dml/key_locks.py`)."""
     singly: bool
-    """Whether the order of its effects can show, so that it runs row by row."""
+    """Whether the order of its side effects is observable, so that it must run row by row."""
     reads_snapshot: bool
-    """Whether it changes rows, and calls a stable function that reads tables."""
+    """Whether it modifies rows and calls a stable function that reads tables."""
     may_retry: bool
-    """Whether it may meet a changed row, so that the effects of its attempts are tracked (`attempts.py`)."""
+    """Whether it can be retried after a concurrent update, so that side effects are tracked (`attempts.py`)."""
 
 
 def precautions_for(root: nodes.Node) -> Precautions:
-    """The precautions that the plan needs."""
+    """Return the precautions that the plan requires."""
     found = nodes.all_below(root)
     in_with = any(cte.modifies for node in found if isinstance(node, nodes.With) for cte in node.ctes)
     lockers = [node for node in found if isinstance(node, nodes.LockRows)]
@@ -92,7 +92,7 @@ def precautions_for(root: nodes.Node) -> Precautions:
 
 
 def _shows_order(plan: list[nodes.Node], changes: list[nodes.Modification], found: Effects) -> bool:
-    """Whether anything could tell that one step has been taken for several rows before the next step."""
+    """Whether batching is observable: running one step for several rows before the next step could change results."""
     if changes and found & effects.BESIDE_WRITES:
         return True
     made = found & effects.CHANGES
@@ -102,7 +102,7 @@ def _shows_order(plan: list[nodes.Node], changes: list[nodes.Modification], foun
 
 
 def _stages(plan: list[nodes.Node]) -> Iterator[list[Any]]:
-    """The nodes of each step that a batch takes as a whole. An inlined body may stand in several steps."""
+    """Yield the nodes of each step that processes a whole batch. An inlined body can appear in several steps."""
     for node in plan:
         if isinstance(node, nodes.Insert):
             steps: tuple[Any, ...] = node.statement.defaults, node.statement.conflict
@@ -120,7 +120,11 @@ def _stages(plan: list[nodes.Node]) -> Iterator[list[Any]]:
 
 
 def _may_change_keys(update: nodes.Update) -> bool:
-    """A view has no keys. Rows with BEFORE triggers get the stronger lock at once, so they do not count."""
+    """Whether an UPDATE can modify unique keys.
+
+    Views have no keys. Tables with BEFORE triggers are excluded, because their rows get the stronger lock from the
+    start.
+    """
     change = update.change
     if change.table.is_view or (change.partitions is None and has_before(change.table, UPDATE)):
         return False
@@ -134,7 +138,7 @@ def _below_outputs(node: nodes.Node) -> nodes.Node:
 
 
 def _of_change(change: nodes.Modification, *, locks: bool, singly: bool) -> tuple[bool, bool]:
-    """(hides_own_writes, needs_savepoint); `locks`: whether its source has FOR UPDATE or its kin."""
+    """Return (hides_own_writes, needs_savepoint). `locks` is true if the source has a locking clause."""
     late = [change.returning]
     if not isinstance(change, nodes.Delete):
         late += [tests.values.plan for tests in (change.tests, change.options) if tests is not None]
@@ -143,7 +147,7 @@ def _of_change(change: nodes.Modification, *, locks: bool, singly: bool) -> tupl
         late += [tests.values.plan for tests in (change.visible, change.met, change.updated) if tests is not None]
         needs_savepoint = locks and (singly or bool(summary(change.source) & _UNDONE))
     else:
-        # Functions of the condition run before the rows are locked, and a lazy source is read after rows are written.
+        # Functions in the condition run before rows are locked, and a lazy source is read after rows are written.
         needs_savepoint = bool(summary(change.source) & _UNDONE) or (
             singly and (is_lazy(change.source) or (locks and change.change.table.is_view))
         )

@@ -1,8 +1,8 @@
-"""Reading ahead for a subquery that runs for each outer row and begins with an index access.
+"""Prefetches for a correlated subquery that runs once per outer row and starts with an index access.
 
-The entries for many outer rows are read together, and then their rows. The subquery's scan finds its first pairs in
-memory, and reads on by itself if it needs more. Joins by unique keys above the scan look up their partners ahead too.
-Nothing that is done ahead has an effect or raises an error, so errors and volatile functions keep their order.
+The index entries for many outer rows are read together, and then their rows. The subquery's scan finds its first pairs
+in memory, and reads further by itself if it needs more. Unique-key joins above the scan also prefetch their matches.
+Prefetching has no side effects and raises no errors, so errors and volatile functions keep their order.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.operators.scans import TableScanOperator
 
 SHARE_MIN: Final = max(2, BATCH_ROWS // 64)
-"""The outer rows share a batch of entries. Each gets at least this many, if its scan wants them."""
+"""The outer rows share one batch of entries. Each gets at least this many, if its scan needs them."""
 
 
 class ReadAhead:
-    """The reads of one scan for the outer rows of one execution. `given`: the columns of those rows that it needs."""
+    """Prefetches one scan for the outer rows of one execution. `given` lists the outer columns that it uses."""
 
     def __init__(self, scan: TableScanOperator, given: list[tuple[ColumnId, int]]) -> None:
         self.access = scan.access
@@ -35,12 +35,15 @@ class ReadAhead:
         self._rows: list[Row] = []
         self._start = 0
         self._found: list[Cursor | None] = []
-        """The pairs for `_rows` from `_start` on; None where the scan is to read by itself."""
+        """The prefetched pairs for `_rows`, starting at `_start`. None means that the scan must do its own read."""
         self._ready: Cursor | None = None
         self._moment: int | None = None
 
     async def prepare(self, rows: list[Row], at: int, run: Run) -> None:
-        """The subquery is about to run for `rows[at]`, and then for those behind it. It sets `run.outer` afterwards."""
+        """Prefetch for `rows[at]` and the rows after it.
+
+        This overwrites `run.outer`, so the caller sets it afterwards.
+        """
         if run.singly and self._has_outlasted_settings(run):
             self._rows, self._found = [], []
         elif rows is not self._rows or at >= self._start + len(self._found):
@@ -53,13 +56,13 @@ class ReadAhead:
         run.ahead = self
 
     def _has_outlasted_settings(self, run: Run) -> bool:
-        """Whether the statement has changed a setting since the first row. Keys that are made ahead may be wrong."""
+        """Whether the statement has changed a setting since the first row, which can invalidate precomputed keys."""
         if self._moment is None:
             self._moment = run.moment()
         return self._moment != run.moment()
 
     def take(self, goal: int) -> Cursor | None:
-        """The scan's pairs for the current outer row, if they were read ahead."""
+        """Return the scan's pairs for the current outer row, if they were prefetched."""
         self.access.first_goal = 1 if self.access.single else goal
         return self._ready
 
@@ -74,7 +77,7 @@ class ReadAhead:
             self._enter(row, run)
             try:
                 keys.append(self.access.key((), run))
-            except QueryError:  # the scan raises it, if it gets so far
+            except QueryError:  # the scan itself raises the error if it reaches this row
                 keys.append(None)
         values = iter(await run.reader.get_many([key for key in keys if key is not None]))
         groups: list[Pairs | None] = []
@@ -93,7 +96,7 @@ class ReadAhead:
             self._enter(row, run)
             try:
                 own = self.access.spans((), run)
-            except QueryError:  # the scan raises it, if it gets so far
+            except QueryError:  # the scan itself raises the error if it reaches this row
                 continue
             if len(own) == 1:
                 places.append(place)
@@ -106,11 +109,11 @@ class ReadAhead:
         return await self._cursors(groups, rests, run)
 
     async def _cursors(self, groups: list[Pairs | None], rests: list[Bounds | None], run: Run) -> list[Cursor | None]:
-        """A cursor for each group of entries and what is left of its span. One that has not begun holds nothing."""
+        """Return a cursor for each group of entries and the rest of its span. Unstarted cursors hold no resources."""
         access, reverse, fetches = self.access, self.access.access.reverse, self._scan.fetches
         entries = [entry for group in groups if group is not None for entry in group]
         found = await fetched(access, entries, run, fetches)
-        if len(found) < len(entries):  # damaged files have lost a row
+        if len(found) < len(entries):  # a row is missing because of corrupt files
             return [None] * len(groups)
         await self._scan.announce(found, run)
         counts = run.exec.usage.of(access.used)

@@ -1,4 +1,7 @@
-"""A statement whose result gets other columns while it waits for a table's lock, as `SELECT *` behind ALTER TABLE."""
+"""Handles a statement whose result columns change while it waits for a table lock.
+
+An example is `SELECT *` queued behind an ALTER TABLE.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,10 @@ from shardforge.errors import QueryError
 
 
 class ReshapedError(QueryError):
-    """Nothing of a prepared statement has run. Whoever has not told anybody its columns may run it as it is `now`."""
+    """The result columns of a prepared statement changed before any of it ran.
+
+    A caller that has not yet described the columns to its client can run the replanned statement, `now`, instead.
+    """
 
     def __init__(self, before: Any, now: Any) -> None:
         super().__init__("cached plan must not change result type", "0A000")
@@ -20,11 +26,11 @@ class ReshapedError(QueryError):
 async def run_undescribed[T](
     run: Callable[[Any, Sequence[Any]], Awaitable[T]], prepared: Any, params: Sequence[Any]
 ) -> T:
-    """A session's `run`, for a caller that takes the columns from the outcome."""
+    """Call a session's `run`, retrying if the columns change. For callers that take the columns from the result."""
     while True:
         try:
             return await run(prepared, params)
         except ReshapedError as error:
-            if error.before is not prepared:  # it is of a statement inside this one
+            if error.before is not prepared:  # the error belongs to a nested statement
                 raise
             prepared = error.now

@@ -1,4 +1,4 @@
-"""Rows of the wanted columns from the pairs of key and stored bytes."""
+"""Decodes (key, stored bytes) pairs into rows of the wanted columns."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ from shardforge.storage.rows.packing import Trimmer
 from shardforge.telemetry.counters import COMPILED
 
 ROW_KEY: Final = 0
-"""The column number that stands for a row's key."""
+"""The pseudo column number of a row's key."""
 TABLE_OID: Final = -6
 _FACTS: Final = (CTID_COLUMN, DATED_CTID_COLUMN, XMIN, -3, -4, -5)
 """ctid in both forms, xmin, cmin, xmax, cmax."""
 _SPECIAL: Final = (ROW_KEY, STORED_ROW, TABLE_OID, *_FACTS)
 _FIELDS: Final = {ROW_KEY: KEY, STORED_ROW: ROW}
 _CARRIED_BYTES: Final = 8192
-"""A larger row is not carried along with values that nobody will read."""
+"""A stored row larger than this is trimmed to the needed columns before it is carried through the plan."""
 
 
 class RowReader:
-    """(key, stored value) -> a row of the wanted columns."""
+    """Decodes a (key, stored value) pair into a row of the wanted columns."""
 
     def __init__(self, table: Table, attnums: Sequence[int], carried: Sequence[int] = ()) -> None:
-        """`carried`: the columns that will be read from the stored row, if that is among the wanted ones."""
+        """If the stored row itself is a wanted column, `carried` lists the columns that are later read from it."""
         position, codec = stored_positions(table), codec_of(table)
         stored = [attnum for attnum in attnums if attnum > 0]
         special = [attnum for attnum in attnums if attnum <= 0]
@@ -56,7 +56,7 @@ class RowReader:
             self._trim = Trimmer(codec, [position[attnum] for attnum in carried]).trimmed
 
     def read(self, pairs: Pairs, ctx: Any, *, are_locked: bool = False) -> list[Row]:
-        """The rows of pairs that a statement has just read at its snapshot, or under their locks. It may wait."""
+        """Decode pairs that the statement has just read at its snapshot, or under their locks. This can wait."""
         if not self.reads_versions or not pairs:
             return self.rows(pairs)
         numbers = ctx.eval.session.numbers
@@ -69,7 +69,7 @@ class RowReader:
         return [self._with_facts(pair[0], pair[1], xmins[at], timestamps[at]) for at, pair in enumerate(pairs)]
 
     def rows(self, pairs: Pairs) -> list[Row]:
-        """The rows of some pairs, unless it `reads_versions`."""
+        """Decode pairs into rows. Not valid if `reads_versions` is set."""
         if self._fields is not None and self._trim is None:
             return self._fields.rows(pairs)
         if self._plain:
@@ -78,7 +78,7 @@ class RowReader:
         return [self.row(key, value) for key, value in pairs]
 
     def row(self, key: bytes, value: bytes) -> Row:
-        """The row of one pair, unless it `reads_versions`."""
+        """Decode one pair into a row. Not valid if `reads_versions` is set."""
         if len(value) > _CARRIED_BYTES and self._trim is not None:
             value = self._trim(value)
         if self._fields is not None:

@@ -1,4 +1,4 @@
-"""Functions over many rows at once, so that the loop is here and not around a call."""
+"""Compiles expressions into functions that process a whole batch of rows per call, which saves call overhead."""
 
 from __future__ import annotations
 
@@ -23,23 +23,23 @@ from shardforge.sql.types.collation.values import Order, comparable
 from shardforge.sql.types.registry import find_type, sort_key
 
 XMIN: Final = -2
-"""The number of that system column."""
+"""The column number of the `xmin` system column."""
 VERSION_COLUMNS: Final = frozenset({XMIN, DATED_CTID_COLUMN})
-"""The system columns for which a scan reads the timestamps of the rows' versions."""
+"""The system columns that require a scan to read the timestamps of row versions."""
 
 type RowsFunction = Callable[[list[Row], Any], list[Row]]
 
 
 _NUMBERING = ("txid_current", "txid_current_if_assigned", "pg_current_xact_id", "pg_current_xact_id_if_assigned")
 _SNAPSHOTS = ("txid_current_snapshot", "pg_current_snapshot")
-"""These functions are stable, but may ask the controller. So may the `age` of an xid."""
+"""These functions are stable, but can send a request to the controller, as can the `age` of an xid."""
 _VALIDATING = ("pg_input_is_valid", "pg_input_error_info", "jsonb_populate_record_valid")
-"""These check domains, whose rules may call functions of users."""
+"""These functions check domain constraints, which can call user-defined functions."""
 _WAITING = (*_NUMBERING, *_SNAPSHOTS, *_VALIDATING, "has_largeobject_privilege", "satisfies_hash_partition")
 
 
 def may_wait(values: Any) -> bool:
-    """Whether evaluating may wait: in volatile functions, in all that users have written, and for an `xmin`."""
+    """Whether evaluation can wait, as it can in volatile functions, in user-defined functions, and for `xmin`."""
     return any(_waits(node) for node in walk.nodes(values))
 
 
@@ -71,7 +71,7 @@ def _is_constant(part: Expression) -> bool:
 
 
 def _is_about_outer_row(part: Expression, layout: Layout) -> bool:
-    """Whether it only compares columns of outer rows. The subquery of a lazy column waits for a row."""
+    """Whether the predicate only compares outer columns. Lazy columns are excluded: their subqueries need a row."""
     columns = walk.references(part)
     if not columns or not columns.isdisjoint(layout) or walk.has(part, LazyColumn):
         return False
@@ -79,13 +79,16 @@ def _is_about_outer_row(part: Expression, layout: Layout) -> bool:
 
 
 def _is_about_subqueries(part: Expression, layout: Layout) -> bool:
-    """Whether it only asks subqueries that take nothing from the rows, and so keep their values."""
+    """Whether the predicate uses only subqueries that do not depend on the rows, so that its value is constant."""
     is_steady = not walk.is_volatile(part) and not has_effects(part)
     return is_steady and walk.has(part, LazyColumn) and walk.references(part).isdisjoint(layout)
 
 
 def constant_test(condition: Expression | None, layout: Layout, *, with_subqueries: bool = False) -> Function | None:
-    """The part of a condition that is the same for all rows: one test may spare a whole scan. None: there is none."""
+    """Compile the part of a condition that is the same for all rows, or return None if there is no such part.
+
+    Testing it once can avoid a whole scan.
+    """
     constant = walk.conjunction(
         [
             part
@@ -99,13 +102,13 @@ def constant_test(condition: Expression | None, layout: Layout, *, with_subqueri
 
 
 def filter_function(condition: Expression, layout: Layout) -> RowsFunction:
-    """Rows -> those for which the condition is true."""
+    """Return a function that selects the rows for which the condition is true."""
     test = compile_condition(condition, layout)
     return lambda rows, ctx: [row for part in parts(rows) for row in part if test(row, ctx)]
 
 
 def row_function(outputs: Sequence[Expression], layout: Layout) -> Function:
-    """(row, ctx) -> the tuple of the outputs' values."""
+    """Return a function that maps (row, ctx) to the tuple of output values."""
     offsets = [offset_of(output, layout) for output in outputs]
     if offsets and None not in offsets:
         picked = [offset for offset in offsets if offset is not None]
@@ -122,13 +125,13 @@ def row_function(outputs: Sequence[Expression], layout: Layout) -> Function:
 
 
 def project_function(outputs: Sequence[Expression], layout: Layout) -> RowsFunction:
-    """Rows -> rows of the outputs' values."""
+    """Return a function that maps a batch of rows to rows of output values."""
     offsets = [offset_of(output, layout) for output in outputs]
     if len(offsets) > 1 and None not in offsets:
         pick = itemgetter(*[offset for offset in offsets if offset is not None])
         return lambda rows, ctx: list(map(pick, rows))
     rest = [offset for offset in offsets[1:] if offset is not None]
-    if rest and len(rest) == len(offsets) - 1 and isinstance(outputs[0], tree.Const):  # as packed rows are
+    if rest and len(rest) == len(offsets) - 1 and isinstance(outputs[0], tree.Const):  # packed rows have this shape
         return _behind_constant(outputs[0].value, rest)
     if len(offsets) == 1:
         values = values_function(outputs[0], layout)
@@ -148,7 +151,7 @@ def _behind_constant(constant: Any, offsets: list[int]) -> RowsFunction:
 
 
 def values_function(expression: Expression, layout: Layout) -> Callable[[Sequence[Row], Any], list[Any]]:
-    """(rows, ctx) -> the expression's value for each."""
+    """Return a function that maps (rows, ctx) to the expression's value for each row."""
     offset = offset_of(expression, layout)
     if offset is not None:
         pick = itemgetter(offset)
@@ -158,20 +161,20 @@ def values_function(expression: Expression, layout: Layout) -> Callable[[Sequenc
 
 
 def is_narrow(oid: int) -> bool:
-    """Whether the values of a type are so small that nobody has to measure them."""
+    """Whether the values of a type are small enough that their memory need not be measured."""
     found = find_type(oid)
     return oid == oids.NUMERIC or (found is not None and found.length > 0 and found.kind != "p")
 
 
 def key_takes_room(key: Expression, layout: Layout) -> bool:
-    """Whether what rows are compared by may be large, and is no part of the row."""
+    """Whether a comparison key can be large and is stored separately from the row."""
     if not key.type or is_narrow(key.type):
         return False
     return offset_of(key, layout) is None or sort_key(key.type) is not None
 
 
 def key_function(keys: Sequence[Expression], layout: Layout) -> Callable[[Row, Any], tuple[Any, ...]]:
-    """(row, ctx) -> a hashable tuple, equal when the keys' values are equal in SQL (NULLs included)."""
+    """Return a function from (row, ctx) to a tuple that hashes and compares as the keys do in SQL. NULLs are equal."""
     functions = []
     for key in keys:
         function, transform = compile_expression(key, layout), sort_key(key.type)
@@ -187,7 +190,7 @@ def _transformed(function: Function, transform: Callable[[Any], Any]) -> Functio
 
 
 def join_keys_function(keys: Sequence[Expression], layout: Layout) -> Callable[[list[Row], Any], list[Any]]:
-    """(rows, ctx) -> their hashable keys, None where a part is NULL: such a row joins nothing."""
+    """Return a function from (rows, ctx) to hashable join keys. A key with a NULL is None, and matches no row."""
     offsets = [offset_of(key, layout) for key in keys]
     if None not in offsets and not any(sort_key(key.type) for key in keys):
         pick = itemgetter(*[offset for offset in offsets if offset is not None])
@@ -203,7 +206,7 @@ def join_keys_function(keys: Sequence[Expression], layout: Layout) -> Callable[[
 
 
 def row_key_function(types: Sequence[int], orders: Sequence[Order] = ()) -> Callable[[Row], tuple[Any, ...]] | None:
-    """Row -> a hashable key of the whole row by its columns' types and orders; None when the row itself is one."""
+    """Return a function from a row to a hashable key for its types and orders, or None if the row can be the key."""
     transforms = [comparable(orders[at] if orders else "", oid) if oid else None for at, oid in enumerate(types)]
     if not any(transforms):
         return None

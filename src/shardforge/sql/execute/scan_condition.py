@@ -1,8 +1,9 @@
-"""The condition of a scan, evaluated on as little of each stored row as it takes.
+"""Evaluates a scan's condition while decoding as little of each stored row as possible.
 
-    simple comparisons on the bytes -> the rest, on the columns that it names -> all columns of the rows that pass
+Simple comparisons run first, directly on the stored bytes. The rest of the condition then runs on just the columns that
+it references. Only the rows that pass are fully decoded.
 
-Invariant: parts are moved forward only if they cannot fail, and not at all where the condition has side effects.
+Invariant: a predicate is moved earlier only if it cannot fail. Nothing is reordered if the condition has side effects.
 """
 
 from __future__ import annotations
@@ -40,12 +41,12 @@ _OPERATORS: Final[dict[Any, str]] = {
 _MIRRORED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _LEAVES: Final = (tree.Const, tree.Param, tree.ColumnRef, tree.Relabel)
 _SPARED_MIN: Final = 3
-"""The rest of a condition has its own decoding if that spares this many columns of the rows that fail."""
+"""The rest of a condition decodes its columns separately if that skips this many columns of each rejected row."""
 
 
 @final
 class _Test:
-    """A part of a condition that looks at the bytes of one column."""
+    """A predicate that is evaluated on the stored bytes of one column."""
 
     def __init__(self, attnum: int, test: str, operand: Expression | None = None) -> None:
         self.attnum = attnum
@@ -54,7 +55,7 @@ class _Test:
         self._operand: Function | None = None if operand is None else compile_expression(operand, {})
 
     def passing(self, reader: FieldReader, place: int, pairs: Pairs, ctx: Any) -> Pairs:
-        """The rows for which it is true."""
+        """Return the pairs that satisfy the predicate."""
         test, operand = self._test, self._operand
         if operand is None:
             return reader.null(pairs, place, test == "null")
@@ -70,7 +71,10 @@ class _Test:
 
 
 def _test_of(part: Expression, attnums: dict[ColumnId, int], first: bool) -> _Test | None:
-    """The part as a test, if it is one. `first`: only tests come before it, so its operand may be any expression."""
+    """Convert a predicate to a `_Test`, if possible.
+
+    `first` means that only other tests precede it, so that its operand can be any expression.
+    """
     if isinstance(part, tree.NullTest) and not part.row:
         attnum = _attnum(part.arg, attnums)
         return _Test(attnum, "not null" if part.negated else "null") if attnum else None
@@ -99,14 +103,14 @@ def _test_of(part: Expression, attnums: dict[ColumnId, int], first: bool) -> _Te
 
 
 def _attnum(expression: Expression, attnums: dict[ColumnId, int]) -> int:
-    """The number of the stored column that an expression is; else 0."""
+    """Return the column number if the expression is a reference to a stored column, or else 0."""
     found = without_relabel(expression)
     return max(attnums.get(found.column, 0), 0) if isinstance(found, tree.ColumnRef) else 0
 
 
 @final
 class ScanCondition:
-    """Makes the rows of a scan that pass its condition."""
+    """Filters and decodes the rows of a scan."""
 
     def __init__(self, scan: TableScan) -> None:
         self.reader = RowReader(scan.table, scan.attnums, scan.carried if isinstance(scan, CarryingScan) else ())
@@ -117,7 +121,7 @@ class ScanCondition:
         self._tests: list[_Test] = []
         self._fields: FieldReader | None = None
         self._early: tuple[RowReader, Function] | None = None
-        """The reader of the columns that the rest of the condition names, and that rest."""
+        """A reader for the columns that the rest of the condition references, and that compiled condition."""
         if scan.condition is None or may_wait(scan.condition):
             return
         attnums = dict(zip(scan.columns, scan.attnums, strict=True))
@@ -144,7 +148,7 @@ class ScanCondition:
             self._late = compile_condition(rest, layout) if self._tests else self._whole
 
     def _narrowed(self, pairs: Pairs, ctx: Any) -> Pairs:
-        """The stored rows that pass the tests, and the part of the condition that has its own decoding."""
+        """Return the stored rows that pass the byte-level tests and the separately decoded part of the condition."""
         fields = self._fields
         if fields is not None:
             for place, test in enumerate(self._tests):
@@ -156,11 +160,11 @@ class ScanCondition:
         return [pair for part in parts(pairs) for pair in part if passes(reader.row(pair[0], pair[1]), ctx)]
 
     def rows(self, pairs: Pairs, ctx: Any) -> list[Row]:
-        """The rows that pass."""
+        """Decode the rows that satisfy the condition."""
         return _kept(self.reader.read(self._narrowed(pairs, ctx), ctx), self._late, ctx)
 
     def aligned_rows(self, pairs: Pairs, ctx: Any) -> list[Row | None]:
-        """The row of each pair; None where it does not pass."""
+        """Return one element per pair: its row, or None if it fails the condition."""
         narrowed, late = self._narrowed(pairs, ctx), self._late
         rows: list[Any] = self.reader.read(narrowed, ctx)
         if late is not None:
@@ -171,7 +175,7 @@ class ScanCondition:
         return [by_key.get(pair[0]) for pair in pairs]
 
     def passing(self, rows: list[Row], ctx: Any) -> list[Row]:
-        """Those rows of `reader` that pass."""
+        """Filter rows that `reader` has already decoded."""
         return _kept(rows, self._whole, ctx)
 
 

@@ -1,4 +1,4 @@
-"""What the executor asks of vector indexes. It stands apart from its operators, which load numpy."""
+"""Defines the executor's interface to vector indexes. It is separate from their operators, which load numpy."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from shardforge.txn.coordinator import Transaction
 
 
 class Proposal(NamedTuple):
-    """An index's answer. `keys` may repeat, and may name rows that the transaction does not see."""
+    """The candidates from an index search. `keys` can contain duplicates, and rows that the transaction cannot see."""
 
     keys: list[bytes]
     reach: float
-    """The index knows of no other row below this distance."""
+    """The index found no other row closer than this distance."""
     size: int
-    """How many vectors it has."""
+    """The number of vectors in the index."""
 
 
 class VectorSearch(Protocol):
@@ -25,8 +25,8 @@ class VectorSearch(Protocol):
     async def propose(
         self, table: Table, index: Index, transaction: Transaction, around: bytes | str, count: int, breadth: int
     ) -> Proposal | None:
-        """The `count` nearest rows, and all that the transaction may see otherwise than the index has them.
+        """Return the `count` nearest rows, plus all rows whose version in the transaction can differ from the index.
 
-        The search keeps `breadth` candidates. None: the index cannot answer now. It never waits for a build.
+        The search keeps `breadth` candidates. Returns None if the index is not available, and never waits for a build.
         """
         ...

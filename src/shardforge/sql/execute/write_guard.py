@@ -1,7 +1,8 @@
-"""Refuses rows that were encoded by another definition of their table than the locked one (rule R12).
+"""Rejects rows that were encoded for a table definition other than the locked one (rule R12).
 
-Whoever hands rows or files to a transaction names the descriptor that it has used. The check comes then, and not at
-COMMIT: the lock keeps other sessions' DDL away until the end, but the transaction's own DDL may change the table later.
+Code that passes rows or files to a transaction also passes the descriptor that it used. The check runs at that point
+and not at COMMIT: the lock blocks other sessions' DDL until the end, but the transaction's own DDL can still change the
+table later.
 """
 
 from __future__ import annotations
@@ -30,15 +31,19 @@ def check_encoding(encoded_for: Table, current: Table | None) -> None:
 
 
 def _row_format(table: Table) -> tuple[object, ...]:
-    """The parts of a definition that decide a row's key and value. Names, grants and comments change beside writers."""
+    """Return the parts of a definition that determine a row's key and value.
+
+    Names, grants and comments are excluded, because they can change concurrently with writers.
+    """
     columns = [(one.id, one.type_oid, one.typmod, one.domain, one.not_null, one.dropped) for one in table.columns]
     return table.id, table.storage_id, table.sharding, table.layouts, columns
 
 
 def _maintains(writer: Table, current: Table) -> bool:
-    """Whether a writer keeps all indexes and constraints of the current definition.
+    """Whether a writer maintains all indexes and constraints of the current definition.
 
-    A concurrent index build waits for the writers of one state before it enters the next, so only public indexes count.
+    Only public indexes count, because a concurrent index build waits for the writers of each state before it enters the
+    next.
     """
     written = {index.number for index in writer.indexes if index.state != "delete_only"}
     needed = {index.number for index in current.indexes if index.state == "public"}
@@ -50,7 +55,7 @@ def _constraints(table: Table) -> set[int]:
 
 
 def _is_committed(session: ExecHost, table: Table) -> bool:
-    """Whether other sessions know the table. One that the transaction has created needs no lock."""
+    """Whether the table is visible to other sessions. A table that this transaction created needs no lock."""
     committed = session.instance.catalog.snapshot_of(session.catalog.database.id)
     return committed is not None and committed.table_by_id(table.id) is not None
 

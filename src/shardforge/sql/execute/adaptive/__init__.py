@@ -1,7 +1,8 @@
-"""The operators that choose among plans while they run, because one plan serves all values of its parameters.
+"""Defines the operators that choose among alternative plans at run time.
 
-The compiler makes them of `Race`, `Choice`, `Branch`, `Parameter`, and an `IndexJoin` with a hash join behind it.
-docs/internals/planner.md gives the reasons and the bounds of their losses.
+They are needed because one plan serves all values of its parameters. The compiler builds them from the nodes `Race`,
+`Choice`, `Branch` and `Parameter`, and from an `IndexJoin` that has a hash join as its fallback.
+docs/internals/planner.md gives the rationale, and bounds the work that they can waste.
 
-Invariant: whichever way an execution takes, it gives the same rows, and in the order that was promised.
+Invariant: every alternative returns the same rows, in the order that the plan promises.
 """

@@ -1,4 +1,4 @@
-"""Operators that compute one value before their rows: the guard between two plans, or the ticket of a subquery."""
+"""Defines operators that compute one value before their rows: a guard that picks a plan, or a subquery's result."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from shardforge.sql.execute.operators.basic import Operator
 
 
 class Prelude(Operator):
-    """An operator whose rows are those of another, which it opens when the first are asked for."""
+    """An operator that returns the rows of another operator, which it opens on the first fetch."""
 
     @abstractmethod
     async def begin(self, run: Run) -> Cursor:
-        """The cursor of that other one."""
+        """Open the other operator."""
 
     def open(self, run: Run) -> Cursor:
         return _Begun(self, run)
@@ -40,7 +40,7 @@ class _Begun(Cursor):
 
 
 class Branch(Prelude):
-    """Runs one of two plans for the same rows, chosen by a condition that no row decides."""
+    """Runs one of two equivalent plans, chosen by a condition that does not depend on any row."""
 
     def __init__(self, guard: Expression, then: Operator, otherwise: Operator) -> None:
         super().__init__(then.columns)
@@ -53,7 +53,7 @@ class Branch(Prelude):
 
 
 class Parameter(Prelude):
-    """Gives its input's rows, for all of which a subquery's value is an outer column."""
+    """Evaluates a subquery once, binds its value as an outer column, and then returns the rows of its input."""
 
     def __init__(self, source: Operator, value: Operator) -> None:
         super().__init__(source.columns)

@@ -1,4 +1,4 @@
-"""The first rows of an order, by whichever of two plans gets there within a growing budget of rows to read."""
+"""Finds the first rows of an ordering by alternating between two plans, with a growing budget of rows to read."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Choice(Operator):
         self._top = top
         self._budget = budget
         self._turns: dict[int, int] = {}
-        """The turn that won, by a hash of the parameters, where it was not the first. It is only a hint."""
+        """The round that won, by a hash of the parameters, if it was not the first round. Only a hint."""
 
     def open(self, run: Run) -> Cursor:
         if first_rows(self._top, run) is None:
@@ -33,7 +33,7 @@ class Choice(Operator):
         return _Chosen(self, run)
 
     async def rows(self, run: Run, account: Account) -> list[Row]:
-        """The rows of one execution."""
+        """Alternate between the plans until one finishes within its budget, and return its rows."""
         wanted, outer = first_rows(self._top, run) or 0, run.budget
         values = hash(tuple([value for value in run.params if type(value) is int or type(value) is str]))
         turn = self._turns.get(values, 0)

@@ -1,4 +1,4 @@
-"""A join that looks its first left rows up, and leaves the others to a hash join once that turns out cheaper."""
+"""Defines a join that starts with index lookups, and switches to a hash join once that proves cheaper."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from shardforge.sql.execute.pairs import entries_up_to
 from shardforge.sql.plan.nodes import Hashed
 
 FIRST_ENTRIES: Final = limits.declare(__name__, "FIRST_ENTRIES", 100, small=2)
-"""The right side is not counted before this many of its entries would make hashing the cheaper way."""
+"""The right side is not counted until hashing would be cheaper even with this many right entries."""
 GROWTH: Final = 4
 HASHED_FOR_A_LOOK_UP: Final = 8
-"""A table of unknown size is hashed once it has at most this many rows for each that was looked up."""
+"""A table of unknown size is hashed once it has at most this many rows per lookup done so far."""
 
 
 class AdaptiveJoin(Operator):
-    """Looks left rows up in an index, and hands the rest to a hash join once they turn out to be many."""
+    """Looks up left rows in an index. If there are many, it passes the remainder to a hash join."""
 
     def __init__(self, look_ups: IndexJoin, hashing: HashJoin, plan: Hashed) -> None:
         super().__init__(look_ups.columns)
@@ -46,7 +46,10 @@ class AdaptiveJoin(Operator):
 
 
 class _FirstRows(Cursor):
-    """The batches of a cursor until hashing pays. The batch with which it does is `kept`."""
+    """Returns a cursor's batches until hashing becomes cheaper.
+
+    The batch that crosses that point is saved in `kept`.
+    """
 
     def __init__(self, source: Cursor, join: AdaptiveJoin, run: Run) -> None:
         self._source = source
@@ -82,7 +85,7 @@ class _FirstRows(Cursor):
         return False
 
     def close(self) -> None:
-        """Its source goes on."""
+        """Leave the source open, because the hash join continues to read it."""
 
 
 class _Adapting(Cursor):

@@ -1,4 +1,4 @@
-"""A join that begins with the input that turns out to have the fewest entries."""
+"""Chooses a join order at run time, starting with the input that turns out to have the fewest index entries."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ GROWTH: Final = 4
 
 
 class Lead(Prelude):
-    """See `nodes.Lead`. Each round counts a larger share of each limit, so the counts cost by the winner's entries."""
+    """See `nodes.Lead`.
+
+    Each round counts up to a larger fraction of each limit, so cost scales with the winner's size.
+    """
 
     def __init__(self, plans: list[Operator], node: nodes.Lead) -> None:
         super().__init__(node.columns)

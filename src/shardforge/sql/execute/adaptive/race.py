@@ -1,4 +1,4 @@
-"""A scan that changes to another index when that one turns out to have few entries."""
+"""Defines a scan that switches to another index (a rival) if that index turns out to have few matching entries."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from shardforge.sql.execute.pairs import KeptEntries, entries_up_to
 from shardforge.sql.plan import nodes
 
 FIRST_ROWS: Final = limits.declare(__name__, "FIRST_ROWS", 32, small=2)
-"""The scan reads at least this many rows, and as many as are wanted, before the first count."""
+"""Before the rivals are first counted, the scan reads at least this many rows, and as many as are wanted."""
 FIRST_ENTRIES: Final = limits.declare(__name__, "FIRST_ENTRIES", 400, small=2)
-"""At least this many entries are counted where the count comes first."""
+"""The minimum number of entries to count if the rivals are counted before the scan starts."""
 MARGIN: Final = 2
-"""A rival that is thought to be cheaper wins that count with up to this many times the entries of its estimate."""
+"""A rival estimated to be cheaper wins that initial count with up to this multiple of its estimated entries."""
 GROWTH: Final = 4
 ROWS_MAX: Final = limits.declare(__name__, "ROWS_MAX", 100_000, small=8)
-"""A scan that has given this many rows goes on alone, so that their keys need not be kept."""
+"""A scan that has returned this many rows stops considering rivals, so that it need not remember the keys."""
 
 
 class Rival:
-    """Another access, and the plan that gives the rows by it. See `nodes.Rival`."""
+    """An alternative access path, and the plan that returns the rows through it. See `nodes.Rival`."""
 
     def __init__(self, access: AccessReader, plan: Operator, pace: float) -> None:
         self.access = access
@@ -35,7 +35,7 @@ class Rival:
 
 
 class Race(Operator):
-    """Gives the rows of a scan, and changes to a rival scan if that turns out to have few entries."""
+    """Returns the rows of a scan, and switches to a rival scan if that turns out to have few entries."""
 
     def __init__(self, scan: TableScanOperator, rivals: list[Rival], node: nodes.Race) -> None:
         super().__init__(scan.columns)
@@ -43,7 +43,7 @@ class Race(Operator):
         self.rivals = rivals
         self.key = self.layout[node.key]
         self.first_entries = max(FIRST_ENTRIES, MARGIN * node.expected) if node.counts_first else 0
-        """How many entries of the rivals are counted before the scan begins."""
+        """The number of entries to count for each rival before the scan starts."""
         self.has_effects = scan.has_effects
 
     def first_scan(self) -> Operator | None:
@@ -61,12 +61,12 @@ class _Racing(Cursor):
         self._winner: Cursor | None = None
         self._read = 0
         self._due = 0
-        """The rivals are counted again when the scan has read this many rows; -1: never."""
+        """The rivals are counted again once the scan has read this many rows. -1 means never."""
         self._counted = 0
-        """No rival has so few entries."""
+        """Every rival is known to have more entries than this."""
         self._given: set[bytes] = set()
         self._entries: KeptEntries | None = None
-        """The winner's entries, until it takes them."""
+        """The winner's entries, held until its scan takes them."""
 
     async def next(self, goal: int) -> list[Row] | None:
         race, run = self._race, self._run
@@ -103,12 +103,12 @@ class _Racing(Cursor):
                 self._due, self._given = -1, set()
 
     async def _count(self, least: int) -> None:
-        """Begin the first rival that has few entries beside the rows that the scan has read, or `least` at most."""
+        """Open the first rival with few entries relative to the rows read so far, or with at most `least` entries."""
         for rival in self._race.rivals:
             most = max(int(self._read * rival.pace), least)
             kept: Pairs = []
             if most > self._counted and (count := await entries_up_to(rival.access, self._run, most, kept)) <= most:
-                # A run that resumes may fetch the rows at a newer snapshot than the entries have.
+                # A run that resumes can fetch the rows at a newer snapshot than the one at which the entries were read.
                 if len(kept) == count and not self._run.resumes:
                     self._entries = KeptEntries(rival.access.access, kept)
                 self._winner = rival.plan.open(self._run)
@@ -124,7 +124,7 @@ class _Racing(Cursor):
                     return fresh
             return None
         finally:
-            run.counted = None  # a scan whose condition is false for all rows has not taken them
+            run.counted = None  # a scan with a constant false condition has not taken the entries
 
     def close(self) -> None:
         if self._pairs is not None:

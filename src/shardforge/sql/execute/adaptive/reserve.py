@@ -1,4 +1,4 @@
-"""A plan in reserve, which is compiled when the first execution changes to it. Most never run."""
+"""Compiles a fallback plan lazily, when an execution first switches to it. Most fallback plans never run."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ _SELF_CONTAINED: Final = (
 def may_compile_late(plan: nodes.Node) -> bool:
     """Whether the operators above a plan need to know only its columns.
 
-    They need more where it keeps rows that a WITH has to reset, or reads a catalog table that a join narrows.
+    They need more if the plan caches rows that a WITH must reset, or reads a catalog table that a join narrows.
     """
     return all(isinstance(node, _SELF_CONTAINED) for node in nodes.all_below(plan))
 
 
 class Reserve(Operator):
-    """The rows of a plan that `may_compile_late`.
+    """A lazily compiled plan, for which `may_compile_late` must be true.
 
-    The plan that it stands in for has the same expressions, so that one tells of their side effects. Compiling reads
-    nothing but the nodes. If two sessions do it at once, either result serves.
+    The primary plan has the same expressions, so it already reports their side effects. Compilation reads only the plan
+    nodes. If two sessions compile concurrently, either result is valid.
     """
 
     def __init__(self, plan: nodes.Node, compile_plan: Callable[[nodes.Node], Operator]) -> None:

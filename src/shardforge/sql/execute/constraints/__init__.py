@@ -1,10 +1,10 @@
-"""This package checks constraints and row security policies, and runs the actions of foreign keys.
+"""Checks constraints and row security policies, and runs foreign key actions.
 
-The operators of `dml` call it for the rows that they change. NOT NULL, CHECK, policies and plain unique keys are
-checked at once. Foreign keys and deferrable constraints are checked when the statement ends, unless `deferral` keeps
-them until COMMIT or SET CONSTRAINTS.
+The operators in `dml` call this package for the rows that they modify. NOT NULL, CHECK, policies and non-deferrable
+unique keys are checked immediately. Foreign keys and deferrable constraints are checked at the end of the statement,
+unless `deferral` postpones them until COMMIT or SET CONSTRAINTS.
 
 Invariants:
 - A foreign key check takes a KEY SHARE lock on the referenced row, so its result holds until the commit.
-- A rollback to a savepoint restores the timing of constraints, and the checks that were pending then.
+- A rollback to a savepoint restores the constraint timing and the pending checks as of that savepoint.
 """

@@ -1,4 +1,4 @@
-"""NOT NULL, CHECK and UNIQUE, with PostgreSQL's messages and error fields.
+"""Checks NOT NULL, CHECK and UNIQUE constraints, with PostgreSQL's messages and error fields.
 
 Source: PostgreSQL 15, ExecConstraints (execMain.c), _bt_check_unique (nbtinsert.c).
 """
@@ -21,7 +21,7 @@ from shardforge.sql.plan.table_changes import TableChange
 
 
 def unique_violation(change: TableChange, writer: RowWriter, index: Index, row: Row, ctx: Any) -> QueryError:
-    """23505: the key is another row's."""
+    """Return the 23505 error for a row whose key duplicates another row's."""
     table = change.table
     if index.primary:
         values: Sequence[Any] = [row[writer.position[p.column_id]] for p in index.columns]
@@ -39,12 +39,12 @@ def unique_violation(change: TableChange, writer: RowWriter, index: Index, row: 
 
 
 def _not_stored(row: Any, ctx: Any) -> Any:
-    """What a row stores for a virtual column, whatever a trigger has put there."""
+    """A virtual column is always stored as NULL, even if a trigger assigned a value to it."""
     return None
 
 
 class RowRules:
-    """The constraints that every new row of a table must fulfil, and its generated columns."""
+    """Computes a table's generated columns, and checks the constraints that every new row must satisfy."""
 
     def __init__(self, change: TableChange, writer: RowWriter) -> None:
         self._change = change
@@ -77,13 +77,16 @@ class RowRules:
         self.looks_at_values = bool(
             self._checks or self._generated or self._domains or self._within or change.partitions
         )
-        """Whether there is more than NOT NULL."""
+        """Whether there is any rule other than NOT NULL."""
         self.shown_above: Callable[[Row, Any], str] | None = None
-        """How a row is shown where the statement names a table above this one."""
+        """Formats a row for errors when the statement targets an ancestor of this table."""
         self._on_conflict: RowRules | None = None
 
     def of_update(self, named: frozenset[int]) -> RowRules:
-        """The rules for updated rows. As in PostgreSQL, only the columns among `named` are generated and checked."""
+        """Return the rules for updated rows.
+
+        As in PostgreSQL, only the columns in `named` are generated and checked.
+        """
         if not self._generated and not self._domains:
             return self
         rules = RowRules(self._change, self._writer)
@@ -91,12 +94,12 @@ class RowRules:
         rules.shown_above = self.shown_above
         rules._generated = [(offset, value) for offset, value in self._generated if offset in offsets]
         rules._domains = self.on_conflict()._domains
-        if not self._change.table.triggers:  # else any column may have changed
+        if not self._change.table.triggers:  # a trigger can change any column
             rules._domains = [(offset, value) for offset, value in rules._domains if offset in offsets]
         return rules
 
     def on_conflict(self) -> RowRules:
-        """The rules for the rows that ON CONFLICT updates. Their domains may let further NULLs pass."""
+        """Return the rules for rows that ON CONFLICT updates. Their domain checks can accept additional NULLs."""
         if not self._change.conflict_null_paths:
             return self
         if self._on_conflict is None:
@@ -105,14 +108,14 @@ class RowRules:
         return self._on_conflict
 
     def completed(self, row: Row, ctx: Any) -> Row:
-        """`computed`, and then `check`."""
+        """Apply `computed` and then `check`, and return the completed row."""
         if self._generated or self._domains:
             row = self.computed(row, ctx)
         self.check(row, ctx)
         return row
 
     def computed(self, row: Row, ctx: Any) -> Row:
-        """The row with its generated columns. Raises: 23502, 23514 for a value that its domain refuses."""
+        """Return the row with its generated columns. Raises 23502 or 23514 if a value violates its domain."""
         if self._generated:
             values = list(row)
             for offset, function in self._generated:
@@ -123,7 +126,7 @@ class RowRules:
         return row
 
     def check(self, row: Row, ctx: Any) -> None:
-        """Raises: 23502, 23514 for a row that breaks a constraint of the table."""
+        """Raise 23502 or 23514 if the row violates a constraint of the table."""
         for offset in self.not_null_offsets:
             if row[offset] is None:
                 raise self._null_violation(dict(self._not_null)[offset], row, ctx)
@@ -137,11 +140,11 @@ class RowRules:
             self.check_bounds(row, ctx)
 
     def fits(self, row: Row, ctx: Any) -> bool:
-        """Whether the row belongs in this table, which may be a partition."""
+        """Whether the row is within this table's partition bounds, if it has any."""
         return all(member.map.find([value(row, ctx) for value in key]) == member.name for member, key in self._within)
 
     def check_bounds(self, row: Row, ctx: Any) -> None:
-        """Raises: 23514 unless the row `fits`."""
+        """Raise 23514 if the row is outside the partition bounds."""
         if not self.fits(row, ctx):
             raise QueryError(
                 f'new row for relation "{self._change.table.name}" violates partition constraint',
@@ -152,7 +155,7 @@ class RowRules:
             )
 
     def shown(self, row: Row, ctx: Any) -> str:
-        """The DETAIL about a row that is refused."""
+        """Return the error DETAIL for a rejected row."""
         if self.shown_above is not None:
             return self.shown_above(row, ctx)
         change = self._change
@@ -182,7 +185,7 @@ class RowRules:
 
 
 class PartitionRules(RowRules):
-    """The rules of a partitioned table are those of the partition that `route` finds for a row."""
+    """The rules of a partitioned table, which delegate to the partition that `route` finds for each row."""
 
     def __init__(self, change: TableChange, writer: RowWriter, route: Callable[[Row, Any], Any]) -> None:
         super().__init__(change, writer)
@@ -190,7 +193,7 @@ class PartitionRules(RowRules):
         self._updates = False
 
     def of_update(self, named: frozenset[int]) -> RowRules:
-        """The rules for all columns, since a partition may have generated columns and triggers of its own."""
+        """Return rules that cover all columns, because a partition can have its own generated columns and triggers."""
         if not self._change.conflict_null_paths:
             return self
         rules = PartitionRules(self._change, self._writer, self._route)
@@ -208,12 +211,12 @@ class PartitionRules(RowRules):
         return made
 
     def computed(self, row: Row, ctx: Any) -> Row:
-        """Return the row with the generated columns of its partition. Raises 23502 and 23514 for a domain."""
+        """Return the row with its partition's generated columns. Raises 23502 or 23514 for a domain violation."""
         partition = self._route(row, ctx)
         made: Row = partition.up(self._of(partition).computed(partition.down(row), ctx))
         return made
 
     def check(self, row: Row, ctx: Any) -> None:
-        """Raise 23502 or 23514 if the row breaks a constraint of its partition."""
+        """Raise 23502 or 23514 if the row violates a constraint of its partition."""
         partition = self._route(row, ctx)
         partition.target.rules.check(partition.down(row), ctx)

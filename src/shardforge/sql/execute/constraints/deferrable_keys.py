@@ -1,10 +1,12 @@
-"""Constraints that are checked when the statement, or the transaction, ends: deferrable PRIMARY KEY and UNIQUE, and
-exclusion constraints (`exclusions`).
+"""Schedules the checks of deferrable PRIMARY KEY and UNIQUE constraints, and of exclusion constraints.
 
-Two rows may have the same deferrable key until then. The entries of such a key are those of an index that is not
-unique. `guarded` checks a new row beside other transactions, and this module decides when.
-As in PostgreSQL, a row whose check is put off is first checked *early*, without waiting and without an error. If it
-passes, its claim makes later writers wait, and it waits for none of them.
+These are checked at the end of the statement or transaction. Until then two rows can have the same deferrable key, so
+its index entries use the format of a non-unique index. `guarded` checks a new row against concurrent transactions, and
+defines the terms guard and claim. This module decides when each check runs.
+
+As in PostgreSQL, a row whose check is postponed first gets an *early* check, which never waits or raises an error. If
+the row passes, its claim makes later writers wait, and it never waits for them.
+
 Source: PostgreSQL 15, src/backend/commands/constraint.c (unique_key_recheck).
 """
 
@@ -31,10 +33,10 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.dml.target import Changed
 
 CHECKED_MAX: Final = limits.declare(__name__, "CHECKED_MAX", 16_000, small=2)
-"""This many rows are checked at once. Their locks and guards cannot leave the memory meanwhile."""
+"""The number of rows checked in one batch. Their locks and guards must stay in memory during the check."""
 
 type _Due = tuple[bytes, Row, int]
-"""A row that waits for its check, between its entry and its ticket of `EarlyChecks`."""
+"""A row awaiting its check: (index entry, row, ticket from `EarlyChecks`)."""
 
 
 class Timing(NamedTuple):
@@ -46,7 +48,7 @@ class Timing(NamedTuple):
 
 
 class DeferrableKeys:
-    """Every deferrable key and exclusion constraint of a changed table."""
+    """All deferrable keys and exclusion constraints of a modified table."""
 
     def __init__(self, change: TableChange, writer: RowWriter) -> None:
         self._keys = [
@@ -57,13 +59,13 @@ class DeferrableKeys:
         self.any = bool(self._keys)
 
     def changed(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
-        """Rows that came, went or changed. `alone`: see `WorkQueue.add`."""
+        """Queue the checks for inserted, deleted or updated rows. See `WorkQueue.add` for `alone`."""
         for key in self._keys:
             key.expect(changes, run, alone=alone)
 
 
 class _Constraint:
-    """A constraint with its time."""
+    """A constraint together with its timing."""
 
     def __init__(self, change: TableChange, entries: IndexWriter, index: GuardedIndex) -> None:
         own = entries.index
@@ -74,9 +76,9 @@ class _Constraint:
         self._early_task = Task(change.table.id, None, partial(_check_early, index))
 
     def expect(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
-        """Look at the rows when the statement, or the transaction, ends."""
+        """Queue the rows to be checked at the end of the statement or transaction."""
         deferral = run.exec.deferral
-        alone = alone and self._timing.deferrable  # only those are checked among the triggers in PostgreSQL
+        alone = alone and self._timing.deferrable  # PostgreSQL interleaves only deferrable checks with triggers
         early = deferral.early_checks() if alone or deferral.deferred(self._timing) else None
         due = run.spools.of(
             (entry, new, NO_TICKET if early is None else early.ticket(entry))
@@ -102,7 +104,7 @@ async def _check_early(index: GuardedIndex, due: Sequence[_Due], run: Run) -> No
 
 
 async def _check(index: GuardedIndex, recheck: Task, due: Sequence[_Due], run: Run) -> None:
-    """Raises: 23505, 23P01."""
+    """Check the queued rows. Raises 23505 or 23P01."""
     early = run.exec.deferral.early_checks()
     for some in run.spools.groups(due, CHECKED_MAX):
         unchecked = [one for one in each(some) if not early.has_passed(one[2])]
@@ -117,7 +119,7 @@ async def _check(index: GuardedIndex, recheck: Task, due: Sequence[_Due], run: R
 
 
 async def _check_hidden(index: GuardedIndex, gone: Sequence[Row], run: Run) -> None:
-    """Check the neighbours of rows that have left before their check, after all other work. Raises: 23P01."""
+    """After all other work, check the neighbours of rows that were removed before their check. Raises 23P01."""
     for some in run.spools.groups(gone, CHECKED_MAX):
         conflict = await index.check(await index.hidden_by(some, run), run)
         if conflict is not None:
@@ -126,14 +128,17 @@ async def _check_hidden(index: GuardedIndex, gone: Sequence[Row], run: Run) -> N
 
 
 async def _still_written(due: Sequence[_Due], run: Run) -> list[tuple[bytes, Row]]:
-    """The entries that the transaction has not removed again, with their rows. Another entry has its own check."""
+    """Return the entries, with their rows, that the transaction has not since removed.
+
+    An entry that replaced one of them has its own check.
+    """
     rows, buffered = {entry: row for entry, row, _ in each(due)}, run.transaction.writes.values
     intents = await run.transaction.intents_on([entry for entry in each(rows) if entry not in buffered])
     return [(entry, row) for entry, row in each(rows.items()) if intents.get(entry, buffered.get(entry)) is not None]
 
 
 def _later_row_first(conflict: Conflict, due: Sequence[_Due]) -> Conflict:
-    """A row may have met one of a later batch. The error names the later row as the new one."""
+    """If a row conflicted with one from a later batch, swap them so that the error reports the later row as new."""
     new, is_later = conflict.new, False
     for place, (entry, row, _) in enumerate(each(due)):
         if is_later and entry == conflict.entry:
@@ -143,7 +148,7 @@ def _later_row_first(conflict: Conflict, due: Sequence[_Due]) -> Conflict:
 
 
 class _Key(GuardedIndex):
-    """A deferrable key. Each value has a guard of its own, so all rows under one guard conflict."""
+    """A deferrable key. Each key value has its own guard, so any two rows under one guard conflict."""
 
     def exclude(self, one: Values, other: Values, run: Run) -> bool:
         return True

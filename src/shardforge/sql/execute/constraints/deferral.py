@@ -1,8 +1,11 @@
-"""When deferrable constraints are checked in a transaction, and the checks that are still due.
+"""Tracks the timing of a transaction's deferrable constraints, and its pending checks.
 
-A constraint says how it begins (INITIALLY DEFERRED or not); SET CONSTRAINTS changes that for the transaction, and a
-rollback to a savepoint brings back both the timing and the checks that were due then.
-Invariant: only a rollback shortens a queue; taking checks away makes a new one, so that a mark is its length.
+A constraint declares its initial timing (INITIALLY DEFERRED or not), and SET CONSTRAINTS overrides that for the
+transaction. A rollback to a savepoint restores both the timing and the checks that were pending at the savepoint.
+
+Invariant: only a rollback shortens a queue. Removing checks for any other reason creates a new queue, so a savepoint
+can record a position as a queue and its length.
+
 Source: PostgreSQL 15, AfterTriggerSetState and AfterTriggerEndSubXact in src/backend/commands/trigger.c.
 """
 
@@ -22,9 +25,9 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.context import ExecContext
 
 TASK_BYTES: Final = 4096
-"""About what a task keeps of its plan."""
+"""The approximate plan memory that one task keeps alive."""
 FEW_TASKS: Final = limits.declare(__name__, "FEW_TASKS", 1024, small=2)
-"""This many tasks are not counted, because their plans are probably cached anyway."""
+"""The memory of the first this many tasks is not counted, because their plans are probably cached anyway."""
 
 
 class DeferralMark(NamedTuple):
@@ -37,7 +40,7 @@ class DeferralMark(NamedTuple):
 
 
 class Deferral:
-    """One transaction's timing of deferrable constraints, by their oids."""
+    """One transaction's deferred checks, and the timing of its deferrable constraints by oid."""
 
     __slots__ = ("_checks", "_early", "_everything", "_plans", "_single", "_spools")
 
@@ -46,24 +49,24 @@ class Deferral:
         self._early: EarlyChecks | None = None
         self._spools: Spools | None = None
         self._plans: Account | None = None
-        """The memory of the tasks in `_checks`, which cannot go to a file."""
+        """Accounts for the memory of the tasks in `_checks`, which cannot be spilled."""
         self._everything: bool | None = None
-        """The timing that SET CONSTRAINTS ALL set last."""
+        """The timing from the last SET CONSTRAINTS ALL."""
         self._single: dict[int, bool] = {}
-        """The timings set for single constraints since."""
+        """The timings set for individual constraints since then."""
 
     def __bool__(self) -> bool:
         return self._checks is not None and self._checks.length > 0
 
     def deferred(self, key: Deferrable) -> bool:
-        """Whether the constraint's checks wait for the end of the transaction now."""
+        """Whether the constraint's checks are currently deferred to the end of the transaction."""
         if not key.deferrable:
             return False
         said = self._single.get(key.oid, self._everything) if self._single else self._everything
         return key.initially_deferred if said is None else said
 
     def early_checks(self) -> EarlyChecks:
-        """The rows that were checked before their time. Most transactions have none, so it is made when needed."""
+        """Return the state of early checks. It is created lazily, because most transactions have none."""
         if self._early is None:
             self._early = EarlyChecks()
         return self._early
@@ -72,7 +75,7 @@ class Deferral:
         return {task for task in each(queue.tasks) if task.constraint is None or not self.deferred(task.constraint)}
 
     def keep_deferred(self, queue: WorkQueue, context: ExecContext) -> set[Task]:
-        """Keep the work whose constraints are deferred now, and return the other tasks. Raises: 53100, 53200, 53400."""
+        """Keep the work of currently deferred constraints, and return the other tasks. Raises 53100, 53200 or 53400."""
         due = self._due(queue)
         if len(due) == len(queue.tasks):
             return due
@@ -91,23 +94,23 @@ class Deferral:
         return due
 
     def of_table(self, table: int) -> Iterable[Pending]:
-        """The work that changes of a table have left."""
+        """Return the pending work caused by changes to a table."""
         if self._checks is None:
             return []
         tasks = {task for task in each(self._checks.tasks) if task.table == table}
         return self._checks.pending(tasks) if tasks else []
 
     def set_all(self, *, deferred: bool) -> None:
-        """SET CONSTRAINTS ALL."""
+        """Apply SET CONSTRAINTS ALL."""
         self._everything = deferred
         self._single = {}
 
     def set_some(self, oids: Collection[int], *, deferred: bool) -> None:
-        """SET CONSTRAINTS of some."""
+        """Apply SET CONSTRAINTS to the given constraints."""
         self._single = {**self._single, **dict.fromkeys(oids, deferred)}
 
     def take(self, context: ExecContext, *, everything: bool) -> tuple[WorkQueue, set[Task]] | None:
-        """The queue, and its tasks that are no longer deferred, or all of them. Their work is then no longer kept."""
+        """Remove the tasks that are no longer deferred, or with `everything` all, and return them with their queue."""
         queue = self._checks
         if queue is None or not (everything or self._due(queue)):
             return None
@@ -116,18 +119,18 @@ class Deferral:
         return queue, set(queue.tasks) if everything else self.keep_deferred(queue, context)
 
     def mark(self) -> DeferralMark:
-        """The current state, for a savepoint."""
+        """Return the current state, for a savepoint."""
         length = 0 if self._checks is None else self._checks.length
         return DeferralMark(self._checks, length, self._everything, self._single)
 
     def rollback_to(self, mark: DeferralMark) -> None:
-        """Timing and checks as they were."""
+        """Restore the timing and the pending checks saved by `mark`."""
         self._checks = mark.checks
         if self._checks is not None:
             self._checks.truncate(mark.length)
         self._everything, self._single = mark.everything, mark.single
 
     def close(self) -> None:
-        """The transaction has ended."""
+        """Release all resources at the end of the transaction."""
         if self._spools is not None:
             self._spools.close()

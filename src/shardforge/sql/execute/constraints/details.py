@@ -1,7 +1,9 @@
-"""Values of rows in messages. Whoever puts one into an error or a notice asks a `Viewer`, which knows the rights.
+"""Formats row values for errors and notices, subject to the user's privileges.
 
-A role is shown the columns that it may SELECT, and nothing of a table whose policies hold for it. The rights are those
-of the moment of the error, on the table itself: a view lends its owner's rights to a statement, but not to its errors.
+Code that puts row values into a message must use a `Viewer`. A role sees only the columns that it can SELECT, and
+nothing from a table whose row security policies apply to it. Privileges are checked on the table itself, at the time of
+the error: a view runs a statement with its owner's privileges, but these do not extend to error messages.
+
 Source: PostgreSQL 15, ExecBuildSlotValueDescription (execMain.c), BuildIndexValueDescription (genam.c),
 ExecBuildSlotPartitionKeyDescription (execPartition.c), ri_ReportViolation (ri_triggers.c).
 """
@@ -22,19 +24,19 @@ from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.types.registry import output_function
 
 SHOWN_BYTES: Final = 64
-"""Longer values of a failing row are cut."""
+"""Longer values of a failing row are truncated."""
 
 
 @dataclass(frozen=True, slots=True)
 class Viewer:
-    """Who reads a message. Each method returns "" if it may show nothing."""
+    """Formats values for the role that will read a message. Each method returns "" if the role may see nothing."""
 
     access: Access | None
     """None for a superuser."""
     context: EvalContext
 
     def failing_row(self, table: Table, attnums: Sequence[int], row: Sequence[Any], given: Set[int]) -> str:
-        """The sentence about a refused row. It also has the columns whose values the statement has `given`."""
+        """Describe a rejected row. Columns whose values the statement supplied (`given`) are always shown."""
         if self._has_policies(table):
             return ""
         is_whole = self._reads_table(table)
@@ -50,7 +52,7 @@ class Viewer:
         return f"Failing row contains ({', '.join(names)}) = ({', '.join(texts)})." if names else ""
 
     def key(self, table: Table, attnums: Sequence[int], values: Sequence[Any]) -> str:
-        """`(a, b)=(1, 2)` for some columns."""
+        """Format columns as `(a, b)=(1, 2)`."""
         if not self._reads(table, attnums):
             return ""
         columns = [column_of(table, attnum) for attnum in attnums]
@@ -58,22 +60,22 @@ class Viewer:
         return f"({', '.join(column.name for column in columns)})=({', '.join(texts)})"
 
     def index_key(self, table: Table, index: Index, values: Sequence[Any]) -> str:
-        """`(a, lower(b))=(1, x)` for an entry of an index."""
+        """Format an index entry as `(a, lower(b))=(1, x)`."""
         parts = [(part.column_id, part.expression, part.type_oid) for part in index.columns]
         names, texts = self._parts(table, parts, values)
         return f"({', '.join(names)})=({', '.join(texts)})" if names else ""
 
     def partition_key(self, table: Table, values: Sequence[Any]) -> str:
-        """`(a, lower(b)) = (1, x)` for a row of a partitioned table."""
+        """Format a row's partition key as `(a, lower(b)) = (1, x)`."""
         assert table.partitioning is not None, "every row of an inheritance tree has its table"
         parts = [(part.column_id, part.expression, part.type_oid) for part in table.partitioning.columns]
-        names, texts = self._parts(table, parts, values[: len(parts)])  # hashes may follow
+        names, texts = self._parts(table, parts, values[: len(parts)])  # hash values can follow the key
         return f"({', '.join(names)}) = ({', '.join(map(_cut, texts))})" if names else ""
 
     def _parts(
         self, table: Table, parts: Sequence[tuple[int, str | None, int]], values: Sequence[Any]
     ) -> tuple[list[str], list[str]]:
-        """The names and values of a key's parts, each of which is a column or an expression with its type."""
+        """Return the names and values of a key's parts. Each part is a column, or an expression with its type."""
         names: list[str] = []
         texts: list[str] = []
         if self._reads(table, [None if expression else attnum for attnum, expression, _ in parts]):
@@ -91,7 +93,10 @@ class Viewer:
         return "null" if value is None else output_function(type_oid, self.context.settings)(value)
 
     def _reads(self, table: Table, attnums: Sequence[int | None]) -> bool:
-        """Whether it may read these columns of every row. None is an expression, which takes the whole table."""
+        """Whether the role can read these columns of every row.
+
+        None is an expression, which needs a table-level grant.
+        """
         if self._has_policies(table):
             return False
         return self._reads_table(table) or all(
@@ -113,20 +118,20 @@ class Viewer:
         return access is None or (now is not None and "r" in column_rights(now, attnum, access.roles))
 
     def _as_it_is(self, table: Table) -> Table | View | None:
-        """The relation with its present rights. A plan may be older than these, and has views as tables."""
+        """Look up the relation with its current privileges. A plan can be stale, and represents views as tables."""
         found = None if self.access is None else self.access.catalog.relation_by_id(table.id)
         return found if isinstance(found, Table | View) else None
 
 
 def current_viewer(context: EvalContext) -> Viewer:
-    """The current user. A statement that runs for a session in another process declines here."""
+    """Return the viewer for the current user. A statement run for a session in another process declines here."""
     return Viewer(context.session.access, context)
 
 
 def conflict_detail(
     viewer: Viewer, table: Table, index: Index, new: Sequence[Any], old: Sequence[Any], *, is_build: bool
 ) -> str:
-    """The DETAIL of 23P01, for a new row or for the build of the constraint's index."""
+    """Return the DETAIL of a 23P01 error, for a new row or for the build of the constraint's index."""
     first, second = viewer.index_key(table, index, new), viewer.index_key(table, index, old)
     if is_build:
         return f"Key {first} conflicts with key {second}." if first else "Key conflicts exist."
@@ -134,7 +139,7 @@ def conflict_detail(
 
 
 def about_key(key: str, words: str) -> str:
-    """A sentence about a foreign key, with or without its values."""
+    """Return a sentence about a foreign key, including its values if they may be shown."""
     return f"Key {key} {words}." if key else f"Key {words}."
 
 

@@ -1,12 +1,13 @@
-"""Exclusion constraints: no two rows may fulfil the operators of all columns, as in `room WITH =, during WITH &&`.
+"""Checks exclusion constraints, such as `room WITH =, during WITH &&`: no two rows may satisfy all the operators.
 
-The rows that a statement has written are compared with the others when it ends, or at the commit. Rows can only exclude
-each other when the columns with `=` are equal, so such a group of rows has one guard (`guarded`).
+The rows that a statement writes are compared with the other rows at the end of the statement, or at commit. Rows can
+conflict only if their `=` columns are equal, so each such group of rows shares one guard (see `guarded`).
 
-Where the only other column is one of ranges with `&&`, the rows of a group do not overlap. In the order of the index
-each then ends before the next begins, and a new one need only be compared with its neighbour in each span: in each
-bucket, or in each class of widths. Shapes are in the order of their left edges, and one need only be compared with
-those that reach it.
+If the only other column is a range with `&&`, the rows of a group do not overlap. In index order, each range then ends
+before the next begins, so a new range need only be compared with its neighbour in each span, that is, in each bucket or
+each width class. Shapes are ordered by their left edges, and a shape need only be compared with those that extend to
+it.
+
 Source: PostgreSQL 15, src/backend/executor/execIndexing.c (check_exclusion_or_unique_constraint).
 """
 
@@ -41,15 +42,15 @@ from shardforge.txn.read_views import PresentView
 
 READ_AT_ONCE: Final = limits.declare(__name__, "READ_AT_ONCE", 256, small=2)
 MANY: Final = limits.declare(__name__, "MANY", 32, small=2)
-"""This many new rows of a group are compared in one scan."""
+"""A group with at least this many new rows is checked with a single scan."""
 OTHERS_EACH: Final = 100
-"""While there are no more entries than this for each of them."""
+"""That scan is abandoned if it finds more than this many entries per new row."""
 COMPARED_MAX: Final = 256
-"""An error names the oldest among this many rows that exclude the new one."""
+"""An error reports the oldest of at most this many conflicting rows."""
 
 
 class Comparison:
-    """Whether rows exclude each other, by their values in the constraint's index."""
+    """Decides whether rows conflict, from their values in the constraint's index."""
 
     def __init__(self, entries: IndexWriter) -> None:
         index = entries.index
@@ -58,27 +59,30 @@ class Comparison:
         self._tests = [comparer_of(row.oprcode, oid, oid) for row, oid in zip(operators, types, strict=True)]
         places = equal_places(index)
         self.leading = next((n for n in range(len(places)) if places[n] != n), len(places))
-        """The number of first columns that are compared by `=`."""
+        """The number of leading columns that are compared with `=`."""
         self.in_order = (
             self.leading == len(types) - 1
             and bool(subtype_of(types[-1]))
             and operators[-1].oprname == "&&"
             and not index.columns[-1].descending
         )
-        """Whether the rows of a group, in the order of the index, never overlap."""
+        """Whether the rows of a group are disjoint ranges, sorted in index order."""
         self.key = sort_key(types[-1]) or _itself
         self._extent = EXTENTS[types[-1]] if is_shape(types[-1]) and self.leading == len(types) - 1 else None
-        """The extent function of the column compared by && or ~=, where that is a shape and the only such column."""
+        """The extent function of the column compared with && or ~=, if it is a shape and the only such column."""
         self._is_same = operators[-1].oprname == "~="
 
     def exclude(self, one: Values, other: Values, ctx: Any) -> bool:
-        """Whether all operators hold. `other` may be any row of the index, and none holds for its NULLs."""
+        """Whether all operators are true.
+
+        `other` can be any row of the index. If it has a NULL, there is no conflict.
+        """
         if None in other:
             return False
         return all(test(ctx.eval, a, b) for test, a, b in zip(self._tests, one, other, strict=True))
 
     def candidates(self, rows: Sequence[Values]) -> Iterator[tuple[Values, Values]]:
-        """The pairs of a group's rows that have to be compared."""
+        """Return the pairs of a group's rows that must be compared."""
         if self._extent is not None:
             return self._reaching(rows)
         if not self.in_order:
@@ -86,21 +90,21 @@ class Comparison:
         return pairwise(in_order(rows, lambda values: self.key(values[-1])))
 
     def edges(self, values: Values) -> tuple[float, float] | None:
-        """(least, greatest) x of what a shape excludes; None where the last column is none."""
+        """Return the (min, max) x coordinates at which a shape can conflict, or None if the last column is no shape."""
         if self._extent is None:
             return None
         left, right = self._extent(values[-1])
         return least(left), greatest(left if self._is_same else right)
 
     def limits(self, values: Values) -> tuple[Limit | None, Limit | None]:
-        """Where shapes are that may exclude this row's."""
+        """Return the index bounds of the shapes that can conflict with this row's."""
         edges = self.edges(values)
         if edges is None:
             return None, None
         return Limit(edges[0], inclusive=True, of_right=not self._is_same), Limit(edges[1], inclusive=True)
 
     def _reaching(self, rows: Sequence[Values]) -> Iterator[tuple[Values, Values]]:
-        """From left to right, each shape with those before it that reach it."""
+        """Sweep from left to right, pairing each shape with the earlier ones that extend to it."""
         found = [(self.edges(values) or (0.0, 0.0), values) for values in each(rows)]
         before: list[tuple[float, Values]] = []
         for (left, right), values in in_order(found, lambda item: item[0][0]):
@@ -122,7 +126,7 @@ class _Stored(NamedTuple):
 
 
 class _Disjoint:
-    """New rows whose ranges do not overlap, in their order."""
+    """A sorted set of new rows whose ranges do not overlap."""
 
     def __init__(self, comparison: Comparison) -> None:
         self._comparison = comparison
@@ -136,7 +140,7 @@ class _Disjoint:
         self.rows.insert(place, new)
 
     def first_excluded_by(self, values: Values, run: Run) -> NewRow | None:
-        """The row that was written first, among those that overlap a range."""
+        """Return the earliest written row among those that overlap a range."""
         behind = bisect_left(self._keys, self._comparison.key(values[-1]))
         found: list[NewRow] = []
         for place in each(range(max(behind - 1, 0), len(self.rows))):
@@ -148,7 +152,7 @@ class _Disjoint:
 
 
 class Exclusion(GuardedIndex):
-    """One exclusion constraint of a changed table."""
+    """One exclusion constraint of a modified table."""
 
     def __init__(self, change: TableChange, writer: RowWriter, entries: IndexWriter) -> None:
         super().__init__(change, writer, entries)
@@ -176,7 +180,7 @@ class Exclusion(GuardedIndex):
         return None
 
     async def hidden_by(self, gone: Sequence[Row], run: Run) -> list[tuple[bytes, Row]]:
-        """A range that lay inside a longer one has kept its next neighbour from being compared with that."""
+        """Find rows to recheck: a removed range inside a longer one hid the longer one from its next neighbour."""
         transaction, entries = run.transaction, self._entries
         spans: list[Bounds] = []
         for row in each(gone if self._comparison.in_order else ()):
@@ -188,7 +192,7 @@ class Exclusion(GuardedIndex):
         with PresentView(transaction):
             for place, (start, end) in enumerate(spans, 1):
                 yield_point()
-                stop = min(end, spans[place][0]) if place < len(spans) else end  # no deleted entry is passed twice
+                stop = min(end, spans[place][0]) if place < len(spans) else end  # never scan a deleted entry twice
                 async for chunk in transaction.scan(start, stop, limit=1):
                     following.update(chunk[:1])
             own = await transaction.changed_among(list(following))
@@ -198,9 +202,9 @@ class Exclusion(GuardedIndex):
     async def _conflict_of(
         self, new: NewRow, places: Mapping[bytes, int], later: Container[bytes], doubtful: Container[bytes], run: Run
     ) -> Conflict | None:
-        """Find the oldest row that excludes a new one, as a small index of PostgreSQL does.
+        """Find the oldest row that conflicts with a new one, which is the row that a small PostgreSQL index reports.
 
-        `places` tells the age of the new rows. For the other rows the primary key has to stand in.
+        `places` gives the write order of the new rows. For other rows, the primary key approximates age.
         """
         found: list[_Stored] = []
         async with aclosing(self._near(new, None, later, doubtful, run)) as others:
@@ -221,7 +225,7 @@ class Exclusion(GuardedIndex):
     async def _first_of_many(
         self, group: Sequence[NewRow], own: Container[bytes], doubtful: Container[bytes], run: Run
     ) -> Conflict | None:
-        """Compare many new ranges with each other in memory, and then with the stored ones around them."""
+        """Compare many new ranges with each other in memory, and then with the stored ranges around them."""
         disjoint = _Disjoint(self._comparison)
         first: Conflict | None = None
         for new in each(group):
@@ -238,7 +242,7 @@ class Exclusion(GuardedIndex):
     async def _around(
         self, ordered: Sequence[NewRow], own: Container[bytes], doubtful: Container[bytes], run: Run
     ) -> AsyncGenerator[_Stored]:
-        """All rows that may overlap some new ranges. One scan finds them, unless too many lie between these."""
+        """Yield all rows that can overlap the new ranges. Uses one scan, unless too many rows lie between them."""
         async for other in self._near(ordered[0], None, own, doubtful, run):
             yield other
         left = len(ordered) * OTHERS_EACH
@@ -258,10 +262,13 @@ class Exclusion(GuardedIndex):
     async def _near(
         self, new: NewRow, since: NewRow | None, skipped: Container[bytes], doubtful: Container[bytes], run: Run
     ) -> AsyncGenerator[_Stored]:
-        """The rows that may exclude a new one. Ranges are read backwards, up to the first that begins before it."""
+        """Yield the rows that can conflict with a new one.
+
+        Ranges are read backwards, to the first that starts earlier.
+        """
         are_ranges, key = self._comparison.in_order, self._comparison.key
         spans = self._spans(new, since)
-        if len(spans) > 1:  # most are empty, and one read finds out which
+        if len(spans) > 1:  # most spans are empty, and a single read identifies them
             heads = await run.transaction.spans_many(spans, 1, reverse=are_ranges)
             spans = [span for span, head in zip(spans, heads, strict=True) if head.pairs or head.rest is not None]
         for span in spans:
@@ -272,7 +279,10 @@ class Exclusion(GuardedIndex):
                         break
 
     def _spans(self, new: NewRow, since: NewRow | None) -> list[Bounds]:
-        """Where the entries lie that may exclude a row. With `since`, they begin at that row's range."""
+        """Return the spans of the entries that can conflict with a row.
+
+        With `since`, they start at that row's range.
+        """
         entries, comparison = self._entries, self._comparison
         equal, shard = new.values[: comparison.leading], entries.shard(new.row) or None
         low, high = comparison.limits(new.values)
@@ -281,12 +291,12 @@ class Exclusion(GuardedIndex):
             if since is None and keys is not None and not keys.is_in_order:
                 return entries.space.spans_in(equal, list(keys.stretches("overlaps", new.values[-1])), shard)
             low = None if since is None else Limit(since.values[-1], inclusive=True)
-            end = new.values[-1].upper  # a range that begins behind it cannot overlap this one
+            end = new.values[-1].upper  # a range that starts after this bound cannot overlap
             high = None if end is None else Limit(Range(LOWER_INC | UPPER_INF, end, None), inclusive=True)
         return entries.space.spans(equal, low, high, shard, not_null=comparison.in_order)
 
     async def _rows_in(self, span: Bounds, skipped: Container[bytes], run: Run) -> AsyncGenerator[_Stored]:
-        """The rows of a span's entries. Of ranges the first is usually enough, so few are read at first."""
+        """Yield the rows of a span's entries. For ranges the first row usually suffices, so batches start small."""
         step = 1 if self._comparison.in_order else READ_AT_ONCE
         async with aclosing(run.transaction.scan(*span, reverse=self._comparison.in_order)) as chunks:
             async for chunk in chunks:
@@ -297,7 +307,7 @@ class Exclusion(GuardedIndex):
                     left, step = left[step:], min(2 * step, READ_AT_ONCE)
 
     async def _read(self, entries: Sequence[tuple[bytes, bytes]], run: Run) -> list[_Stored]:
-        """The rows of some entries, without those that have a NULL and so exclude nothing."""
+        """Fetch the rows of some entries, skipping rows with a NULL, which never conflict."""
         stored = await run.transaction.get_many([key for _, key in entries])
         yield_point()
         found: list[_Stored] = []

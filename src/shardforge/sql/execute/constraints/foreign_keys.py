@@ -1,7 +1,8 @@
-"""Foreign keys of a changed table, checked at the end of the statement or of the transaction.
+"""Checks the foreign keys of a modified table at the end of the statement or transaction.
 
-A row that refers takes a KEY SHARE lock on the row it refers to, which conflicts with that row's deletion and with a
-change of its key: the check holds until commit. `key_actions` has the other side.
+The check of a referencing row takes a KEY SHARE lock on the referenced row. That lock blocks deletion of the row and
+changes to its key, so the result holds until commit. `key_actions` handles the referenced side.
+
 Source: PostgreSQL 15, src/backend/utils/adt/ri_triggers.c.
 """
 
@@ -34,15 +35,15 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.dml.target import Changed
 
 Referring = tuple[Any, ...]
-"""The values that a row refers to, followed by the row's key."""
+"""A row's foreign key values, followed by its row key."""
 Wanted = Mapping[Values, list[bytes]]
-"""The keys of the rows that refer to some values."""
+"""The row keys of the referencing rows, by foreign key values."""
 PRESENT_MAX: Final = limits.declare(__name__, "PRESENT_MAX", 50_000, small=2)
-"""A check remembers this many values that it has found, since many rows refer to the same."""
+"""A check caches up to this many values that it has found, because many rows reference the same ones."""
 
 
 def redefined(change: TableChange, run: Run) -> TableChange | None:
-    """A table as it is after the transaction's own DDL, for work that was queued; None when it is gone."""
+    """Replan a table for queued work after the transaction's own DDL. Returns None if it was dropped."""
     assert run.redefined is not None, "the transaction has changed the catalog"
     planner: ChangePlanner = run.memo.setdefault((ChangePlanner, run.ddl_count), ChangePlanner(run.redefined))
     table = run.redefined.table_by_id(change.table.id)
@@ -50,7 +51,7 @@ def redefined(change: TableChange, run: Run) -> TableChange | None:
 
 
 class ForeignKeys:
-    """Every foreign key from and to a changed table."""
+    """All foreign keys from and to a modified table."""
 
     def __init__(self, change: TableChange, writer: RowWriter) -> None:
         self._change = change
@@ -61,15 +62,15 @@ class ForeignKeys:
 
     @property
     def incoming(self) -> list[Incoming]:
-        """Keys of other tables to this one; compiled late, because tables may refer to each other."""
+        """The foreign keys that reference this table. They are compiled lazily, because references can be cyclic."""
         if self._incoming is None:
-            from shardforge.sql.execute.constraints.key_actions import Incoming  # tables and their keys know each other
+            from shardforge.sql.execute.constraints.key_actions import Incoming  # circular import
 
             self._incoming = [Incoming(self._change, referencing) for referencing in self._change.referencing]
         return self._incoming
 
     def affected(self, columns: frozenset[int] | None) -> list[Incoming]:
-        """The incoming keys that an update of these columns concerns; None: a deletion."""
+        """Return the incoming keys affected by an update of these columns, or by a deletion if `columns` is None."""
         if columns is None:
             return self.incoming
         if all(columns.isdisjoint(one.key.target_columns) for one in self._change.referencing):
@@ -77,20 +78,21 @@ class ForeignKeys:
         return [incoming for incoming in self.incoming if not columns.isdisjoint(incoming.columns)]
 
     def expect(self, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
-        """Inserted or updated rows: what they refer to must be there in the end. `alone`: see `WorkQueue.add`."""
+        """Queue checks that inserted or updated rows reference existing rows. See `WorkQueue.add` for `alone`."""
         for reference, task in self._checks:
             reference.expect(task, changes, run, alone=alone)
 
     def referenced(self, rows: Sequence[Row], context: ExecContext) -> Iterator[tuple[bytes, Wish]]:
-        """The keys that the checks of new rows lock at the end of their statement."""
+        """Yield the keys that the checks of new rows will lock at the end of the statement."""
         for reference in self._references:
             if not context.deferral.deferred(reference.key):
                 yield from reference.keys_of_rows(rows, context.session)
 
     def moved(self, change: Changed, between: Collection[int], run: Run) -> None:
-        """A row has gone to another partition. For the keys to the tables above, that is an update.
+        """Handle a row that moved to another partition. For foreign keys to ancestor tables, this is an update.
 
-        `between`: the partitioned tables below the one that the statement names. Raises: 0A000 for a key to these.
+        `between` lists the partitioned tables below the statement's target. Raises 0A000 if a foreign key references
+        one of them.
         """
         for incoming in self.incoming:
             if incoming.declared_on in between and change.new is not None:
@@ -104,7 +106,7 @@ class ForeignKeys:
 
 
 class _Reference:
-    """One foreign key of the changed table."""
+    """One foreign key of the modified table."""
 
     def __init__(self, change: TableChange, referenced: Referenced, writer: RowWriter) -> None:
         self.key = referenced.key
@@ -116,11 +118,11 @@ class _Reference:
         self._to_target = KeyTypes(change.table, self.key, referenced.target).to_target
 
     def task(self) -> Task:
-        """A new task for its checks. The caller keeps it, because it would make a cycle here."""
+        """Return a new task for this key's checks. The caller stores it, to avoid a reference cycle here."""
         return Task(self._change.table.id, self.key, self._check, self._first_keys)
 
     def keys_of_rows(self, rows: Sequence[Row], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
-        """The keys that rows refer to."""
+        """Yield the keys that the rows reference."""
         return self._keys_of(dict.fromkeys(tuple(self._pick(row)) for row in each(rows)), user)
 
     def _first_keys(self, due: Sequence[Referring], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
@@ -135,7 +137,7 @@ class _Reference:
         return None if None in values else self._keys.of(self._to_target(values), user)
 
     def expect(self, task: Task, changes: Sequence[Changed], run: Run, *, alone: bool) -> None:
-        """Check later that the rows which are new, or refer to other values now, refer to something."""
+        """Queue a check for the rows that are new or whose foreign key values have changed."""
         deferred = run.exec.deferral.deferred(self.key)
         due = run.spools.of(self._due(changes, run, deferred=deferred))
         run.queue(task, due, alone=alone or deferred)
@@ -151,10 +153,10 @@ class _Reference:
             elif tuple(self._pick(old)) != values:
                 yield (*values, self._writer.row_key(new))
             elif (deferred or self._may_be_pending(run)) and (new_key := self._writer.row_key(new)) != key:
-                yield (*values, new_key)  # a check that waits looks under the old key
+                yield (*values, new_key)  # a pending check would look for the row under its old key
 
     def _may_be_pending(self, run: Run) -> bool:
-        """Whether a check may wait for the end of a statement that has changed the same row before."""
+        """Whether a check can be pending from an unfinished statement that modified the same row earlier."""
         return self.key.validated and (run.in_after_work or run.transaction.writes.is_nested)
 
     async def _check(self, due: Sequence[Referring], run: Run) -> None:
@@ -168,7 +170,7 @@ class _Reference:
                 await current._check_now(due, run)
 
     async def _check_now(self, due: Sequence[Referring], run: Run) -> None:
-        """Lock the rows that are referred to. Raises: 23503."""
+        """Lock the referenced rows. Raises 23503 if one is missing."""
         if len(due) == 1 and self._try_lock(due[0][:-1], run):
             return
         present: set[Values] = set()
@@ -182,7 +184,7 @@ class _Reference:
             present.update(await self._lock(wanted, run))
 
     async def _lock(self, wanted: Wanted, run: Run) -> Collection[Values]:
-        """As `_check_now`, for some rows. It returns the values whose rows it has locked."""
+        """Like `_check_now`, for one batch. Returns the values whose rows were locked."""
         if not wanted or (len(wanted) == 1 and self._try_lock(next(iter(wanted)), run)):
             return wanted
         found: list[tuple[Values, bytes]] = Pile()
@@ -193,7 +195,7 @@ class _Reference:
             elif not is_kept(run.transaction, key):
                 found.append((values, key))
         present: list[Values] = []
-        # The first missing row nearly always ends the statement, so no later one is waited for until that is known.
+        # The first missing row almost always fails the statement, so do not wait for later rows until that is decided.
         for policy in (WaitPolicy.REQUIRED, WaitPolicy.FOUND):
             keys = Pile(key for _, key in each(found))
             held = await run.transaction.lock(keys, LockStrength.KEY_SHARE, policy, are_entries=not self._keys.primary)
@@ -207,19 +209,19 @@ class _Reference:
         return present
 
     def _try_lock(self, values: Values, run: Run) -> bool:
-        """Lock the row with this primary key; False where that is not all there is to do."""
+        """Try to lock the row with this primary key without waiting. Returns False if the general path is needed."""
         if len(run.transaction.locks) >= LOCKS_MIN:
-            return False  # only `lock` turns many locks into spans
+            return False  # only `lock` escalates many locks to spans
         key = self._key_of(values, run.exec.session) if self._keys.primary else None
         lock = None if key is None else run.transaction.try_lock(key, LockStrength.KEY_SHARE, WaitPolicy.FOUND)
         return lock is not None and lock.value is not None
 
     def _refers(self, data: bytes, values: Values) -> bool:
-        """Whether a row still has these values. Nothing can change a row that a COPY keeps for a file."""
+        """Whether a row still has these values. A row that COPY holds back for a file (UNREAD) cannot have changed."""
         return data == UNREAD or tuple(self._pick(self._writer.decode(data))) == values
 
     async def _refuse(self, values: Values, row_keys: Sequence[bytes], run: Run) -> None:
-        """Nothing has these values. Raises: 23503, unless the rows that referred to them have gone or changed."""
+        """Raise 23503 for values with no referenced row, unless the referencing rows were since deleted or changed."""
         if self.key.validated or run.exec.deferral.deferred(self.key):
             for some in parts(row_keys):
                 stored = [data for data in await run.transaction.get_many(some) if data is not None]

@@ -1,10 +1,17 @@
-"""Checks new rows against a deferrable key or an exclusion constraint, beside other transactions.
+"""Checks new rows against a deferrable key or an exclusion constraint, allowing for concurrent transactions.
 
-    claim the values -> compare with the newest committed rows and the own ones -> compare with the others' claims
+A *guard* is a key shared by all rows that can conflict with each other. A *claim* is a lock under a guard that shows a
+row's uncommitted values to other writers. A check has three steps:
 
-A row that meets another's claim, or an entry that another is removing, gives its claim back, waits, and begins again.
-Invariant: a row passes only by a snapshot that was taken after its claim. So each rival's row is either in that
-snapshot, or its claim was listed, or the rival will see this row's claim.
+1. Claim the values.
+2. Compare them with the latest committed rows and with the transaction's own rows.
+3. Compare them with the claims of other transactions.
+
+If a row conflicts with another transaction's claim, or with an entry that another transaction is deleting, it releases
+its claim, waits and retries.
+
+Invariant: a row passes only on a snapshot taken after its claim. So for each competing row, either it is in that
+snapshot, or its claim was listed, or its check will see this row's claim.
 """
 
 from __future__ import annotations
@@ -28,23 +35,23 @@ from shardforge.txn.read_views import PresentView
 
 type Values = Sequence[Any]
 PAIRS_MAX: Final = limits.declare(__name__, "PAIRS_MAX", 100_000, small=4)
-"""New rows wait for the others' claims in their group, rather than make more comparisons than this."""
+"""If more comparisons than this are needed, new rows simply wait for the other claims in their group."""
 _UNWRITTEN: Final = b""
-"""In the place of a proposed row's entry. A stored row may have the very same one, and conflicts then."""
+"""A placeholder for a proposed row's entry. A stored row can have the same real entry, and must still conflict."""
 
 
 class NewRow(NamedTuple):
     """A row that is being checked."""
 
     place: int
-    """Its place among the rows of the check, which are in the order of their writes."""
+    """Its index among the rows being checked, which are in write order."""
     entry: bytes
     values: Values
     row: Row
 
 
 class Conflict(NamedTuple):
-    """A new row, and the entry and the values of another row that does not admit it."""
+    """A new row, with the entry and values of a row that it conflicts with."""
 
     new: NewRow
     entry: bytes
@@ -52,18 +59,18 @@ class Conflict(NamedTuple):
 
 
 class Blocked(NamedTuple):
-    """A new row whose fate depends on the transaction that holds `key`."""
+    """A new row whose outcome depends on the transaction that holds `key`."""
 
     new: NewRow
     key: bytes
 
 
 type Groups = dict[bytes, list[NewRow]]
-"""New rows by their guards."""
+"""New rows, grouped by guard."""
 
 
 class GuardedIndex(ABC):
-    """The index of a deferrable key or an exclusion constraint. Its subclasses know which rows conflict."""
+    """The index of a deferrable key or an exclusion constraint. Subclasses define which rows conflict."""
 
     def __init__(self, change: TableChange, writer: RowWriter, entries: IndexWriter) -> None:
         self._change = change
@@ -73,7 +80,7 @@ class GuardedIndex(ABC):
         self._guard = IndexSpace(change.table, guard_of(index))
         self._equal: Sequence[int] = equal_places(index) if index.exclusion else places
         self._claimed = [place for place in places if place not in self._equal]
-        """The columns whose values a claim shows. The guard stands for the others."""
+        """The columns whose values are stored in a claim. The guard encodes the others."""
         self._codec = RowCodec([[(place, entries.types[place]) for place in self._claimed]])
 
     @abstractmethod
@@ -82,21 +89,21 @@ class GuardedIndex(ABC):
 
     @abstractmethod
     async def first_conflict(self, group: Sequence[NewRow], doubtful: Container[bytes], run: Run) -> Conflict | None:
-        """The first new row under a guard that conflicts with an earlier one, or with any other row of the table.
+        """Find the first new row under a guard that conflicts with an earlier new row or any other row of the table.
 
-        `doubtful` has entries that may conflict with others, and whose check does not follow at once.
+        `doubtful` contains entries that can themselves conflict with others, and that will not be checked immediately.
         """
 
     @abstractmethod
     def violation(self, conflict: Conflict, run: Run) -> QueryError:
-        """The error that reports a conflict."""
+        """Return the error that reports a conflict."""
 
     async def hidden_by(self, gone: Sequence[Row], run: Run) -> list[tuple[bytes, Row]]:
-        """The own rows, with their entries, whose checks may have relied on rows that have left without a check."""
+        """Return the transaction's own (entry, row) pairs whose checks may have relied on rows removed unchecked."""
         return []
 
     def entry_to_check(self, old: Row | None, new: Row | None, run: Run) -> bytes | None:
-        """The new entry of a changed row, unless it has none that could conflict."""
+        """Return the new entry of a modified row, or None if it has no entry that could conflict."""
         entries = self._entries
         if new is None or (old is not None and entries.old_entries(old, run) == entries.old_entries(new, run)):
             return None
@@ -106,7 +113,7 @@ class GuardedIndex(ABC):
         return after[0].key
 
     async def check(self, rows: Sequence[tuple[bytes, Row]], run: Run) -> Conflict | None:
-        """Find the first conflict of written rows, which come with their entries. It waits for other transactions."""
+        """Return the first conflict among written (entry, row) pairs. This can wait for other transactions."""
         transaction = run.transaction
         while rows:
             groups, claims = self._grouped(rows, run), Claims(transaction)
@@ -114,7 +121,7 @@ class GuardedIndex(ABC):
             if obstacle is None:
                 claims.keep()
                 break
-            # PostgreSQL goes row by row, unless the constraint is deferrable. So nobody overtakes the earlier rows.
+            # PostgreSQL checks a non-deferrable constraint row by row, so earlier rows keep their claims.
             passed = obstacle.new.place if claims.are_exact and not self._entries.index.deferrable else 0
             kept = {guard: sum(new.place < passed for new in group) for guard, group in each(groups.items())}
             await claims.give_back(kept)
@@ -130,7 +137,7 @@ class GuardedIndex(ABC):
         return None
 
     async def check_early(self, rows: Sequence[tuple[bytes, Row]], doubtful: Container[bytes], run: Run) -> set[bytes]:
-        """Return the entries of those written rows that pass without waiting. They need no other check."""
+        """Return the entries of the written rows that pass without waiting. Those rows need no further check."""
         groups, claims = self._grouped(rows, run), Claims(run.transaction)
         await claims.take_exact(self._values_to_claim(groups))
         passed: Groups = {}
@@ -143,7 +150,7 @@ class GuardedIndex(ABC):
         return {new.entry for group in passed.values() for new in group}
 
     async def check_proposed(self, row: Row, claims: Claims, run: Run) -> Conflict | Blocked | None:
-        """Take the claim of a row that is not written yet, and return what is in its way."""
+        """Claim a row that is not written yet, and return whatever blocks it or conflicts with it."""
         if self.entry_to_check(None, row, run) is None:
             return None
         return await self._first_obstacle(self._grouped([(_UNWRITTEN, row)], run), claims, run)
@@ -188,7 +195,7 @@ class GuardedIndex(ABC):
         return self._first_claimed(before, rivals, run) or conflict
 
     def _first_claimed(self, group: Sequence[NewRow], rivals: Sequence[bytes], run: Run) -> Blocked | None:
-        """The first new row that conflicts with another transaction's claim."""
+        """Return the first new row that conflicts with another transaction's claim."""
         if not group or not rivals:
             return None
         claimed: list[tuple[bytes, Values]] = []
@@ -208,7 +215,7 @@ class GuardedIndex(ABC):
 
 
 async def propose(indexes: Sequence[GuardedIndex], row: Row, run: Run) -> Conflict | Blocked | None:
-    """Return what keeps a row of ON CONFLICT DO NOTHING out. It holds the row's claims only if that is nothing."""
+    """Return the obstacle to inserting a row with ON CONFLICT DO NOTHING. The row keeps its claims only if none."""
     transaction = run.transaction
     taken: list[Claims] = []
     for index in indexes:
@@ -226,6 +233,6 @@ async def propose(indexes: Sequence[GuardedIndex], row: Row, run: Run) -> Confli
 
 
 async def _read_in_snapshot(entry: bytes, run: Run) -> None:
-    """The client learns of the row with this entry, so that counts as a read. Raises 40001 if the snapshot lacks it."""
+    """Record a read of this entry, because the client learns of its row. Raises 40001 if the snapshot lacks it."""
     if await run.transaction.get(entry) is None:
         raise serialization_failure()

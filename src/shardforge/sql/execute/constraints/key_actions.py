@@ -1,7 +1,9 @@
-"""A foreign key from the side of the referenced table: what happens to the rows that refer to a key that is gone.
+"""Handles the referenced side of a foreign key: the rows that reference a deleted or changed key.
 
-CASCADE, SET NULL and SET DEFAULT are an UPDATE or DELETE of the referring table, with all its triggers, even when no
-row refers to the key. They run as that table's owner; their AFTER triggers wait for the statement that caused them.
+CASCADE, SET NULL and SET DEFAULT run as an UPDATE or DELETE of the referencing table, with all its triggers, even if no
+row references the key. They run as that table's owner. Their AFTER triggers fire at the end of the statement that
+caused them.
+
 Source: PostgreSQL 15, src/backend/utils/adt/ri_triggers.c.
 """
 
@@ -37,25 +39,27 @@ from shardforge.sql.plan.table_changes import Referencing, TableChange
 from shardforge.txn.coordinator import LockStrength, WaitPolicy
 
 SCANS_MAX: Final = 32
-"""A referring table without an index is read for each of this many keys. More are looked for in one pass, unless a
-trigger could tell."""
+"""An unindexed referencing table is scanned once per key, for up to this many keys.
+
+More keys are searched in a single pass, unless a trigger could observe the difference.
+"""
 
 
 class Lost(NamedTuple):
-    """A key that others may refer to and that is gone, and the one in its place after an update."""
+    """A referenced key that no longer exists, and its replacement if the row was updated."""
 
     values: Values
     replacement: Values | None
 
 
 class Incoming:
-    """One foreign key of another table to the changed one."""
+    """One foreign key that references the modified table."""
 
     def __init__(self, change: TableChange, referencing: Referencing) -> None:
         self.key = key = referencing.key
         self.columns = frozenset(key.target_columns)
         self.declared_on = referencing.referenced.target.id
-        """The table that the key names: the changed one, or one that it is a partition of."""
+        """The table that the foreign key references: the modified table, or a partitioned ancestor of it."""
         self._change = change
         position = stored_positions(change.table)
         self._pick = picker([position[attnum] for attnum in key.target_columns])
@@ -82,7 +86,7 @@ class Incoming:
             await (current._refuse if action in "ar" else current._act)(action, lost, run)
 
     def _redefined(self, run: Run) -> Incoming | None:
-        """This key as it is after the transaction's own DDL; None if it is gone."""
+        """Return this foreign key as it is after the transaction's own DDL, or None if it was dropped."""
         change = redefined(self._change, run)
         for referencing in () if change is None else change.referencing:
             if change is not None and referencing.key.oid == self.key.oid:
@@ -90,7 +94,7 @@ class Incoming:
         return None
 
     def _lost(self, change: Changed) -> Lost | None:
-        """The key that a change takes away."""
+        """Return the referenced key that a change removes, if any."""
         assert change.old is not None, "the row was there"
         values = tuple(self._pick(change.old))
         if None in values:
@@ -98,15 +102,15 @@ class Incoming:
         if change.new is None:
             return Lost(values, None)
         replacement = tuple(self._pick(change.new))
-        # Equal values may be written differently, as 1.0 and 1.00 are; CASCADE passes that on.
+        # Equal values can have different representations, such as 1.0 and 1.00. CASCADE propagates such a change.
         if replacement == values and (self.key.on_update != "c" or repr(replacement) == repr(values)):
             return None
         return Lost(values, replacement)
 
     def acts_on_each(self, changes: Sequence[Changed], run: Run, *, between_triggers: bool) -> bool:
-        """Whether the rows are followed one by one. `between_triggers`: the changed table has AFTER row triggers.
+        """Whether to run the action row by row. `between_triggers` means that the table has AFTER row triggers.
 
-        They cannot when one has taken over another's key: its referring rows would be changed twice.
+        That is impossible if one row has taken over another's key, because its referencing rows would be changed twice.
         """
         is_seen = between_triggers or self.child.has_before(DELETE) or self.child.has_before(UPDATE)
         if not is_seen and len(changes) > SCANS_MAX and any(source.reads_all for source, _ in self._sources):
@@ -118,12 +122,12 @@ class Incoming:
         return all(len(gone.absent(some)) == len(some) for some in taken)
 
     def lose(self, changes: Sequence[Changed], run: Run) -> None:
-        """Queue what the key says about the rows that refer to these, which are all updated or all deleted."""
+        """Queue the foreign key's action for these rows, which must be all updated or all deleted."""
         if lost := run.spools.of(filter(None, map(self._lost, each(changes)))):
             run.queue(self._on_delete if lost[0].replacement is None else self._on_update, lost)
 
     async def _referring(self, group: Sequence[Lost], run: Run, strength: LockStrength) -> Sequence[Found]:
-        """As `ReferringRows.locked`, of all partitions."""
+        """Like `ReferringRows.locked`, across all partitions."""
         keys = Pile(item.values for item in each(group))
         found: Sequence[Found] = []
         for source, part in self._sources:
@@ -136,7 +140,10 @@ class Incoming:
     # ---- NO ACTION and RESTRICT ------------------------------------------------------------------
 
     async def _refuse(self, action: str, lost: Sequence[Lost], run: Run) -> None:
-        """No row may refer to a key that is gone. Without RESTRICT, another row may have taken the key over."""
+        """Raise 23503 if a row references a removed key.
+
+        Except with RESTRICT, another row may have taken over the key.
+        """
         for group in run.spools.groups(lost, NO_LIMIT):
             if referring := await self._referring(group, run, LockStrength.KEY_SHARE):
                 referred = key_set(place for place, _, _ in referring)
@@ -145,7 +152,7 @@ class Incoming:
                         raise self._still_referenced(values, run)
 
     async def _present(self, values: Values, run: Run) -> bool:
-        """Whether the table that is referred to has a row with this key again."""
+        """Whether the referenced table has a row with this key again."""
         key = self._referenced.of(values, run.exec.session)
         if key is None:
             return False
@@ -179,21 +186,21 @@ class Incoming:
             await run.exec.session.audit_use("update", (Need("r", child.table.id, "w", columns),))
         with run.exec.session.routines.in_key_action(child.table.owner) if child.fires else nullcontext():
             await modifier.begin(run)
-            run.transaction.writes.hidden = None  # the rows are found as those triggers have left them
+            run.transaction.writes.hidden = None  # the search must see the writes of those triggers
             changes: Sequence[Changed] = []
-            for group in run.spools.groups(lost, NO_LIMIT):  # no row changes yet: it may get a key of a later group
+            for group in run.spools.groups(lost, NO_LIMIT):  # change no row yet: it could get a later group's key
                 made = self._changes(await self._referring(group, run, strength), group, action, columns, run)
                 changes = run.spools.extended(changes, made)
             await modifier.many(changes, run)
             await modifier.end(run)
-        if action == "d":  # the default may be the very key that is gone
+        if action == "d":  # the default can be the very key that was removed
             run.transaction.writes.hidden = None
             await self._refuse("a", lost, run)
 
     def _changes(
         self, referring: Sequence[Found], group: Sequence[Lost], action: str, columns: frozenset[int], run: Run
     ) -> Iterator[Changed]:
-        """The referring rows deleted, or with the new key, NULL or their defaults in `columns`."""
+        """Yield the changes that delete the referencing rows, or set `columns` to the new key, NULL or the defaults."""
         if action == "c" and group[0].replacement is None:
             yield from (Changed(row_key, row, None) for _, row_key, row in referring)
             return

@@ -1,6 +1,7 @@
-"""Foreign keys between columns of different types: which pairs there are, and how a value of one is found as the other.
+"""Supports foreign keys between columns of different types: which pairs are allowed, and how values convert.
 
-Values are compared in the type and by the collation of the referenced column, as PostgreSQL does.
+As in PostgreSQL, values are compared using the type and collation of the referenced column.
+
 Source: PostgreSQL 15, src/backend/commands/tablecmds.c (ATAddForeignKeyConstraint).
 """
 
@@ -37,7 +38,7 @@ _FAMILIES: Final = (
 
 
 def check_comparable(source: Table, key: ForeignKey, target: Table) -> None:
-    """42804 when PostgreSQL has no equality for a foreign key's columns; 0A000 when we have none."""
+    """Raise 42804 if PostgreSQL cannot compare a foreign key's columns, or 0A000 if only ShardForge cannot."""
     for attnum, other in zip(key.columns, key.target_columns, strict=True):
         _check_pair(key.name, column_of(source, attnum), column_of(target, other))
 
@@ -71,7 +72,7 @@ def _to_target(own: int, theirs: int) -> Convert | None:
 
 
 def _assigned(theirs: int, column: Column) -> Convert | None:
-    """How a value of the referenced column is stored in the referring one."""
+    """Return the conversion that stores a value of the referenced column in the referencing column."""
     length = coercion(column.type_oid, column.typmod, explicit=False) if column.typmod >= 0 else None
     if theirs == oids.BPCHAR and column.type_oid in _TEXTS:
         return _unpadded if length is None else lambda value: length(_unpadded(value))
@@ -81,7 +82,7 @@ def _assigned(theirs: int, column: Column) -> Convert | None:
 
 
 def _loose_order(target: Table, column: Column) -> str:
-    """The recorded order in which values of a referenced column are equal; "" if that is their type's."""
+    """Return the recorded collation order that defines equality for a referenced column, or "" for type equality."""
     if not is_nondeterministic(column.collation):
         return ""
     order = order_of(column.collation)
@@ -90,7 +91,7 @@ def _loose_order(target: Table, column: Column) -> str:
 
 
 def _older_citexts(target: Table, key: ForeignKey) -> set[int]:
-    """The referenced columns whose unique index still keeps U+0130 apart from i, so that it may hold both."""
+    """Return the referenced citext columns whose older unique index distinguishes U+0130 from i, and can hold both."""
     return {
         part.column_id
         for index in stored_indexes(target)
@@ -117,39 +118,39 @@ def _each(converts: Sequence[Convert | None]) -> Callable[[Sequence[Any]], Value
 
 
 class KeyTypes:
-    """The types of one foreign key's columns, on both sides."""
+    """The conversions between the referencing and referenced column types of one foreign key."""
 
     def __init__(self, source: Table, key: ForeignKey, target: Table) -> None:
         own = [column_of(source, attnum) for attnum in key.columns]
         others = [column_of(target, attnum) for attnum in key.target_columns]
         pairs = [(column, other.type_oid) for column, other in zip(own, others, strict=True)]
         self.to_target = _each([_to_target(column.type_oid, oid) for column, oid in pairs])
-        """A referring row's values, as those of the referenced columns."""
+        """Converts a referencing row's values to the types of the referenced columns."""
         self.assigned = _each([_assigned(oid, column) for column, oid in pairs])
-        """A referenced row's values, as they are stored in a referring one."""
+        """Converts a referenced row's values to the form stored in a referencing row."""
         orders = [_loose_order(target, column) for column in others]
         older = _older_citexts(target, key)
         self.identity = _each(
             [_identity(one, order, is_older=one.id in older) for one, order in zip(others, orders, strict=True)]
         )
-        """Values of the referenced columns in a form that is equal where they are."""
+        """Normalizes referenced values, so that values which are equal in SQL are equal in Python."""
         self.searchable = not any(column.type_oid in _TEXTS and oid == oids.BPCHAR for column, oid in pairs)
-        """Whether values can be found as a referring column has them: not those with other blanks."""
+        """Whether referencing values can be found by exact match. False if they can differ in trailing blanks."""
         self._collations = dict(zip(key.columns, orders, strict=True))
         self._source = source
         self._is_renewed = any(other.type_oid == oids.CITEXT and other.id not in older for other in others)
-        """Whether U+0130 may refer to an i, which older keys would miss."""
+        """Whether U+0130 can reference an i, which a lookup in an older index would miss."""
         self._integral = [i for i, (c, oid) in enumerate(pairs) if c.type_oid in _INTEGERS and oid == oids.NUMERIC]
 
     def searches(self, index: Index) -> bool:
-        """Whether an index on the referring columns finds all rows that refer to a key."""
+        """Whether an index on the referencing columns finds all rows that reference a key."""
         if self._is_renewed and has_older_entries(self._source, index):
             return False
         kept = {part.column_id: part.recorded_sort_keys for part in index.columns}
         return self.searchable and all(kept[attnum] == wanted for attnum, wanted in self._collations.items())
 
     def sought(self, values: Values) -> Values | None:
-        """A referenced row's values as an index on the referring columns has them; None: no row can refer to them."""
+        """Convert referenced values for a lookup on the referencing columns. Returns None if no row can match."""
         if not self._integral:
             return values
         found = list(values)

@@ -1,4 +1,4 @@
-"""Where the rows are that a foreign key refers to: in a table's unique index, or in that of one of its partitions."""
+"""Locates the rows that a foreign key references, in the unique index of a table or of one of its partitions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from shardforge.sql.types.collation.values import keys_in
 
 
 class ReferencedKeys:
-    """Keys of a referenced table, by values in the order of the foreign key's target columns and of their types."""
+    """Encodes keys of a referenced table from values that have the order and types of the referenced columns."""
 
     def __init__(self, referenced: Referenced) -> None:
         self._referenced = referenced
@@ -31,10 +31,10 @@ class ReferencedKeys:
             raise unsupported("a foreign key to a column whose unique index has another collation")
         self._shard = [order[attnum] for attnum in space.shard_key] if set(space.shard_key) <= set(order) else []
         self.primary = referenced.index.primary
-        """Whether rows are under these keys; else entries that name the rows."""
+        """Whether these are row keys. Otherwise they are the keys of index entries that point to the rows."""
 
     def of(self, values: Sequence[Any], user: HasCatalog) -> bytes | None:
-        """The key for these values; None where no partition would hold it. Partitions are those of the `user`."""
+        """Return the key for these values, or None if no partition in the catalog of `user` would hold it."""
         parts = self._referenced.parts
         if parts is None:
             own = [values[place] for place in self._order]

@@ -1,8 +1,8 @@
-"""Finding the rows of one stored table that refer to some keys, by an index on the referring columns or by reading all.
+"""Finds the rows of one stored table that reference given keys, using an index or a full scan.
 
-The rows are looked for in a view taken after the keys were locked, so that none that committed meanwhile is missed.
-Under REPEATABLE READ the newest state is searched too, and a row that the snapshot does not show is a serialization
-failure.
+The search uses a snapshot taken after the keys were locked, so it misses no row that committed in the meantime. Under
+REPEATABLE READ, the latest committed state is searched too, and a row that is missing from the transaction's snapshot
+causes a serialization failure.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from shardforge.txn.coordinator import Isolation, LockStrength, WaitPolicy
 from shardforge.txn.remote_filter import filter_of_owner
 
 Found = tuple[int, bytes, Row]
-"""A referring row: the place of the key that it refers to, its own key, and its values."""
+"""A referencing row: the index of the key that it references, its row key, and its values."""
 
 
 class ReferringRows:
-    """The rows of the table of `writer` that refer to `target` by a foreign key."""
+    """Finds the rows in the table of `writer` that reference `target` through a foreign key."""
 
     def __init__(self, writer: RowWriter, key: ForeignKey, target: Table) -> None:
         self._writer = writer
@@ -43,7 +43,7 @@ class ReferringRows:
         self.reads_all = self._index is None
 
     async def locked(self, keys: Sequence[Values], run: Run, strength: LockStrength) -> Sequence[Found]:
-        """Every row that refers to one of the keys, locked."""
+        """Lock and return every row that references one of the keys."""
         wanted = table_for(len(keys))
         wanted.update((self._types.identity(key), place) for place, key in enumerate(each(keys)))
         while True:
@@ -59,7 +59,7 @@ class ReferringRows:
     async def _lock(
         self, candidates: Sequence[bytes], wanted: Mapping[Any, int], run: Run, strength: LockStrength
     ) -> Sequence[Found] | None:
-        """None if a row has changed since it was found. All are locked even then, so that the next try gets further."""
+        """Lock the candidates. Returns None if one has changed, but still locks them all so that a retry progresses."""
         found: Sequence[Found] = []
         changed = False
         for some in portions(candidates, BATCH_ROWS):
@@ -74,11 +74,11 @@ class ReferringRows:
         return None if changed else found
 
     def _referred(self, row: Row) -> Values:
-        """The identity of the key that a referring row has."""
+        """Return the normalized foreign key values of a referencing row."""
         return self._types.identity(self._types.to_target(self._pick(row)))
 
     async def _newest(self, keys: Sequence[Values], wanted: Container[Any], run: Run) -> Sequence[bytes]:
-        """Referring rows in the newest state, whatever the transaction's snapshot shows."""
+        """Find the referencing rows in the latest committed state, regardless of the transaction's snapshot."""
         reader = run.exec.coordinator.begin(Isolation.READ_COMMITTED, read_only=True)
         own = run.reader
         try:
@@ -89,7 +89,7 @@ class ReferringRows:
             await reader.rollback()
 
     async def _candidates(self, keys: Sequence[Values], wanted: Container[Any], run: Run) -> Sequence[bytes]:
-        """The row keys of the rows that refer to one of the keys."""
+        """Return the row keys of the rows that reference one of the keys."""
         found: Sequence[bytes] = []
         index, writer = self._index, self._writer
         owns = writer.primary.owner() if index is None else None
@@ -106,7 +106,7 @@ class ReferringRows:
         return found
 
     def _spans(self, index: Index, keys: Sequence[Values]) -> Iterator[list[Bounds]]:
-        """The spans of the index that have the entries for the keys, as many at a time as one scan takes."""
+        """Yield the index spans that contain the entries for the keys, in batches of one scan each."""
         space = space_of(self._writer.table, index)
         order = {attnum: place for place, attnum in enumerate(self._key.columns)}
         columns = index.columns[: len(self._key.columns)]
@@ -130,7 +130,7 @@ class ReferringRows:
 
 
 def _index_on(source: Table, key: ForeignKey) -> Index | None:
-    """An index whose first columns are the key's, in any order."""
+    """Return an index whose leading columns are the foreign key's, in any order."""
     wanted = set(key.columns)
     shard = set(source.sharding.shard_key)
     for index in source.indexes:

@@ -1,4 +1,4 @@
-"""Expressions over rows that a change has at hand, and the tests of policies and check options on them.
+"""Evaluates expressions on the rows being modified, and checks row security policies and WITH CHECK OPTION.
 
 Source: PostgreSQL 15, src/backend/executor/execMain.c (ExecWithCheckOptions).
 """
@@ -25,7 +25,7 @@ type Shown = Callable[[Row, Run], str]
 
 
 class RowValues:
-    """Expressions over rows that are laid out by `layout`."""
+    """Compiled expressions over rows with the given `layout`."""
 
     def __init__(self, values: nodes.RowValues, layout: Mapping[ColumnId, int], compiler: Compiler) -> None:
         self._plan: Operator | None = None
@@ -37,7 +37,7 @@ class RowValues:
             self._plan = compiler.compile_over(values.plan, self._given)
 
     async def of(self, rows: Sequence[Row], run: Run) -> Sequence[Row]:
-        """The values of the expressions, for each row."""
+        """Evaluate the expressions for each row."""
         if self._plan is not None:
             run.memo[self._given] = run.spools.of(tuple(self._pick(row)) for row in rows)
             return await spooled(self._plan.open(run), run)
@@ -45,7 +45,7 @@ class RowValues:
 
 
 class RowTests:
-    """The tests of one kind of rows, laid out by `layout`."""
+    """The policy or check option tests for one kind of row, with the given `layout`."""
 
     def __init__(self, tests: nodes.RowTests, layout: Mapping[ColumnId, int], compiler: Compiler, shown: Shown) -> None:
         self._shown = shown
@@ -53,7 +53,7 @@ class RowTests:
         self._values = RowValues(tests.values, layout, compiler)
 
     async def check(self, rows: Sequence[Row], run: Run) -> None:
-        """Raises: 42501 or 44000 for the first row that fails; `run.failed` is then its offset."""
+        """Raise 42501 or 44000 for the first row that fails, and set `run.failed` to its offset."""
         found = await self._values.of(rows, run)
         for offset, (row, values) in enumerate(zip(each(rows), found, strict=True)):
             for test, value in zip(self._tests, values, strict=True):
@@ -66,5 +66,5 @@ class RowTests:
 def tests_of(
     tests: nodes.RowTests | None, layout: Mapping[ColumnId, int], compiler: Compiler, shown: Shown
 ) -> RowTests | None:
-    """The tests, if there are any. `shown`: a row as the DETAIL of an error."""
+    """Compile the tests, if there are any. `shown` formats a row for an error's DETAIL."""
     return None if tests is None else RowTests(tests, layout, compiler, shown)

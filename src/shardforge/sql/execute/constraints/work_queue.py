@@ -1,7 +1,7 @@
-"""Work that waits for the end of a statement or of a transaction: checks, actions of foreign keys and AFTER triggers.
+"""Queues work until the end of a statement or transaction: checks, foreign key actions and AFTER triggers.
 
-What is to be done is a `Task`, which belongs to a plan and stays in memory. The rows that it is done for are plain
-items, which go to a file when they are many.
+A `Task` describes the work. It belongs to a plan and stays in memory. The rows that it applies to are plain items,
+which spill to a file if there are many.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.context import Run
 
 _GATHERED: Final = 0
-"""In place of the number of an entry's items: they are in a list of their own, which may still grow."""
+"""A special item count: the entry's items are in a separate list, which can still grow."""
 
 
 class Deferrable(Protocol):
-    """A constraint, as far as its timing goes."""
+    """The timing properties of a constraint."""
 
     @property
     def oid(self) -> int: ...
@@ -46,16 +46,16 @@ class Task:
         referenced: Callable[[Sequence[Any], HasCatalog], Iterable[tuple[bytes, Wish]]] | None = None,
     ) -> None:
         self.table = table
-        """The table whose change brings it about."""
+        """The table whose modification causes this work."""
         self.constraint = constraint
-        """The constraint that may defer it to the end of the transaction."""
+        """The constraint whose timing can defer this work to the end of the transaction."""
         self.work = work
         self.referenced = referenced
-        """Gives the first keys that it locks, if it is the check of a foreign key."""
+        """For a foreign key check, returns the first keys that it will lock."""
 
 
 class Pending:
-    """A task with the items that it is due for."""
+    """A task together with the items that it must process."""
 
     __slots__ = ("items", "task")
 
@@ -64,33 +64,34 @@ class Pending:
         self.items = items
 
     def work(self, run: Run) -> Awaitable[None]:
-        """Do it."""
+        """Run the task on its items."""
         return self.task.work(self.items, run)
 
 
 class WorkQueue:
-    """Pending work, in its order."""
+    """An ordered queue of pending work."""
 
     __slots__ = ("_entries", "_gathered", "_numbers", "_spools", "tasks")
 
     def __init__(self, spools: Spools) -> None:
         self._spools = spools
         self.tasks: list[Task] = []
-        """Each task that it has had, once."""
+        """Every task that was ever added, without duplicates."""
         self._numbers: dict[Task, int] = {}
         self._entries: Sequence[Any] = []
-        """Each entry is (the number of its task, the number of its items), followed by these items."""
+        """A flat list in which each (task number, item count) header is followed by its items."""
         self._gathered: dict[Task, Sequence[Any]] = {}
 
     @property
     def length(self) -> int:
-        """A position for `truncate`; 0 if nothing is pending."""
+        """A position for `truncate`. It is 0 if nothing is pending."""
         return len(self._entries)
 
     def add(self, task: Task, items: Sequence[Any], *, alone: bool = True) -> None:
-        """Queue a task for some items. Raises 53100, 53400 and StorageError.
+        """Queue a task for some items. Raises 53100, 53400 or StorageError.
 
-        Unless `alone`, they join the task's earlier items that were not alone, so that many are checked at once.
+        Unless `alone` is set, the items are merged with the task's earlier items that were not alone, so that they are
+        processed as one batch.
         """
         if not items:
             return
@@ -108,7 +109,7 @@ class WorkQueue:
             self._entries = spools.extended(self._entries, [(number, _GATHERED)])
 
     def truncate(self, length: int) -> None:
-        """Forget what was added since it had this length. Requires: all of that was added alone."""
+        """Discard everything added since the queue had this length. All of it must have been added with `alone`."""
         entries = self._entries
         if isinstance(entries, Spool):
             entries.truncate(length)
@@ -116,7 +117,7 @@ class WorkQueue:
             self._entries = entries[:length]
 
     def pending(self, tasks: Container[Task]) -> Iterator[Pending]:
-        """The work of these tasks."""
+        """Yield the pending work of these tasks, in order."""
         entries = self._entries
         end = 0
         while end < len(entries):
@@ -131,7 +132,7 @@ class WorkQueue:
             yield_point()
 
     def referenced(self, tasks: Container[Task], user: HasCatalog) -> Iterator[tuple[bytes, Wish]]:
-        """The rows that the work of these tasks locks before it does anything else."""
+        """Yield the keys that these tasks lock before they do anything else."""
         for pending in self.pending(tasks):
             keys_of = pending.task.referenced
             if keys_of is None:

@@ -1,4 +1,4 @@
-"""Which operator carries out which change."""
+"""Chooses the operator for an INSERT, UPDATE or DELETE."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def compile_change(node: nodes.Modification, compiler: Compiler) -> TableOperator | ThroughTriggers:
-    """The operator of an INSERT, UPDATE or DELETE."""
+    """Compile an INSERT, UPDATE or DELETE into its operator."""
     if node.change.table.is_view:
         return through_triggers(node, compiler)
     if isinstance(node, nodes.Insert):

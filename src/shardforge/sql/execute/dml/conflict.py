@@ -1,4 +1,4 @@
-"""ON CONFLICT: a proposed row that meets an existing one under an arbiter index is skipped or changes it.
+"""Implements ON CONFLICT: a proposed row that conflicts in an arbiter index is skipped or updates the existing row.
 
 Source: PostgreSQL 15, src/backend/executor/nodeModifyTable.c (ExecInsert, ExecOnConflictUpdate).
 """
@@ -41,20 +41,20 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
 
 _INTERRUPTIONS: Final = ("40", "53", "55", "57")
-"""The classes of SQLSTATEs that say nothing about a row: deadlocks, resources, lock timeouts, cancellation."""
+"""The SQLSTATE classes that are not caused by a row: deadlocks, resources, lock timeouts and cancellation."""
 
 type _Stored = tuple[int, Row, Row | None]
-"""The offset of a proposed row, the row that it has stored, and the row that this has replaced."""
+"""The offset of a proposed row, the row that was stored for it, and the row that was replaced, if any."""
 
 
 class _Arbiters:
-    """The indexes of one stored table in which a proposed row may meet another."""
+    """The indexes of one stored table in which a proposed row can conflict with another row."""
 
     def __init__(self, clause: tree.ConflictClause, named: Target, partition: Partition | None) -> None:
         self.partition = partition
         self._target = target = named if partition is None else partition.target
         self.strength = LockStrength.KEY_SHARE
-        """How a row is locked that is met. KEY SHARE means that it is only read (`txn.conditional_locks`)."""
+        """The lock strength for a conflicting row. KEY SHARE means that it is only read (`txn.conditional_locks`)."""
         if clause.assignments is not None:
             assigned = frozenset(dict(clause.assignments))
             self.strength = target.strength_for(assigned if partition is None else partition.columns(assigned))
@@ -64,7 +64,7 @@ class _Arbiters:
         }
         indexes = list(own.values()) or [one for one in target.table.indexes if one.admits_once or one.exclusion]
         self._deferrable = next((index for index in indexes if index.deferrable), None)
-        if self._deferrable is not None:  # PostgreSQL fails when it comes to this one, and not before
+        if self._deferrable is not None:  # PostgreSQL fails only when it reaches this index
             indexes = indexes[: indexes.index(self._deferrable)]
         self._primary = any(index.primary for index in indexes)
         ids = {index.id for index in indexes}
@@ -81,29 +81,29 @@ class _Arbiters:
         }
 
     def proposal(self, row: Row, run: Run) -> Proposal:
-        """The keys that have to be free for a proposed row; its row key is the first, if that is an arbiter."""
+        """Return the keys that must be vacant for a proposed row. Its row key comes first, if that is an arbiter."""
         row = self._own(row)
         found = {self._target.writer.row_key(row): self._row_wish} if self._primary else {}
         for index in self._meant(run) if self._assumed else self._indexes:
-            for entry in index.entries(row, run):  # a stale index refuses, as the key could be another row's
+            for entry in index.entries(row, run):  # a stale index raises an error, since the key could be another row's
                 if entry.unique:
                     found[entry.key] = self._entry_wish
         return found
 
     def existing(self, keys: Proposal, taken: Mapping[bytes, bytes]) -> bytes | None:
-        """The key of the row that has one of a proposed row's keys."""
+        """Return the row key of the existing row that holds one of a proposed row's keys, if any."""
         for place, key in enumerate(keys):
             if key in taken:
                 return key if self._primary and not place else taken[key]
         return None
 
     async def meet(self, keys: Proposal, run: Run) -> bytes | None:
-        """The key of the row that a proposed one meets. None: its keys are vacant, and locked."""
+        """Return the row key of the conflicting row, or None if the proposed row's keys are vacant and now locked."""
         met = await meet(run.transaction, keys, self.strength)
         return None if met is None or met.value is None else self.existing(keys, {met.key: met.value})
 
     async def meet_all(self, wanted: Sequence[Proposal], run: Run) -> dict[bytes, bytes] | None:
-        """Lock the keys of many rows, and return the values of those that are taken. None: they need `meet`."""
+        """Lock the keys of many rows and return the values of the occupied ones, or None if each row needs `meet`."""
         if self.strength is not LockStrength.KEY_SHARE and self._primary + len(self._indexes) > 1:
             return None
         keys = list(dict.fromkeys([key for own in wanted for key in own]))
@@ -111,7 +111,7 @@ class _Arbiters:
         return {lock.key: lock.value for lock in held if lock.value is not None}
 
     def decode(self, stored: bytes) -> Row:
-        """A stored row, in the layout of the named table."""
+        """Decode a stored row into the layout of the statement's target table."""
         row: Row = self._target.writer.decode(stored)
         return row if self.partition is None else self.partition.up(row)
 
@@ -120,14 +120,14 @@ class _Arbiters:
         return self._target.writer.row_key(self._own(row))
 
     async def admit(self, row: Row, keys: Proposal, run: Run) -> tuple[bool, bytes | None]:
-        """Return whether a proposed row may be inserted, and the key of the row that it has met under a unique key.
+        """Return whether a proposed row can be inserted, and the key of any row that it conflicts with on a unique key.
 
-        While it waits for the sake of an exclusion constraint, it holds none of its keys.
+        None of the row's keys is held while waiting because of an exclusion constraint.
         """
         transaction = run.transaction
         before = held_before(transaction, keys) if self._exclusions else ()
         while (existing := await self.meet(keys, run)) is None and self._exclusions:
-            transaction.writes.enter()  # the statement's own rows exclude too, though it does not see them
+            transaction.writes.enter()  # the statement's own rows conflict too, although they are hidden from it
             try:
                 obstacle = await guarded.propose(self._exclusions, self._own(row), run)
             finally:
@@ -141,7 +141,7 @@ class _Arbiters:
         return existing is None, existing
 
     def refuse_deferrable(self) -> None:
-        """A proposed row has met no other so far. Raises: 55000 if a deferrable constraint is left to ask."""
+        """Raise 55000 if a deferrable arbiter remains to be checked. Called when a proposed row has had no conflict."""
         if self._deferrable is not None:
             raise QueryError(
                 "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters",
@@ -154,7 +154,10 @@ class _Arbiters:
         return row if self.partition is None else self.partition.down(row)
 
     def _meant(self, run: Run) -> list[IndexWriter]:
-        """The arbiters among the partial indexes that are named by parameters. Raises: 42P10."""
+        """Return the arbiters, keeping a partial index only if the parameters select it.
+
+        Raises 42P10 if none is left.
+        """
         found = []
         for index in self._indexes:
             assumed = self._assumed.get(index.index.id, ())
@@ -166,7 +169,7 @@ class _Arbiters:
 
 
 def _part_of(index: Index, partition: Partition) -> Index:
-    """A partition's part of an index of the named table, however many levels lie between. Raises: 42P10."""
+    """Return the partition's index that belongs to an index of the target table, at any depth. Can raise 42P10."""
     for table in partition.path:
         parts = [own for own in table.indexes if own.parent == index.id]
         if not parts:
@@ -181,7 +184,7 @@ class Conflict:
     def __init__(
         self, node: nodes.Insert, inserter: Inserter, options: RowTests | None, compiler: Compiler, *, numbered: bool
     ) -> None:
-        """`numbered`: the keys of new rows are row numbers that nobody else has."""
+        """`numbered` means that new rows are keyed by generated row numbers, which cannot conflict."""
         clause = node.statement.conflict
         assert clause is not None, "there is a clause"
         self._clause = clause
@@ -189,21 +192,21 @@ class Conflict:
         self._numbered = numbered
         self._target = target = inserter.target
         self._arbiters: dict[int, _Arbiters] = {}
-        """By the oid of the table that stores the rows."""
+        """The arbiters, by the oid of the table that stores the rows."""
         position, width = target.writer.position, len(target.writer.attnums)
         layout = {column: position[attnum] for attnum, column in clause.existing.items() if attnum in position}
         if 0 in clause.existing:
             layout[clause.existing[0]] = 2 * width
         layout |= {column: width + position[attnum] for attnum, column in clause.excluded.items() if attnum in position}
         self.replaced = [clause.replaced[one] for one in (*target.writer.attnums, PRESENT)] if clause.replaced else []
-        """The columns behind the source's in which RETURNING finds the row that was replaced."""
+        """The columns, after those of the source, in which RETURNING finds the replaced row."""
         self._places = [position[attnum] for attnum, _ in clause.assignments or ()]
         self._where = None if node.where is None else RowValues(node.where, layout, compiler)
         self._values = None if node.assigned is None else RowValues(node.assigned, layout, compiler)
         self._visible = tests_of(node.visible, layout, compiler, target.rules.shown)
         self._met = tests_of(node.met, layout, compiler, target.rules.shown)
         self.updater: Updater | None = None
-        """The updater that carries out DO UPDATE; None for DO NOTHING."""
+        """The updater for DO UPDATE, or None for DO NOTHING."""
         if clause.assignments is not None:
             policies = tests_of(node.updated, target.writer.layout, compiler, target.rules.shown)
             self.updater = Updater(target, frozenset(dict(clause.assignments)), Tests(policies, options))
@@ -213,9 +216,9 @@ class Conflict:
         tests = present((Feature.ROW_TESTS, has_tests))
         waits = any(values.plan is not None or may_wait(values.expressions) for values in evaluated)
         self.runs_through = not waits and not may_wait(rules_of(target.change))
-        """Whether it waits for nothing but rows, so that it may hold locks before their turn."""
+        """Whether the clause waits only for row locks, so that locks can be acquired ahead of their rows."""
         self._are_apart = not waits and UPSERT_TOGETHER.allows(target.features | tests, fast_paths=compiler.fast_paths)
-        """Whether rows with different keys cannot tell in which order they are inserted and updated."""
+        """Whether rows with different keys can be inserted and updated in any order without a visible difference."""
 
     def _arbiters_of(self, row: Row, run: Run) -> _Arbiters:
         partition = self._target.of_row(row, run) if isinstance(self._target, PartitionedTarget) else None
@@ -226,7 +229,7 @@ class Conflict:
         return found
 
     def _beside(self, source: Row, old: Row | None) -> Row:
-        """What RETURNING sees beside a stored row: its source row, `replaced`, and xmax."""
+        """Return the extra values that RETURNING sees for a stored row: its source row, `replaced`, and xmax."""
         if not self.replaced:
             return (*source, 0 if old is None else 1)
         return (*source, *[None] * len(self.replaced), 0) if old is None else (*source, *old, True, 1)
@@ -234,8 +237,8 @@ class Conflict:
     async def insert(
         self, rows: Sequence[Row], sources: Sequence[Row], run: Run, locks: InsertLocks | None
     ) -> list[tuple[Row, Row]]:
-        """(stored row, what is `_beside` it) of every proposed row that was inserted or has updated another."""
-        if isinstance(self._target, PartitionedTarget):  # the xmin of an existing row is found in its partition
+        """Process the proposed rows. Return (stored row, `_beside` values) for each one that inserted or updated."""
+        if isinstance(self._target, PartitionedTarget):  # needed to find an existing row's xmin in its partition
             run.memo[PartitionedTarget, self._target.table.id] = self._target
         found = [self._arbiters_of(row, run) for row in rows]
         wanted = [arbiters.proposal(row, run) for arbiters, row in zip(found, rows, strict=True)]
@@ -245,7 +248,7 @@ class Conflict:
             referenced = {} if locks is None else await locks.ask_proposed(rows, wanted, run)
             done = await self._carry_out(rows, found, wanted, run)
             if locks is not None and len(done) == len(rows) and all(old is None for _, _, old in done):
-                await keep_referenced(transaction, referenced)  # else the checks find out what they need
+                await keep_referenced(transaction, referenced)  # otherwise the foreign key checks take their own locks
         finally:
             transaction.row_locks.drop_ahead()
         await transaction.settle_locks()
@@ -254,7 +257,7 @@ class Conflict:
     async def _carry_out(
         self, rows: Sequence[Row], found: Sequence[_Arbiters], wanted: Sequence[Proposal], run: Run
     ) -> list[_Stored]:
-        """Let each row wait for its keys, and be stored, before the next one. Many rows take these steps together."""
+        """Lock and store the rows one at a time. A large batch of independent rows takes each step together."""
         updater = self.updater
         touched = KeySet(run.spools)
         if updater is not None:
@@ -287,7 +290,8 @@ class Conflict:
     ) -> list[_Stored] | None:
         """Insert all new rows, and then update the others.
 
-        None, and nothing is written, where one row depends on another or an update fails: they go one by one then.
+        If one row depends on another, or an update fails, this writes nothing and returns None. The caller then
+        processes the rows one at a time.
         """
         arbiters, updater = self._arbiters_of(rows[0], run), self.updater
         before = [held for own in each(wanted) if len(own) > 1 for held in held_before(run.transaction, own)]
@@ -332,9 +336,9 @@ class Conflict:
         taken: dict[bytes, bytes],
         run: Run,
     ) -> list[Changed] | None:
-        """The completed updates of the rows that were met; None if one fails, or changes a unique key."""
+        """Compute the updates of the conflicting rows. Returns None if one fails or changes a unique key."""
         assert self._values is not None, "it is DO UPDATE"
-        named = [key for key in met if key not in taken]  # by an entry of another index
+        named = [key for key in met if key not in taken]  # found through a secondary index entry
         held = await run.transaction.lock(named, LockStrength.NO_KEY_UPDATE, WaitPolicy.BLOCK)
         stored = taken | {lock.key: lock.value for lock in held if lock.value is not None}
         hidden = run.transaction.writes.hidden or ()
@@ -367,7 +371,7 @@ class Conflict:
     async def _update(
         self, updater: Updater, arbiters: _Arbiters, key: bytes, proposed: Row, run: Run
     ) -> tuple[Row, Row | None]:
-        """The row that was met, and the one that has replaced it."""
+        """Update a conflicting row. Return its old version, and its new one if it was updated."""
         assert self._values is not None, "it is DO UPDATE"
         [held] = await run.transaction.lock([key], LockStrength.NO_KEY_UPDATE, WaitPolicy.BLOCK)
         if held.value is None:

@@ -1,4 +1,4 @@
-"""The rows of a COPY, which an INSERT's operator takes a batch at a time as they arrive."""
+"""Feeds the rows of a COPY to an INSERT operator, a batch at a time as they arrive."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from shardforge.sql.plan import nodes
 from shardforge.txn.bulk.loaded import Source
 
 type Blame = Callable[[int, DatabaseError], None]
-"""It is told the offset of the row that an error is about."""
+"""A callback that receives an error and the offset of the row that caused it."""
 
 
 class CopiedRows:
-    """The INSERT behind one COPY."""
+    """The INSERT that implements one COPY."""
 
     def __init__(self, executable: Executable, context: ExecContext, table: Table) -> None:
-        """`table` is the descriptor by which the COPY and its worker read and encode values."""
+        """`table` is the descriptor that the COPY and its worker use to parse and encode values."""
         assert isinstance(executable.root, (Insert, InsertThroughTriggers)), "COPY goes into an INSERT"
         assert isinstance(executable.plan.root, nodes.Insert), "so says its plan"
         check_encoding(table, executable.plan.root.change.table)
@@ -37,9 +37,9 @@ class CopiedRows:
         self._context = context
         self._hides = executable.precautions.reads_snapshot
         self._whole: Run | None = None
-        """The one run of all rows, where a batch cannot be finished by itself. Otherwise each batch has its own."""
+        """The run shared by all batches, if a batch cannot be finished separately. Otherwise each has its own run."""
         self._done = 0
-        """How many rows of the present batch are through."""
+        """The number of rows of the current batch that have been processed."""
 
     async def begin(self) -> None:
         """Fire the statement's BEFORE triggers."""
@@ -52,20 +52,20 @@ class CopiedRows:
             self._whole = whole
 
     def defaults(self) -> list[tuple[int, Expression, Callable[[], Any]]]:
-        """The attnum and the expression of each default, with a function that computes it as for one more row."""
+        """Return the attnum and expression of each default, with a function that evaluates it for one more row."""
         assert isinstance(self._insert, Insert), "a worker encodes only rows of tables"
         run = self._whole or Run(self._context, ())
         return [(attnum, value, partial(function, (), run)) for attnum, value, function in self._insert.defaults()]
 
     async def finish(self) -> None:
-        """Do the work that has waited for the last row."""
+        """Run the work that was queued until after the last row."""
         if self._whole is not None:
             with Running(self._context, self._plan):
                 await self._insert.end(self._whole)
                 await self._whole.finish()
 
     async def insert(self, rows: Sequence[Row], blame: Blame) -> int:
-        """Insert rows that have the values of the target columns, and return how many were stored."""
+        """Insert rows that consist of the target columns' values, and return how many were stored."""
         run, count = self._whole or Run(self._context, ()), 0
         with self._blaming(run, blame):
             for portion in portions(rows):
@@ -77,7 +77,7 @@ class CopiedRows:
         return count
 
     async def insert_encoded(self, encoded: Sequence[Portion], blame: Blame, source: Source | None) -> int:
-        """Insert rows that a worker has encoded. If `source` is given, it keeps them until the commit."""
+        """Insert rows that a worker has encoded. If `source` is given, it holds them until the commit."""
         assert isinstance(self._insert, Insert), "a worker encodes only rows of tables"
         run, insertion = self._whole or Run(self._context, ()), EncodedInsert(self._insert.target, source)
         with self._blaming(run, blame):
@@ -89,10 +89,10 @@ class CopiedRows:
         return self._done
 
     async def check(self, rows: Sequence[Row], blame: Blame) -> None:
-        """Raise the error of the first row that breaks a rule by itself. The COPY must fail afterwards."""
-        if isinstance(self._insert, Insert) and self._insert.singly:  # its rules may depend on the earlier rows
+        """Raise the error of the first row that violates a single-row constraint. The COPY must fail afterwards."""
+        if isinstance(self._insert, Insert) and self._insert.singly:  # its checks can depend on earlier rows
             await self.insert(rows, blame)
-        elif isinstance(self._insert, Insert):  # a view's triggers have no rule that is known beforehand
+        elif isinstance(self._insert, Insert):  # a view's triggers cannot be checked in advance
             run = Run(self._context, ())
             with self._blaming(run, blame):
                 for portion in portions(rows):

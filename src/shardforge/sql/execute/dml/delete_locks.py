@@ -1,4 +1,4 @@
-"""A DELETE asks other processes for its rows and for their unique entries in one round trip (`txn.statement_locks`)."""
+"""Requests a DELETE's remote locks on rows and unique index entries in one round trip (`txn.statement_locks`)."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from shardforge.txn.statement_locks import NEW, ask_ahead
 
 
 class DeleteLocks:
-    """The locks of one statement. Requires: nothing but a row is waited for between `ask` and the deletion."""
+    """The locks of one DELETE. Between `ask` and the deletion, the statement must wait for nothing but row locks."""
 
     def __init__(self, indexes: Sequence[IndexWriter], places: Sequence[int]) -> None:
-        """`places` says where a source row has the columns of the stored one."""
+        """`places` gives the position in a source row of each column of the stored row."""
         self._indexes = indexes
         self._places = places
 
     async def ask(self, found: Mapping[bytes, Row], run: Run) -> None:
-        """Ask for rows that were read, and for the entries that they had then. `drop_ahead` must follow."""
+        """Request locks on rows that were read, and on their entries as of that read. Call `drop_ahead` afterwards."""
         if len(found) > KEYS_A_CALL:
             return
         rows = [tuple([source[place] for place in self._places]) for source in found.values()]
@@ -29,6 +29,6 @@ class DeleteLocks:
 
 
 def delete_locks_of(target: Target, places: Sequence[int]) -> DeleteLocks | None:
-    """The locks of a DELETE from this table. None if it has no unique entries that follow from its columns alone."""
+    """Return the locks for a DELETE from this table, or None if it has no unique entries on plain columns."""
     indexes = [one for one in target.writer.indexes if (one.index.unique or one.index.guarded) and not one.is_computed]
     return DeleteLocks(indexes, places) if indexes else None

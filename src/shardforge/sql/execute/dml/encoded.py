@@ -1,6 +1,6 @@
-"""Rows of a COPY that come encoded, with their entries: what is left are rules, locks and writes.
+"""Inserts COPY rows that arrive already encoded, with their index entries. Only checks, locks and writes remain.
 
-A row is decoded only where something looks at its values: conditions, foreign keys, triggers, indexes on expressions.
+A row is decoded only if its values are needed: for constraints, foreign keys, triggers or expression indexes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from shardforge.txn.bulk.loaded import Source
 
 
 class Portion(Protocol):
-    """Some rows, and their entries in the plain indexes."""
+    """A batch of encoded rows, and their entries in the plain indexes."""
 
     @property
     def keys(self) -> list[bytes]: ...
@@ -24,7 +24,7 @@ class Portion(Protocol):
     def rows(self) -> list[bytes]: ...
     @property
     def unique(self) -> list[tuple[bytes, int]]:
-        """Entries that must not be another row's, each with the place of its row."""
+        """The entries that must be unique, each with the position of its row."""
         ...
 
     @property
@@ -32,12 +32,12 @@ class Portion(Protocol):
 
 
 class EncodedInsert:
-    """Inserts such rows into a table, whose rules and triggers may refuse them, but not change them."""
+    """Inserts encoded rows into a table whose constraints and triggers can reject them but not modify them."""
 
     def __init__(self, target: Target, source: Source | None = None) -> None:
-        """`source` has the rows and their entries in the plain indexes, and writes them when the transaction commits.
+        """`source` holds the rows and their entries in the plain indexes, and writes them when the transaction commits.
 
-        Nothing may read them before.
+        Nothing may read them before then.
         """
         self._target = target
         self._source = source
@@ -47,7 +47,7 @@ class EncodedInsert:
         self._has_after_work = target.has_after_work
 
     def _values(self, portion: Portion, run: Run) -> list[Row]:
-        """The rows' values, if anything wants them. Raises: 23514; `run.failed` is then the offset of the row."""
+        """Decode the rows if their values are needed. On a 23514 error, `run.failed` is the offset of the row."""
         if not (self._ruled or self._has_after_work or self._indexes):
             return []
         values = list(map(self._target.writer.decode, portion.rows))
@@ -60,7 +60,7 @@ class EncodedInsert:
         return values
 
     async def insert(self, portion: Portion, run: Run) -> None:
-        """Insert them. Raises: 23505, 23514 and others; `run.failed` is then the offset of the row."""
+        """Insert the rows. On an error such as 23505 or 23514, `run.failed` is the offset of the row."""
         target, keys = self._target, portion.keys
         values = self._values(portion, run)
         new = RowWrites([] if self._numbered else list(keys))

@@ -1,7 +1,8 @@
-"""Whether the rows of an UPDATE can be changed a portion at a time, with the result of all at once.
+"""Decides whether an UPDATE can process its rows in portions, with the same result as processing all at once.
 
-They cannot where keys tie them together. A row may take the unique key that a later one gives up, and foreign keys act
-on all rows at the statement's end. Such rows take each step together, and wait in spools between the steps.
+It cannot if keys make the rows depend on each other: a row can take a unique key that a later row frees, and foreign
+key actions apply to all rows at the end of the statement. Such rows go through each step together, and are held in
+spools between steps.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ def updates_independently(change: TableChange, assigned: frozenset[int]) -> bool
 
 
 def _key_columns(change: TableChange) -> set[int]:
-    """The columns of primary, shard, unique and referenced keys, and of exclusion constraints."""
+    """Return the columns of primary, shard, unique and referenced keys, and of exclusion constraints."""
     table = change.table
     found = set(space_of(table, table.indexes[0]).shard_key)
     for index in table.indexes:

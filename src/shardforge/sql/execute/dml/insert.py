@@ -1,4 +1,4 @@
-"""INSERT, with ON CONFLICT and RETURNING; also the way in for COPY."""
+"""Implements INSERT, including ON CONFLICT and RETURNING. COPY also inserts its rows through this operator."""
 
 from __future__ import annotations
 
@@ -36,15 +36,15 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
 
 _LISTS: Final = (nodes.Project, nodes.ValuesScan, nodes.FunctionScan)
-"""The sources of long VALUES and of unnest(). Only their last batch is not full."""
+"""The source nodes of a long VALUES list and of unnest(). All their batches but the last are full."""
 
 
 USE_DEFAULT: Final = object()
-"""The value that COPY gives for a field with its DEFAULT marker."""
+"""The value that COPY supplies for a field that contains its DEFAULT marker."""
 
 
 class DefaultMarkers:
-    """Puts the defaults of columns in the place of `USE_DEFAULT`."""
+    """Replaces `USE_DEFAULT` markers with the columns' default values."""
 
     def __init__(self, statement: tree.Insert) -> None:
         self.defaults = {
@@ -54,12 +54,12 @@ class DefaultMarkers:
         }
 
     def filled(self, source: Row, run: Run) -> Row:
-        """A source row without markers."""
+        """Return a source row with its markers replaced."""
         return tuple([self.defaults[at]((), run) if one is USE_DEFAULT else one for at, one in enumerate(source)])
 
 
 class RowMaker:
-    """Source rows (values of the target columns) -> rows in the stored layout, with defaults and row numbers."""
+    """Converts source rows (values of the target columns) to the stored layout, adding defaults and row numbers."""
 
     def __init__(self, statement: tree.Insert, target: Target) -> None:
         self._target = target
@@ -95,11 +95,11 @@ class RowMaker:
         self._hashed = table.sharding.kind == "hash"
 
     def defaults(self) -> list[tuple[int, tree.Expression, Function]]:
-        """The attnum, expression and function of each default, in the order in which a row computes them."""
+        """Return the attnum, expression and compiled function of each default, in evaluation order."""
         return list(zip(self._default_columns, self._default_values, self._defaults, strict=True))
 
     def passing(self, rows: Sequence[Row], run: Run) -> Sequence[int]:
-        """The offsets of the rows for which COPY's condition holds."""
+        """Return the offsets of the rows that satisfy COPY's WHERE condition."""
         if self._condition is None:
             return range(len(rows))
         passing = []
@@ -111,7 +111,7 @@ class RowMaker:
         return passing
 
     async def rows(self, sources: Sequence[Row], run: Run) -> Sequence[Row]:
-        """The values of each row in the stored order, with defaults and row numbers."""
+        """Return each row in the stored layout, with defaults and row numbers."""
         if self._markers.defaults:
             sources = [self._markers.filled(source, run) for source in sources]
         if self._identical:
@@ -125,7 +125,7 @@ class RowMaker:
         spares = run.exec.session.sequences.spares if self.default_may_wait and len(sources) > 1 else None
         try:
             for row in sources:
-                if spares is not None:  # so one message fetches a sequence's values for all rows
+                if spares is not None:  # lets one request fetch the sequence values for all rows
                     spares.rows = len(sources) - len(made)
                 extra = [default((), run) for default in self._defaults]
                 number = None if numbers is None else await numbers.rowid(self._storage_id, near)
@@ -136,11 +136,11 @@ class RowMaker:
         return made
 
     def given(self, source: Row) -> Row:
-        """A row in the stored order, with NULL for all that the source does not give."""
+        """Return a row in the stored layout, with NULL for every column that the source does not supply."""
         return tuple(self._pick(source + (None,) * (len(self._defaults) + 2)))
 
     def one_row(self, values: Sequence[tree.Expression], returning: Returning | None) -> OneRow | None:
-        """The fast path for one row of VALUES, unless a default or RETURNING may have to wait."""
+        """Return the fast path for a single VALUES row, or None if a default or RETURNING can wait."""
         if self.default_may_wait or (returning is not None and returning.single is None):
             return None
         numbered = self._storage_id if self.numbered else None
@@ -149,7 +149,7 @@ class RowMaker:
 
 
 class Insert(TableOperator):
-    """INSERT; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
+    """The INSERT operator. Its batches are the RETURNING rows, and it stores the row count in `run.memo[self]`."""
 
     def __init__(self, node: nodes.Insert, compiler: Compiler) -> None:
         statement = node.statement
@@ -175,7 +175,7 @@ class Insert(TableOperator):
         self.ends_as_whole = target.fires or any(
             one.id in tables or node.change.within or (one.bound and self._partitioned) for one in referenced
         )
-        """Whether a COPY has to end after all its rows: triggers fire, or a row may refer to a later one."""
+        """Whether a COPY must finish all batches together, because triggers fire or a row can reference a later one."""
         locks = any(isinstance(below, nodes.LockRows) for below in nodes.all_below(node.source))
         self._keep_apart = not self.singly and (locks or any(reads_table(node.source, oid) for oid in tables))
         single = self._source.single if isinstance(self._source, ValuesScan) else None
@@ -196,7 +196,10 @@ class Insert(TableOperator):
 
     @cached_property
     def foresight(self) -> Foresight | None:
-        """What tells the keys of an execution before it runs. Nothing may wait while later ones hold their keys."""
+        """Predicts the keys of an execution before it runs, if possible.
+
+        The statement must be unable to wait for anything else, because later executions already hold their keys.
+        """
         statement, writer = self._statement, self.target.writer
         single = self._source.single if isinstance(self._source, ValuesScan) else None
         if single is None or self._locks is None or self._conflict is not None:
@@ -211,14 +214,14 @@ class Insert(TableOperator):
         return Foresight(self._locks, single, self._maker.given, [writer.position[attnum] for attnum in key])
 
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
-        """(how many rows were inserted or updated, the RETURNING rows)."""
+        """Return the number of rows inserted or updated, and the RETURNING rows."""
         if isinstance(self._source, ValuesScan) and len(self._source) <= (1 if self.singly else BATCH_ROWS):
             return await self._insert_all(await self._source.all_rows(run), run)
         result = await spooled(_Inserted(self, run, announced=False), run)
         return run.memo[self], result
 
     async def _insert_all(self, sources: Sequence[Row], run: Run) -> tuple[int, Sequence[Row]]:
-        """As `_insert`, of all rows of the statement."""
+        """Like `_insert`, when `sources` contains all rows of the statement."""
         locks = None if run.exec.coordinator.is_alone else self._locks
         if locks is None:
             return await self._insert(sources, run, in_order=True)
@@ -233,7 +236,7 @@ class Insert(TableOperator):
         return _Inserted(self, run, announced=True)
 
     async def check(self, sources: Sequence[Row], run: Run) -> None:
-        """Raise what is wrong with a row by itself, for COPY; `run.failed` is then its offset."""
+        """Run the single-row checks for COPY, without inserting. On an error, `run.failed` is the row's offset."""
         rows = await self._maker.rows(sources, run)
         for offset in self._maker.passing(rows, run):
             try:
@@ -245,15 +248,15 @@ class Insert(TableOperator):
                 raise
 
     async def insert(self, sources: Sequence[Row], run: Run) -> int:
-        """Insert rows of the target columns, for COPY; how many. After an error `run.failed` is a row's offset."""
+        """Insert rows of the target columns for COPY, and return the count. On an error, `run.failed` is the offset."""
         return (await self._insert(sources, run, in_order=False))[0]
 
     async def _insert(
         self, sources: Sequence[Row], run: Run, *, in_order: bool, locks: InsertLocks | None = None
     ) -> tuple[int, Sequence[Row]]:
-        """(how many rows were inserted or updated, the RETURNING rows).
+        """Return the number of rows inserted or updated, and the RETURNING rows.
 
-        `in_order`: a duplicate key is reported before what is wrong with a later row. COPY looks at its keys last.
+        With `in_order`, a duplicate key is reported before any error in a later row. COPY instead checks its keys last.
         """
         if (self._inserter.in_turn or self.singly) and len(sources) > 1:
             return await self._insert_apart(sources, run)
@@ -276,7 +279,7 @@ class Insert(TableOperator):
     async def _store(
         self, rows: Sequence[Row], sources: Sequence[Row], run: Run, *, in_order: bool, locks: InsertLocks | None = None
     ) -> list[tuple[Row, Row]]:
-        """(stored row, source row) of each row that was inserted or has updated another."""
+        """Store the rows, and return (stored row, source row) for each one that was inserted or updated another."""
         if len(rows) > 1 and self._partitioned is not None and self._partitioned.has_reached_watched:
             return await self._store_apart(rows, sources, run)
         try:
@@ -306,7 +309,7 @@ class Insert(TableOperator):
         return stored
 
     async def _insert_apart(self, sources: Sequence[Row], run: Run) -> tuple[int, Sequence[Row]]:
-        """One row after the other, so that triggers and functions see those before it."""
+        """Insert one row at a time, so that triggers and functions see the earlier rows."""
         count = 0
         result: list[Row] = []
         for offset, source in enumerate(sources):
@@ -321,10 +324,10 @@ class Insert(TableOperator):
 
 
 class _Inserted(Cursor):
-    """It inserts the rows of the source, and gives the RETURNING rows as they come."""
+    """Inserts the source's rows, and returns the RETURNING rows as they are produced."""
 
     def __init__(self, insert: Insert, run: Run, *, announced: bool) -> None:
-        """`announced`: it fires the statement's triggers too."""
+        """If `announced` is set, the cursor also fires the statement-level triggers."""
         self._insert = insert
         self._run = run
         self._announced = announced
@@ -352,7 +355,7 @@ class _Inserted(Cursor):
             batch = await self._source.next(ALL_ROWS) if self._kept is None else next(self._kept, None)
             if batch is None:
                 break
-            size = PORTION_ROWS if run.exec.coordinator.is_alone else BATCH_ROWS  # each costs round trips
+            size = PORTION_ROWS if run.exec.coordinator.is_alone else BATCH_ROWS  # each portion costs round trips
             self._portions = chunks(batch, 1 if insert.singly else size)
         self.close()
         run.memo[insert] = self._count
@@ -365,7 +368,8 @@ class _Inserted(Cursor):
         if self._announced:
             await insert.begin(run)
         if insert._keep_apart:
-            # Rows that this statement adds must not turn up in what it reads, nor be added again after a Restart.
+            # Read the whole source first, so that the statement neither reads its own rows nor inserts them again after
+            # a Restart.
             kept = Spool(self._account)
             while (batch := await self._source.next(ALL_ROWS)) is not None:
                 kept.add(batch)
@@ -378,7 +382,7 @@ class _Inserted(Cursor):
 
 
 def _batches_of(kept: Spool) -> Iterator[list[Row]]:
-    """The generator holds the rows, which are freed when their owner goes."""
+    """Yield the batches. The generator keeps the spool alive, since its rows are freed when it is dropped."""
     yield from kept.batches()
 
 

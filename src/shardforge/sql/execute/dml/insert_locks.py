@@ -1,7 +1,8 @@
-"""All that an INSERT of VALUES needs from other processes, asked for in one round trip (`txn.statement_locks`).
+"""Requests all the remote locks of an INSERT ... VALUES in one round trip (`txn.statement_locks`).
 
-That is the keys of its rows, and the rows that they refer to. The key of a single row may be a sequence's next value.
-Under ON CONFLICT the arbiters' keys come first, and decide whether the others are locked.
+The locks cover the keys of the new rows and the rows that they reference. The key of a single row can be a sequence's
+next value, which is then allocated in the same round trip. With ON CONFLICT, the arbiter keys come first and determine
+whether the others are locked.
 """
 
 from __future__ import annotations
@@ -29,23 +30,23 @@ from shardforge.txn.statement_locks import NEW, REFERENCED_MAX, ask_ahead
 
 
 class InsertLocks:
-    """The locks of one statement. Requires: no trigger or function of the user's runs amid it."""
+    """The locks of one INSERT. No trigger or user-defined function may run during the statement."""
 
     def __init__(self, statement: tree.Insert, target: Target, *, numbered: bool) -> None:
         self._target = target
         self._numbered = numbered
-        # An index's expression might fail, which it must not do before its turn.
+        # Skip computed indexes: an expression could raise an error, which must not happen before its row is processed.
         self._unique = [one for one in target.writer.indexes if one.index.unique and not one.is_computed]
         self._sequence = _sequence_of_key(statement, target)
 
     async def ask_with_serial(self, given: Row, run: Run) -> None:
-        """Ask for a single row's locks together with its key's value. `given` has NULL in the place of defaults."""
+        """Request a single row's locks together with the sequence value for its key. Defaults are NULL in `given`."""
         if self._sequence is None:
             return
         state, store = run.exec.session.sequences, run.exec.session.instance.catalog.sequences
         sequence, space = state.user.find(self._sequence), self._target.writer.primary
         key = SerialKey(range_prefix(storage_number(space.table), space.index.number), space.columns[0])
-        shard = run.exec.coordinator.router.shard_of(key.prefix + b"\xff")  # new values lie at the table's end
+        shard = run.exec.coordinator.router.shard_of(key.prefix + b"\xff")  # new values sort at the end of the table
         if sequence is None or not store.allocates_at(shard, state.spares, state.user.statement_us, sequence):
             return
         takes_long()
@@ -55,17 +56,17 @@ class InsertLocks:
         await state.user.locked(sequence.id, allocate)
 
     async def ask(self, rows: Sequence[Row], run: Run) -> dict[bytes, Wish]:
-        """Ask for what completed rows still need, and return the keys that they refer to."""
+        """Request the remaining locks of completed rows, and return the keys that they reference."""
         referenced = self.referenced(rows, run.exec)
-        if referenced:  # the new keys alone go in one round trip anyway
+        if referenced:  # without references, the new keys take one round trip anyway
             await ask_ahead(run.transaction, referenced | self.new_keys(rows, run))
         return referenced
 
     async def ask_proposed(self, rows: Sequence[Row], proposed: Sequence[Proposal], run: Run) -> dict[bytes, Wish]:
-        """As `ask`, for rows that may give way to others. `proposed` are their keys in the arbiters of ON CONFLICT."""
+        """Like `ask`, for the rows of ON CONFLICT. `proposed` holds their keys in the arbiter indexes."""
         wanted = _joined(proposed)
         referenced: dict[bytes, Wish] = {}
-        with suppress(QueryError):  # a key that cannot be made is an error only if its row is inserted
+        with suppress(QueryError):  # a key that cannot be encoded is an error only if its row is inserted
             referenced = self.referenced(rows, run.exec)
             for key, wish in each((referenced | self.new_keys(rows, run)).items()):
                 wanted.setdefault(key, wish)
@@ -77,14 +78,17 @@ class InsertLocks:
         return referenced
 
     async def _ask_for_new(self, rows: Sequence[Row], run: Run) -> None:
-        """Ask for the keys of rows that have met no other. A leader leaves them out if any proposal meets a row."""
+        """Request the keys of the rows that had no conflict.
+
+        A leader skips these keys if any proposed row conflicts.
+        """
         wanted: dict[bytes, Wish] = {}
         with suppress(QueryError):
             wanted = self.new_keys(rows, run)
         await ask_ahead(run.transaction, wanted)
 
     def new_keys(self, rows: Sequence[Row], ctx: Run | Parameters) -> dict[bytes, Wish]:
-        """The keys and unique entries that new rows lock."""
+        """Return the row keys and unique entries that new rows lock."""
         keys = [] if self._numbered else [self._target.writer.row_key(row) for row in each(rows)]
         return dict.fromkeys(keys + self._entries(rows, ctx), NEW)
 
@@ -98,14 +102,15 @@ class InsertLocks:
         ]
 
     def referenced(self, rows: Sequence[Row], context: ExecContext) -> dict[bytes, Wish]:
-        """The keys that the checks of new rows lock."""
+        """Return the keys that the foreign key checks of new rows lock."""
         return dict(islice(self._target.keys.referenced(rows, context), REFERENCED_MAX))
 
 
 class ProposalsAhead:
-    """Asks for the keys of the proposed rows whose turn comes next.
+    """Requests the keys of the next proposed rows ahead of time.
 
-    A wait or a trigger gives these back. So it asks for at most twice as many rows as it got through the last time.
+    A wait or a trigger releases these locks. To limit waste, each request covers at most twice as many rows as were
+    processed after the previous one.
     """
 
     def __init__(self, proposed: Sequence[Proposal]) -> None:
@@ -113,7 +118,7 @@ class ProposalsAhead:
         self._start = self._end = 0
 
     async def reach(self, offset: int, run: Run) -> None:
-        """It is the turn of this row."""
+        """Called just before the row at `offset` is processed."""
         if offset >= self._end or not run.transaction.row_locks.has_ahead:
             count = 2 * (offset - self._start) or len(self._proposed)
             self._start, self._end = offset, offset + count
@@ -125,19 +130,19 @@ def _joined(proposed: Sequence[Proposal]) -> dict[bytes, Wish]:
 
 
 class Foresight:
-    """Computes from its parameters which keys an INSERT of one row will lock, before the statement runs."""
+    """Predicts, from its parameters, the keys that a single-row INSERT will lock."""
 
     def __init__(
         self, locks: InsertLocks, values: Sequence[tree.Expression], given: Callable[[Row], Row], key: Iterable[int]
     ) -> None:
-        """`given` makes a stored row of the values, and `key` has the places in it that the row's key needs."""
+        """`given` converts the values to a stored row. `key` lists the positions in it that the row key needs."""
         self._locks = locks
         self._values = row_function(values, {})
         self._given = given
         self._key = list(key)
 
     def keys(self, context: ExecContext, params: Sequence[Any]) -> dict[bytes, Wish]:
-        """The keys of one execution. Raises what the evaluation of its values will raise."""
+        """Return the keys of one execution. Raises any error that evaluating its values would raise."""
         ctx = Parameters(context, params)
         row = self._given(tuple(self._values((), ctx)))
         if any(row[place] is None for place in self._key):
@@ -146,7 +151,7 @@ class Foresight:
 
 
 def _sequence_of_key(statement: tree.Insert, target: Target) -> int | None:
-    """The sequence whose next value is a new row's whole primary key, in a table that lies in that key's order."""
+    """Return the sequence that generates a new row's entire primary key, if the table is sharded by key range."""
     space = target.writer.primary
     column = space.index.columns[0].column_id
     if space.kind != "range" or len(space.columns) > 1 or column in statement.targets:

@@ -1,6 +1,6 @@
-"""Changes of views that INSTEAD OF triggers carry out: each row goes to their functions, and nothing else is stored.
+"""Implements DML on views with INSTEAD OF triggers. Each row goes to the triggers, and is not stored otherwise.
 
-Source: PostgreSQL 15, src/backend/commands/trigger.c (ExecIRInsertTriggers and its kin).
+Source: PostgreSQL 15, src/backend/commands/trigger.c (ExecIRInsertTriggers and related functions).
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class ThroughTriggers(Change):
-    """A change of a view's rows; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
+    """A DML operator on a view. Its batches are the RETURNING rows, and `run.memo[self]` gets the row count."""
 
     def __init__(self, node: nodes.Modification, operation: str, compiler: Compiler) -> None:
         super().__init__(node.columns)
@@ -52,7 +52,7 @@ class ThroughTriggers(Change):
 
     @abstractmethod
     async def _row(self, source: Row, run: Run) -> tuple[Row | None, Row | None]:
-        """The view's row as it is and as it is to be."""
+        """Return the old and the new version of the view's row."""
 
     async def begin(self, run: Run) -> None:
         """Fire the BEFORE STATEMENT triggers."""
@@ -63,14 +63,14 @@ class ThroughTriggers(Change):
         await self.triggers.end(self.operation, run, self._assigned)
 
     async def change(self, run: Run) -> tuple[int, Sequence[Row]]:
-        """(how many rows the triggers have changed, the RETURNING rows)."""
+        """Return the number of rows that the triggers changed, and the RETURNING rows."""
         await self.begin(run)
         changed = await self.change_rows(run)
         await self.end(run)
         return changed
 
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
-        """As `change`, without the statement's triggers."""
+        """Like `change`, but without the statement-level triggers."""
         if run.singly:
             return await change_row_by_row(self, run)
         count = 0
@@ -86,20 +86,20 @@ class ThroughTriggers(Change):
         return RowByRow(self, run, announced=True) if run.singly else super().open(run)
 
     async def open_source(self, run: Run) -> Cursor:
-        """The rows of the source."""
+        """Open a cursor over the source rows."""
         return self._source.open(run)
 
     async def lock_row(self, candidate: Row, seen: KeySet, run: Run) -> Row | None:
-        """A view's row has no lock."""
+        """Return the candidate as it is, because a view's rows have no locks."""
         del seen, run
         return candidate
 
     async def change_row(self, row: Row, run: Run) -> tuple[int, Sequence[Row]]:
-        """As `change`, for one of the source's rows."""
+        """Like `change`, for one source row."""
         return await self.pass_on([row], run)
 
     async def pass_on(self, sources: Sequence[Row], run: Run) -> tuple[int, Sequence[Row]]:
-        """As `change`, for some of the source's rows."""
+        """Like `change`, for a batch of source rows."""
         combined: list[Row] = []
         for source in sources:
             old, new = await self._row(source, run)
@@ -134,7 +134,7 @@ class InsertThroughTriggers(ThroughTriggers):
         ]
 
     async def insert(self, sources: Sequence[Row], run: Run) -> int:
-        """Insert rows of the target columns, for COPY. It counts a row whatever the INSTEAD OF triggers return."""
+        """Insert rows of the target columns for COPY. Every row is counted, whatever the triggers return."""
         for offset, source in enumerate(sources):
             run.failed = offset
             await self.pass_on([source], run)
@@ -143,7 +143,8 @@ class InsertThroughTriggers(ThroughTriggers):
 
     async def _row(self, source: Row, run: Run) -> tuple[Row | None, Row | None]:
         values: list[Any] = [None] * len(self._position)
-        for place, value in zip(self._places, self._markers.filled(source, run), strict=False):  # MERGE may bring more
+        # MERGE can have extra columns.
+        for place, value in zip(self._places, self._markers.filled(source, run), strict=False):
             values[place] = value
         for place, default in self._defaults:
             values[place] = default((), run)
@@ -182,12 +183,12 @@ class DeleteThroughTriggers(ThroughTriggers):
 
 
 def _places(row: Any, position: dict[int, int], layout: dict[ColumnId, int]) -> list[int]:
-    """Where the source has the columns of the view's row, in the row's order."""
+    """Return the position in a source row of each column of the view, in the view's order."""
     return [layout[row[attnum]] for attnum in position]
 
 
 def through_triggers(node: nodes.Modification, compiler: Compiler) -> ThroughTriggers:
-    """The operator of a change of a view."""
+    """Compile an INSERT, UPDATE or DELETE on a view."""
     if isinstance(node, nodes.Insert):
         return InsertThroughTriggers(node, compiler)
     if isinstance(node, nodes.Update):

@@ -1,4 +1,8 @@
-"""Writes the steps of published tables (`catalog.replication.journal`). A change comes here before it is made."""
+"""Writes the replication journal of published tables (`catalog.replication.journal`).
+
+The journal records, as *steps*, the row changes that cannot be reconstructed from committed row versions, such as an
+insert that the same transaction later deletes. Each change is passed to this module before it is applied.
+"""
 
 from __future__ import annotations
 
@@ -25,16 +29,16 @@ if TYPE_CHECKING:
 
 
 class _Update(NamedTuple):
-    """An update, and the unique keys that it gives up and takes."""
+    """An update, with the unique keys that it releases (`gives`) and acquires (`takes`)."""
 
     step: tuple[Any, ...]
-    """The fields of its `Step`, so that their size is counted."""
+    """The fields of its `Step`, as a tuple so that their memory can be measured."""
     gives: Sequence[bytes]
     takes: Sequence[bytes]
 
 
 def _in_order(updates: Sequence[_Update]) -> Iterator[tuple[int, Part]]:
-    """The offsets of a statement's updates, so that each key is given up before it is taken."""
+    """Yield the offsets of a statement's updates in an order in which each key is released before it is acquired."""
     giver = table_for(len(updates))
     giver.update((key, offset) for offset, update in enumerate(each(updates)) for key in update.gives)
     begun, has_left = bytearray(len(updates)), bytearray(len(updates))
@@ -49,7 +53,7 @@ def _in_order(updates: Sequence[_Update]) -> Iterator[tuple[int, Part]]:
             if holder is None:
                 yield path.pop(), Part.ARRIVES if has_left[offset] else Part.WHOLE
                 has_left[offset] = True
-            elif begun[holder]:  # it waits for this update in turn
+            elif begun[holder]:  # a cycle: the holder is itself waiting for this update
                 yield holder, Part.LEAVES
                 has_left[holder] = True
             else:
@@ -57,9 +61,10 @@ def _in_order(updates: Sequence[_Update]) -> Iterator[tuple[int, Part]]:
 
 
 def _ordered_steps(updates: Sequence[_Update], freed: KeySet, free: KeySet, account: Account) -> Iterator[Step]:
-    """The steps in an order that works. `freed` has all keys that are given up, and `free` gets them step by step.
+    """Yield the steps in an order that can be replayed.
 
-    Only the updates that take the key of a later one wait in memory. Raises: 53200.
+    `freed` contains all keys that the updates release, and `free` collects them as the steps are yielded. Only the
+    updates that acquire the key of a later one are held in memory. Can raise 53200.
     """
     waiting: list[_Update] = Pile()
     for update in each(updates):
@@ -74,19 +79,19 @@ def _ordered_steps(updates: Sequence[_Update], freed: KeySet, free: KeySet, acco
 
 
 def note_change(transaction: Transaction, table: int) -> None:
-    """Remember that a transaction changes rows of a published table. Its later DDL depends on that."""
+    """Record that a transaction modifies rows of a published table, which affects its later DDL."""
     if table not in transaction.written_since_ddl:
         transaction.written_since_ddl |= {table}
         transaction.changed_published |= {table}
 
 
 def is_step(transaction: Transaction, key: bytes) -> bool:
-    """Whether any change of a published row may be a step, whichever values it concerns."""
+    """Whether a change to this published row may need a journal step, regardless of which values it changes."""
     return transaction.has_emitted or bool(transaction.journaled) or transaction.has_changed(key)
 
 
 def _changed(transaction: Transaction, keys: Sequence[bytes]) -> KeyTable[None]:
-    """Those of the keys that the transaction has written before. A very large one has to ask its leaders."""
+    """Return the keys that the transaction has already written. A very large transaction must query its leaders."""
     found: KeyTable[None] = KeyTable()
     for some in portions(keys):
         if any(map(transaction.has_changed, each(some))):
@@ -103,7 +108,7 @@ def write_entries(transaction: Transaction, database: int, entries: Sequence[Ent
 
 
 class Journal:
-    """The steps of one table."""
+    """Writes the journal steps of one table."""
 
     def __init__(self, database: int, writer: RowWriter) -> None:
         self._database = database
@@ -114,7 +119,7 @@ class Journal:
         return run.transaction.has_emitted or self._storage in run.transaction.journaled
 
     def insert(self, keys: Sequence[bytes], values: Iterable[bytes], run: Run) -> None:
-        """New rows as they are stored."""
+        """Journal inserted rows, which are given in their stored encoding."""
         note_change(run.transaction, self._writer.table.id)
         late, every = run.transaction.has_emitted, self._notes_all(run)
         if (changed := _changed(run.transaction, keys)) or every:
@@ -122,13 +127,13 @@ class Journal:
             self._write([Step(self._storage, None, value, rewrites=False, late=late) for value in noted], run)
 
     def delete(self, changes: Sequence[Changed], run: Run) -> None:
-        """Rows that go."""
+        """Journal deleted rows."""
         note_change(run.transaction, self._writer.table.id)
         every, changed = self._notes_all(run), _changed(run.transaction, [change.key for change in changes])
         self._write([self._step(one, run, changed) for one in changes if every or one.key in changed], run)
 
     async def update(self, changes: Sequence[Changed], indexes: Sequence[IndexWriter], run: Run) -> None:
-        """All rows that a statement replaces at once. `indexes`: those whose entries may change. Raises: 53200."""
+        """Journal all rows that a statement updates at once. `indexes` are those that can change. Can raise 53200."""
         note_change(run.transaction, self._writer.table.id)
         unique = [index for index in indexes if index.index.unique]
         noted: Sequence[_Update] = []
@@ -145,7 +150,7 @@ class Journal:
                     await run.changed()
 
     def _updates(self, changes: Sequence[Changed], unique: Sequence[IndexWriter], run: Run) -> Iterator[_Update]:
-        """Those of some updates that are steps."""
+        """Yield the updates that need a journal step."""
         changed = _changed(run.transaction, [change.key for change in changes])
         for change in each(changes):
             had, has = (self._unique_keys(row or (), unique, run) for row in (change.old, change.new))

@@ -1,8 +1,9 @@
-"""Locks the unique keys that updated rows give up and get (rule R11).
+"""Locks the unique keys that updated rows release and acquire (rule R11).
 
-An UPDATE locks all its rows before it computes any, with the strength for rows that keep their keys. PostgreSQL goes
-row by row, and knows the right strength at once. So before a statement waits for a key, it gives back the locks that
-PostgreSQL would not have yet. Afterwards it takes them again, and begins again if one of those rows has changed.
+An UPDATE locks all its rows before it computes any new value, using the strength for rows whose keys do not change.
+PostgreSQL works row by row, and takes the right strength immediately. So before a statement waits for a key, it
+releases the locks that PostgreSQL would not hold yet. Afterwards it reacquires them, and is retried if one of those
+rows has changed.
 """
 
 from __future__ import annotations
@@ -25,27 +26,27 @@ type GivenBack = dict[bytes, HeldLock]
 
 
 class KeyChange(NamedTuple):
-    """The keys that the change of one locked row has to hold alone."""
+    """The keys that the update of one locked row must lock exclusively."""
 
     row: bytes
     old: list[bytes]
-    """The unique entries that it loses. The row's own key is the first, if others could refer to what it loses."""
+    """The unique entries that the row loses. The row key comes first if a lost key can be referenced."""
     new: list[bytes]
     """The keys that must be vacant."""
 
 
 class FirstLocks:
-    """The first rows that a statement has locked to change them, in all its runs."""
+    """Tracks the first rows that a statement has locked for modification, across all its attempts."""
 
     def __init__(self, *, has_savepoint: bool) -> None:
-        """`has_savepoint`: the statement takes its writes back when it begins again."""
+        """`has_savepoint` means that the statement rolls back its writes when it is retried."""
         self._has_savepoint = has_savepoint
         self._before: dict[bytes, HeldLock | None] = {}
-        """How the transaction held each row before the statement, in the order of the locks."""
+        """The lock that the transaction held on each row before the statement, in locking order."""
         self._changes = 0
 
     def note(self, keys: Collection[bytes], transaction: Transaction) -> None:
-        """The statement is about to lock these rows."""
+        """Record that the statement is about to lock these rows."""
         before, early = self._before, transaction.row_locks.last_by_key
         self._changes = transaction.writes.changes
         for key in keys:
@@ -53,12 +54,12 @@ class FirstLocks:
                 before[key] = early[1] if early is not None and early[0] == key else transaction.locks.get(key)
 
     def may_give_back(self, transaction: Transaction) -> bool:
-        """Whether the statement can still begin again, and its locks can be told apart."""
+        """Whether the statement can still be retried, and its row locks have not been escalated to spans."""
         can_restart = self._has_savepoint or transaction.writes.changes == self._changes
         return can_restart and transaction.row_locks.spans is None
 
     def give_back(self, transaction: Transaction, first: bytes, kept: Container[bytes]) -> GivenBack:
-        """Give back the rows from `first` on, except those that are written or `kept`."""
+        """Release the rows from `first` onwards, except those that were written or are in `kept`."""
         given: GivenBack = {}
         for key in each(list(dropwhile(first.__ne__, self._before))):
             held = transaction.locks.get(key)
@@ -69,16 +70,16 @@ class FirstLocks:
 
 
 def note_first_locks(keys: Collection[bytes], run: Run) -> None:
-    """Tell the statement's `FirstLocks`, which it has only if it may change keys."""
+    """Record the keys in the statement's `FirstLocks`, which exists only if the statement can modify keys."""
     first: FirstLocks | None = run.memo.get(FirstLocks)
     if first is not None:
         first.note(keys, run.transaction)
 
 
 async def lock_keys(changes: Sequence[KeyChange], run: Run) -> bytes | None:
-    """Lock all keys, and return None. Or return the first new key that is taken, and the statement has to fail.
+    """Lock all keys. Can raise Restart.
 
-    Raises: Restart.
+    Returns None on success. Otherwise it returns the first new key that is occupied, and the statement must fail.
     """
     transaction = run.transaction
     first: FirstLocks | None = None if run.in_after_work else run.memo.get(FirstLocks)
@@ -87,7 +88,7 @@ async def lock_keys(changes: Sequence[KeyChange], run: Run) -> bytes | None:
         await _ask_ahead(changes, transaction)
         if first is not None and first.may_give_back(transaction):
             return await _lock_row_by_row(changes, first, transaction)
-        # Each streamed row takes a call, which would give back the entries that are locked ahead. So rows come first.
+        # Lock rows first. Each streamed row needs its own call, which would release the entries that were locked ahead.
         rows = [one.row for one in changes if one.row in one.old]
         entries = [key for one in changes for key in one.old if key != one.row]
         await transaction.lock(rows + entries, LockStrength.UPDATE, WaitPolicy.LEAVING)
@@ -98,7 +99,7 @@ async def lock_keys(changes: Sequence[KeyChange], run: Run) -> bytes | None:
 
 
 async def lock_for_removal(rows: Sequence[bytes], run: Run) -> None:
-    """Lock rows that leave their table by something other than DELETE. Raises: Restart."""
+    """Lock rows that leave their table other than by DELETE. Can raise Restart."""
     await lock_keys([KeyChange(row, [row], []) for row in rows], run)
 
 
@@ -127,7 +128,7 @@ async def _lock_row_by_row(changes: Sequence[KeyChange], first: FirstLocks, tran
                 locked = await lock_in_turn(transaction, key, LockStrength.UPDATE, waiting)
             if policy is WaitPolicy.NEW and locked.value is not None:
                 return key
-            done.add(key)  # the statement may also have searched for a row under a new key
+            done.add(key)  # the statement may also have looked up a row under a new key
             if given is not None:
                 await _take_again(given, transaction)
                 await _ask_ahead(changes[place:], transaction)
@@ -142,7 +143,7 @@ async def _lock_at_once(transaction: Transaction, key: bytes, policy: WaitPolicy
 
 
 async def _take_again(given: GivenBack, transaction: Transaction) -> None:
-    """Raise Restart unless the rows are as they were."""
+    """Reacquire the released locks, and raise Restart if any of the rows has changed."""
     wanted = {key: PLAIN[held.strength] for key, held in each(given.items())}
     for key, held in each(given.items()):
         if not transaction.row_locks.has_ahead and is_worth_locking_ahead(transaction, key, wanted[key]):

@@ -1,8 +1,8 @@
-"""Finds and locks the rows that an UPDATE or DELETE changes.
+"""Finds and locks the rows that an UPDATE or DELETE modifies.
 
-READ COMMITTED: find the rows at the snapshot, lock them, and retry with a new snapshot if any has changed since;
-the locks stay. When the row's key is known beforehand it is locked first and read under the lock, which needs no
-snapshot and no retry.
+At READ COMMITTED, the rows are found at the snapshot and then locked. If any has changed since, the statement is
+retried with a new snapshot, and keeps its locks. If a row's key is known in advance, the row is locked first and read
+under the lock, which needs neither a snapshot nor a retry.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.compiler import Compiler
 
 RUN_ROWS: Final = 2 * BATCH_ROWS
-"""A batch is locked by one call, which takes about a millisecond. Only a longer one than this is divided."""
+"""The maximum number of rows locked in one call, which takes about a millisecond. Longer batches are split."""
 
 type ChangePortion = Callable[[Sequence[tuple[bytes, Row]], Run], Awaitable[None]]
 
 
 async def _full_batch(source: Cursor) -> list[Row]:
-    """At least `BATCH_ROWS` rows, unless the source has ended. Locking them together saves round trips."""
+    """Read at least `BATCH_ROWS` rows, unless the source ends first. Locking them together saves round trips."""
     rows: list[Row] = []
     while len(rows) < BATCH_ROWS and (batch := await source.next(ALL_ROWS)) is not None:
         rows += batch
@@ -52,27 +52,27 @@ async def _full_batch(source: Cursor) -> list[Row]:
 
 
 class _Narrowing:
-    """Makes short items of source rows, and rows of those items again. The values that were left out are NULL then."""
+    """Shrinks source rows to a few of their values, and expands them again with NULL for the omitted values."""
 
     def __init__(self, width: int, key: int, offsets: Collection[int]) -> None:
         kept = [key, *sorted(offsets)]
         self.item = picker(kept)
-        """A source row -> its key, and the values at `offsets`."""
+        """Maps a source row to its key followed by the values at `offsets`."""
         self._row = picker([kept.index(offset) if offset in kept else len(kept) for offset in range(width)])
 
     def rows(self, items: Sequence[Row]) -> list[tuple[bytes, Row]]:
-        """The key and the row of each item."""
+        """Expand items into (key, row) pairs."""
         row_of = self._row
         return [(item[0], tuple(row_of((*item, None)))) for item in items]
 
 
 def is_lazy(source: nodes.Node) -> bool:
-    """Whether a change that runs row by row must not read its source ahead. A WITH query may have effects too."""
+    """Whether a row-by-row statement must not read ahead in its source. A CTE can have side effects too."""
     return has_effects(source) or walk.has(source, nodes.CteScan)
 
 
 class LockedSource:
-    """The rows that a change is about, locked: source rows, each key once."""
+    """Provides the locked source rows of an UPDATE or DELETE, with one row per key."""
 
     def __init__(self, source: nodes.Node, key: ColumnId | None, strength: LockStrength, compiler: Compiler) -> None:
         self._source = compiler.compile(source)
@@ -80,16 +80,16 @@ class LockedSource:
         self._key = 0 if key is None else self._source.layout.get(key, 0)
         self._strength = strength
         self.scan: TableScanOperator | None = None
-        """The scan, when it is by the whole primary key."""
+        """The scan, if it looks rows up by their full primary key."""
         self.met: RowTests | None = None
         """The row security tests for the existing rows."""
         self.locks: DeleteLocks | None = None
-        """What asks for the rows' further locks together with their own."""
+        """Requests the locks on the rows' unique entries together with the row locks."""
         self._narrowing: _Narrowing | None = None
         self._is_lazy = compiler.singly and is_lazy(source)
         self._table: TableScanOperator | None = None
-        """The scan, when there is nothing else: a row's key and value say all of the source row."""
-        if isinstance(source, nodes.Race):  # its rivals give the same rows
+        """The scan, if the source is just that scan, so that a stored pair determines the whole source row."""
+        if isinstance(source, nodes.Race):  # its rivals return the same rows
             source = source.scan
         if isinstance(source, nodes.TableScan):
             self._table = TableScanOperator(source)
@@ -97,21 +97,25 @@ class LockedSource:
                 self.scan = self._table
 
     def keep_only(self, offsets: Collection[int]) -> None:
-        """Let `each` give NULL for the other columns. Such rows are kept between its passes, and not read again."""
+        """Allow `each` to return NULL for all other columns.
+
+        It then caches rows between passes instead of rereading.
+        """
         if self._table is not None:
             self._narrowing = _Narrowing(len(self.columns), self._key, offsets)
 
     def by_key(self, returning: Returning | None) -> TableScanOperator | None:
-        """The scan, if it finds one row at most and neither it nor RETURNING may have to wait."""
+        """Return the scan if it finds at most one row, and neither it nor RETURNING can wait."""
         scan = self.scan
         if scan is None or not scan.access.single or scan.may_wait:
             return None
         return scan if returning is None or returning.single is not None else None
 
     async def rows(self, run: Run, *, in_turn: bool = False) -> Sequence[tuple[bytes, Row]]:
-        """(row key, source row). Raises: Restart when a row has changed since the snapshot.
+        """Return the locked (row key, source row) pairs. Raises Restart if a row has changed since the snapshot.
 
-        `in_turn`: the caller refuses a row that a trigger or function has changed, when it comes to it.
+        With `in_turn`, the caller itself rejects a row that a trigger or function has modified, when it reaches that
+        row.
         """
         found = await (self._searched(run) if self.scan is None else self._known(self.scan, run))
         if not in_turn:
@@ -121,7 +125,7 @@ class LockedSource:
         return found
 
     async def _searched(self, run: Run) -> Sequence[tuple[bytes, Row]]:
-        """Read the source to its end, and lock its rows. Raises: Restart, once all are locked."""
+        """Read the whole source and lock its rows. Restart is raised only after all rows are locked."""
         there: Sequence[tuple[bytes, Row]] = []
         seen, changed = KeySet(run.spools), False
         everything = await spooled(self._source.open(run), run)
@@ -142,7 +146,10 @@ class LockedSource:
         return there
 
     async def candidates(self, run: Run) -> Cursor:
-        """The rows for `lock_row`. Where nobody can tell, they are all locked first, in few round trips."""
+        """Open a cursor over the candidates for `lock_row`.
+
+        If unobservable, all are locked first to save round trips.
+        """
         if not self._is_lazy:
             return Listed(await self.rows(run, in_turn=True))
         if self.scan is not None:
@@ -150,7 +157,7 @@ class LockedSource:
         return self._source.open(run)
 
     async def lock_row(self, candidate: Row, seen: KeySet, run: Run) -> tuple[bytes, Row] | None:
-        """The key and the source row of a candidate, locked. None: it is not to be changed. Raises: Restart."""
+        """Lock a candidate and return its key and source row, or None if it must be skipped. Can raise Restart."""
         is_row = self._is_lazy and self.scan is None
         key: bytes = candidate[self._key if is_row else 0]
         if run.written and key in run.written:
@@ -172,9 +179,10 @@ class LockedSource:
         return key, candidate
 
     async def each(self, run: Run, change: ChangePortion) -> int:
-        """`change` the rows, a portion at a time and each by itself; how many. All are locked before the first is.
+        """Call `change` on each portion of the rows independently, and return the row count.
 
-        Many rows wait for that in a file, if memory is short. Raises: Restart, before the first.
+        All rows are locked before the first is modified, so Restart is raised only before that. The rows spill to a
+        file in the meantime if memory is short.
         """
         if self.scan is not None or self.met is not None:
             found = await self.rows(run)
@@ -190,7 +198,7 @@ class LockedSource:
         return len(found)
 
     async def _ask_ahead(self, rows: Sequence[Row], run: Run) -> None:
-        """Let `locks` ask for all of the source's rows, if other processes may lead them."""
+        """Have `locks` request the locks of all source rows, if other processes can be their leaders."""
         if self.locks is not None and not run.exec.coordinator.is_alone:
             await self.locks.ask(self._by_keys(rows, run), run)
 
@@ -211,15 +219,16 @@ class LockedSource:
     async def _lock_all(
         self, batch: list[Row], source: Cursor, run: Run, kept: Spool, narrowing: _Narrowing | None
     ) -> None:
-        """Lock the batch and the source's other rows. Raises: Restart.
+        """Lock the batch and the remaining source rows. Can raise Restart.
 
-        `kept` gets (key, row) of each once, or else, where the table has all of the row, (key,) or a narrow item.
+        Each row is added to `kept` once, as (key, row). If the row can be reread from the table, only (key,) or a
+        narrowed item is added.
         """
         with closing(SeenKeys(run.allowance())) as seen:
             while batch:
                 for rows in portions(batch, RUN_ROWS):
                     there = await self._locked_run(rows, run, len(kept))
-                    if self._table is None:  # only a scan repeats no row
+                    if self._table is None:  # only a plain scan never repeats a row
                         kept.add(seen.fresh([(key,) for key in there], list(there.items())))
                     elif narrowing is None:
                         kept.add([(key,) for key in there])
@@ -229,7 +238,7 @@ class LockedSource:
                 batch = await _full_batch(source) if len(batch) >= BATCH_ROWS else []
 
     async def _locked_run(self, rows: Sequence[Row], run: Run, before: int) -> dict[bytes, Row]:
-        """Do what `_locked` does, in one step if the rows allow that. `before` counts those that are locked."""
+        """Like `_locked`, but in one step if possible. `before` is the number of rows already locked."""
         found = self._by_keys(rows, run)
         if await run.transaction.lock_unchanged(list(found), self._strength, before):
             self._check_untouched(found, run)
@@ -242,7 +251,7 @@ class LockedSource:
         return found
 
     async def _again(self, kept: Sequence[Row], run: Run, narrowing: _Narrowing | None) -> Sequence[tuple[bytes, Row]]:
-        """Rows that `_lock_all` has kept. The rest of the source has run since, and may have changed them."""
+        """Restore rows that `_lock_all` has saved. The rest of the source has run since, and may have modified them."""
         if written := run.written:
             kept = [item for item in kept if item[0] not in written]
         keys = [item[0] for item in kept]
@@ -258,7 +267,7 @@ class LockedSource:
         return _locked_rows(self._table, [(lock.key, lock.value) for lock in held if lock.value is not None], run)
 
     async def _locked(self, rows: Sequence[Row], run: Run) -> dict[bytes, Row]:
-        """Lock the rows and return those that exist, the first of each key. Raises: Restart."""
+        """Lock the rows and return those that exist, keeping the first row for each key. Can raise Restart."""
         found = self._by_keys(rows, run)
         held = await run.transaction.lock(list(found), self._strength, WaitPolicy.FOUND)
         if any(lock.changed for lock in held):
@@ -267,20 +276,23 @@ class LockedSource:
         return {lock.key: found[lock.key] for lock in held if lock.value is not None}
 
     def _by_keys(self, rows: Sequence[Row], run: Run) -> dict[bytes, Row]:
-        """The first row of each key, unless another change of the statement has had it: a row changes once."""
+        """Return the first row for each key, skipping rows that another part of the statement has already modified."""
         found: dict[bytes, Row] = {}
         for row in rows:
             found.setdefault(row[self._key], row)
         return {key: found[key] for key in run.written.absent(list(found))} if run.written else found
 
     def _check_untouched(self, keys: Iterable[bytes], run: Run) -> None:
-        """Raise 27000 when a function of the condition has changed a row."""
+        """Raise 27000 if a function in the condition has modified one of the rows."""
         if run.transaction.writes.hidden:
             for key in keys:
                 check_untouched(key, run, "deleted" if self._strength is LockStrength.UPDATE else "updated")
 
     async def _known(self, scan: TableScanOperator, run: Run) -> Sequence[tuple[bytes, Row]]:
-        """Lock the rows of the keys, and take their newest values. A row that fails the condition is only read."""
+        """Lock the rows with known keys, and return their latest values.
+
+        A row that fails the condition is not locked.
+        """
         keys = scan.access.keys((), run)
         if len(keys) <= BATCH_ROWS:
             return await self._of_keys(keys, scan, run)
@@ -303,7 +315,7 @@ class LockedSource:
         note_first_locks(keys, run)
         alone = transaction.try_lock(keys[0], strength, WaitPolicy.EXISTING) if len(keys) == 1 else None
         held = [alone] if alone else await transaction.lock(keys, strength, WaitPolicy.EXISTING)
-        transaction.row_locks.last_by_key = None  # the lock is this statement's, even if it writes nothing
+        transaction.row_locks.last_by_key = None  # the lock belongs to this statement, even if it writes nothing
         found: list[tuple[bytes, bytes]] = []
         hidden = transaction.writes.hidden
         for part in parts(held):
@@ -316,7 +328,7 @@ class LockedSource:
         locked = _locked_rows(scan, found, run)
         if scan.filter is None:
             return locked
-        # A newer version may have the same bytes, but it has another xmin.
+        # A newer version can have the same bytes but a different xmin.
         same = set() if scan.reader.reads_versions else {key for key, value in found if passed[key] == value}
         return [(key, row) for key, row in each(locked) if key in same or scan.passing([row], run)]
 

@@ -1,10 +1,10 @@
-"""MERGE: each row of the joined source goes to the change of its WHEN clause.
+"""Implements MERGE, which passes each row of the joined source to the operator of its WHEN clause.
 
-The target's rows are locked before the first change. A row of the target that two rows of the source would change is an
-error. All changes see the rows as they were when the statement began, as those of WITH do.
-The clauses change their rows one clause after the other.
-Where triggers fire or RETURNING shows it, the rows keep the order of the source.
-With effects (`Run.singly`), each row is joined, locked and changed before the next.
+The target rows are locked before the first modification. It is an error if two source rows would modify the same target
+row. As with data-modifying CTEs, all clauses see the rows as they were when the statement began.
+
+By default, the clauses run one after another. If triggers fire or RETURNING would reveal the order, rows are processed
+in source order. With observable side effects (`Run.singly`), each row is joined, locked and modified before the next.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 
 class Merge(Change):
-    """MERGE; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
+    """The MERGE operator. Its batches are the RETURNING rows, and it stores the row count in `run.memo[self]`."""
 
     def __init__(
         self, node: nodes.Merge, compiler: Compiler, changes: Sequence[TableOperator | ThroughTriggers]
@@ -51,9 +51,9 @@ class Merge(Change):
             parts += change.modifiers if isinstance(change, TableOperator) else [change]
         by_operation = {part.operation: part for part in parts}
         self._announced = [by_operation[one] for one in (INSERT, UPDATE, DELETE) if one in by_operation]
-        """The statement triggers of each operation fire once."""
+        """One part per operation, so that the statement-level triggers of each operation fire once."""
         updaters = [change.updater for change in changes if isinstance(change, Update)]
-        for updater in updaters:  # UPDATE OF is about the columns of all clauses
+        for updater in updaters:  # UPDATE OF considers the columns of all clauses
             updater.assign(frozenset().union(*(other.assigned for other in updaters)))
             updater.captures_moves = False
         self._in_order = bool(node.columns) or any(
@@ -65,10 +65,10 @@ class Merge(Change):
         self._key, self._which = plan.layout[node.key], plan.layout[node.which]
         self._changes = dict(zip(node.places, changes, strict=True))
         self._strengths = {place: _strength_of(self._changes[place]).value for place in node.changing}
-        """The lock of the rows of each clause that changes or deletes them."""
+        """The row lock strength of each clause that updates or deletes."""
 
     async def change(self, run: Run) -> tuple[int, Sequence[Row]]:
-        """(how many rows were inserted, updated or deleted, the RETURNING rows)."""
+        """Return the number of rows inserted, updated or deleted, and the RETURNING rows."""
         await self.begin(run)
         changed = await (change_row_by_row(self, run) if run.singly else self._change_rows(run))
         await self.end(run)
@@ -80,7 +80,7 @@ class Merge(Change):
             await part.begin(run)
 
     async def end(self, run: Run) -> None:
-        """Queue the AFTER STATEMENT triggers, in the opposite order."""
+        """Queue the AFTER STATEMENT triggers, in reverse order."""
         for part in reversed(self._announced):
             await part.end(run)
 
@@ -88,18 +88,18 @@ class Merge(Change):
         return RowByRow(self, run, announced=True) if run.singly else super().open(run)
 
     async def open_source(self, run: Run) -> Cursor:
-        """The joined rows, each with its clause."""
+        """Open a cursor over the joined rows, each tagged with its clause."""
         return self._merged.plan.open(run)
 
     async def lock_row(self, candidate: Row, seen: KeySet, run: Run) -> Row | None:
-        """Lock the target's row, if the clause changes it. Raises: Restart, 21000."""
+        """Lock the target row if its clause modifies it. Can raise Restart or 21000."""
         for key, strength in self._wanted([candidate], seen, run):
             if await _lock_in_order({key: LockStrength(strength)}, run):
                 raise Restart
         return candidate if candidate[self._which] in self._changes else None
 
     async def change_row(self, row: Row, run: Run) -> tuple[int, Sequence[Row]]:
-        """Give one row to its clause."""
+        """Pass one row to its clause."""
         run.ctes[self._merged.name] = [[row]]
         return await self._changes[row[self._which]].change_rows(run)
 
@@ -113,7 +113,7 @@ class Merge(Change):
             return sum([(await change.change_rows(run))[0] for change in self._changes.values()]), []
 
     async def _change_in_order(self, run: Run) -> tuple[int, Sequence[Row]]:
-        """Give the clauses their rows as the source has them."""
+        """Pass the rows to their clauses in source order."""
         name, count = self._merged.name, 0
         result: Sequence[Row] = []
         for batch in await rows_of(run, name):
@@ -126,7 +126,7 @@ class Merge(Change):
         return count, result
 
     async def _lock(self, run: Run) -> None:
-        """Lock the rows that will change. Raises: Restart, and 21000 for one that would change twice."""
+        """Lock the rows that will be modified. Raises Restart, or 21000 if a row would be modified twice."""
         wanted: Sequence[tuple[bytes, int]] = []
         seen = KeySet(run.spools)
         for batch in await rows_of(run, self._merged.name):
@@ -139,10 +139,10 @@ class Merge(Change):
             raise Restart
 
     def _wanted(self, batch: Sequence[Row], seen: KeySet, run: Run) -> list[tuple[bytes, int]]:
-        """The key and the lock of each row that will change. Raises: 21000 for one that would change twice."""
+        """Return the key and lock strength of each row to modify. Raises 21000 if a row would be modified twice."""
         rows = [row for row in batch if row[self._which] in self._strengths]
         keys = [row[self._key] for row in rows]
-        untouched = run.written.absent(keys) if run.written else keys  # by the changes in WITH
+        untouched = run.written.absent(keys) if run.written else keys  # by data-modifying CTEs
         if len(seen.fresh(untouched)) < len(keys):
             raise QueryError(
                 "MERGE command cannot affect row a second time",
@@ -157,7 +157,7 @@ def _strength_of(change: TableOperator | ThroughTriggers) -> LockStrength:
 
 
 async def _lock_in_order(wanted: Mapping[bytes, LockStrength], run: Run) -> bool:
-    """Lock rows, each with its strength, and say whether one has changed since the snapshot."""
+    """Lock each row with its strength, and return whether any has changed since the snapshot."""
     transaction, changed = run.transaction, False
     await transaction.escalate_if_due()
     note_first_locks(wanted, run)

@@ -1,10 +1,12 @@
-"""The steps that a changed row goes through, in PostgreSQL's order. Statements and foreign keys share them.
+"""Runs the steps of a row modification in PostgreSQL's order, for both statements and foreign key actions.
 
     BEFORE triggers -> generated columns -> policies -> constraints -> the write and its unique keys
     -> AFTER triggers are queued -> transition tables -> check options of views
 
-Many rows take each step together, unless BEFORE triggers or functions can see what became of the rows before.
-Rows are in the layout of the table that is named. Its statement triggers fire, and the row triggers of its partitions.
+A batch of rows takes each step together, unless BEFORE triggers or functions can observe the effects of earlier rows.
+Rows use the layout of the statement's target table. That table's statement-level triggers fire, as do the row-level
+triggers of its partitions.
+
 Source: PostgreSQL 15, src/backend/executor/nodeModifyTable.c.
 """
 
@@ -24,7 +26,7 @@ from shardforge.txn.coordinator import LockStrength
 
 
 class Tests(NamedTuple):
-    """The tests that a statement applies to new rows, beside the table's constraints."""
+    """The tests that a statement applies to new rows, in addition to the table's constraints."""
 
     policies: RowTests | None = None
     options: RowTests | None = None
@@ -35,7 +37,7 @@ NO_TESTS = Tests()
 
 
 def check_untouched(key: bytes, run: Run, done: str) -> None:
-    """Raise 27000 when a function or trigger of the statement has changed the row that is to be changed."""
+    """Raise 27000 if a function or trigger of the statement has already modified this row."""
     hidden = run.transaction.writes.hidden
     if hidden and key in hidden:
         raise QueryError(
@@ -46,7 +48,7 @@ def check_untouched(key: bytes, run: Run, done: str) -> None:
 
 
 def rows_before(error: DatabaseError, run: Run) -> int:
-    """How many rows came before the one that a constraint or a policy has refused; 0 after any other error."""
+    """Return the number of rows before the one that a constraint or policy rejected, or 0 for any other error."""
     return (run.failed or 0) if error.sqlstate.startswith(("23", "42501")) else 0
 
 
@@ -57,7 +59,7 @@ class Modifier:
         self.target = target
         self.operation = operation
         self.in_turn = target.has_before(operation)
-        """Whether triggers fire before each row, so that rows are changed one after the other."""
+        """Whether BEFORE ROW triggers fire, so that rows must be modified one at a time."""
         self.has_statement_triggers = target.triggers is not None and target.triggers.of_statements
         self._policies, self._options = tests
         self._columns: Columns = None
@@ -74,13 +76,13 @@ class Modifier:
             await self.target.triggers.end(self.operation, run, self._columns)
 
     async def completed(self, rows: Sequence[Row], run: Run) -> list[Row]:
-        """The rows with their generated columns. Raises: 42501, 23502, 23514; `run.failed` is then a row's offset."""
+        """Compute generated columns and check the rows. On 42501, 23502 or 23514, `run.failed` is the row's offset."""
         rules = self._rules
         made: list[Row] = []
         step = rules.completed if self._policies is None else rules.computed
         try:
             for row in rows:
-                made.append(step(row, run))  # noqa: PERF401 - how many there are says which one failed
+                made.append(step(row, run))  # noqa: PERF401 - the length of the list identifies the failing row
         except DatabaseError:
             run.failed = len(made)
             raise
@@ -93,7 +95,7 @@ class Modifier:
         return made
 
     async def before_insert(self, row: Row, run: Run) -> Row | None:
-        """A new row as BEFORE INSERT triggers leave it; None when they skip it. Raises: 23514."""
+        """Fire BEFORE INSERT triggers and return the resulting row, or None if they skip it. Can raise 23514."""
         target = self.target
         if not isinstance(target, PartitionedTarget):
             return await target.before(INSERT, None, row, run)
@@ -101,7 +103,8 @@ class Modifier:
         rules = partition.target.rules
         fired = await partition.target.before(INSERT, None, partition.down(row), run)
         if fired is not None and not rules.fits(fired, run):
-            # The partition was chosen before the trigger, so the row fails there: a policy speaks first.
+            # The partition was chosen before the trigger ran, so the row fails its bounds. A policy error takes
+            # precedence.
             fired = rules.computed(fired, run)
             if self._policies is not None:
                 await self._policies.check([partition.up(fired)], run)
@@ -116,7 +119,7 @@ class Inserter(Modifier):
         super().__init__(target, INSERT, tests)
 
     async def proposed(self, rows: Sequence[Row], run: Run) -> list[Row]:
-        """The completed rows; none when a trigger skips the row. Where `in_turn`, one row comes at a time."""
+        """Return the completed rows, or none if a trigger skips the row. If `in_turn` is set, pass a single row."""
         if self.in_turn and rows:
             [row] = rows
             fired = await self.before_insert(row, run)
@@ -124,12 +127,12 @@ class Inserter(Modifier):
         return await self.completed(rows, run)
 
     async def store(self, rows: Sequence[Row], run: Run, *, numbered: bool = False) -> list[bytes]:
-        """Store proposed rows, and give their keys. Raises: 23505, 44000; `run.failed` is then a row's offset."""
+        """Store proposed rows and return their keys. On 23505 or 44000, `run.failed` is the row's offset."""
         try:
             keys = await self.target.insert(rows, run, numbered=numbered)
         except DatabaseError:
             if self._options is not None and run.failed:
-                await self._options.check(rows[: run.failed], run)  # an earlier row fails first
+                await self._options.check(rows[: run.failed], run)  # an earlier row's error takes precedence
             raise
         if self.target.triggers is not None:
             self.target.triggers.capture(INSERT, run, new=rows)
@@ -139,30 +142,30 @@ class Inserter(Modifier):
 
 
 class Updater(Modifier):
-    """Replaces locked rows. The new row of a change has the assigned values, and nothing is computed yet."""
+    """Updates locked rows. The new row of each change contains the assigned values, but no generated ones yet."""
 
     def __init__(self, target: Target, assigned: frozenset[int], tests: Tests = NO_TESTS) -> None:
         super().__init__(target, UPDATE, tests)
         self.assigned: frozenset[int] = frozenset()
         self.assign(assigned)
         self.may_move = True
-        """Whether a row may go to another partition; not in ON CONFLICT."""
+        """Whether a row is allowed to move to another partition. False for ON CONFLICT."""
         self.captures_moves = True
-        """Whether a row that does so is in the transition tables of UPDATE. MERGE deletes and inserts it."""
+        """Whether a moved row appears in the transition tables of UPDATE. MERGE records a delete and an insert."""
 
     def assign(self, columns: frozenset[int]) -> None:
-        """The statement sets these columns too."""
+        """Add these columns to those that the statement assigns."""
         self.assigned |= columns
         self._columns = named = self.target.affected(self.assigned).named
         self._rules = self.target.rules.of_update(named)
 
     @property
     def strength(self) -> LockStrength:
-        """The first lock of its rows. A row cannot be given back for a stronger one once its triggers have fired."""
+        """The initial lock strength. Once a row's triggers have fired, its lock cannot be released for an upgrade."""
         return self.target.strength_for(self.assigned) if self.in_turn else LockStrength.NO_KEY_UPDATE
 
     async def many(self, changes: Sequence[Changed], run: Run) -> Sequence[Changed]:
-        """Each change with the row that it has stored; that is None where a trigger has skipped it."""
+        """Apply the changes, and return each with the row that was stored, or None if a trigger skipped it."""
         target = self.target
         done: Sequence[Changed] = []
         apart = self.in_turn or target.is_watched
@@ -178,7 +181,7 @@ class Updater(Modifier):
                 rows = await self._replacements(portion, run)
             except DatabaseError as error:
                 if not done and (earlier := rows_before(error, run)):
-                    await self.many(portion[:earlier], run)  # a later step may find fault with one of these
+                    await self.many(portion[:earlier], run)  # one of these rows may fail a later step
                 raise
             made = [c if c.new is row else Changed(c.key, c.old, row) for c, row in zip(portion, rows, strict=True)]
             done = run.spools.extended(done, made)
@@ -186,7 +189,10 @@ class Updater(Modifier):
         return done
 
     async def one(self, change: Changed, run: Run) -> Row | None:
-        """The row that one change stores, if any. Triggers or functions may have changed the old one. Raises: 27000."""
+        """Apply one change and return the stored row, if any.
+
+        Raises 27000 if a trigger or function modified the row.
+        """
         target = self.target
         if self.in_turn:
             check_untouched(change.key, run, "updated")
@@ -212,7 +218,7 @@ class Updater(Modifier):
     async def _replacements(self, changes: Sequence[Changed], run: Run) -> list[Row]:
         rows = [change.new or () for change in changes]
         if self.target.change.within:
-            for offset, row in enumerate(rows):  # for an UPDATE, the named partition's bounds come before other rules
+            for offset, row in enumerate(rows):  # an UPDATE checks the target partition's bounds first
                 run.failed = offset
                 self.target.rules.check_bounds(row, run)
             run.failed = None
@@ -258,7 +264,7 @@ class Deleter(Modifier):
         super().__init__(target, DELETE)
 
     async def many(self, changes: Sequence[Changed], run: Run) -> Sequence[Changed]:
-        """The changes that were made: those that no trigger has skipped. Raises: 27000."""
+        """Delete the rows, and return the changes that no trigger skipped. Can raise 27000."""
         if not self.in_turn and not self.target.is_watched:
             await self._write(changes, run)
             return changes
@@ -271,9 +277,9 @@ class Deleter(Modifier):
         return gone
 
     async def one(self, change: Changed, run: Run) -> bool:
-        """Remove one row, unless a trigger skips it. Raises: 27000."""
+        """Delete one row, unless a trigger skips it. Can raise 27000."""
         if self.in_turn:
-            check_untouched(change.key, run, "updated")  # PostgreSQL's word before a trigger has fired
+            check_untouched(change.key, run, "updated")  # PostgreSQL's wording before the trigger has fired
             if await self.target.before(DELETE, change.old, None, run) is None:
                 return False
         check_untouched(change.key, run, "deleted")

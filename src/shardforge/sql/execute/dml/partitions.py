@@ -1,10 +1,13 @@
-"""Changing rows of a partitioned table: each goes to the partition that it belongs to.
+"""Modifies the rows of a partitioned table by routing each row to its partition.
 
-A table with descendants (INHERITS) is changed in the same way: `OWNER_COLUMN` tells where a row is.
+A table with inheritance children (INHERITS) is handled the same way, with `OWNER_COLUMN` identifying the table that
+stores each row.
 
-`PartitionedTarget` takes the place of a `Target`. Its rows are in the layout of the partitioned table, and those of a
-partition may be in another. Only the partitions that store rows take part; the levels between them only route.
-The plan of an INSERT may lack partitions. Each execution then has to `reach` those of its rows before it routes them.
+`PartitionedTarget` is used instead of a plain `Target`. Its rows use the layout of the partitioned table, which can
+differ from that of a partition. Only leaf partitions are modified, and intermediate levels only route rows. The plan of
+an INSERT can omit partitions. Each execution must then call `reach` to lock and plan the partitions of its rows before
+routing them.
+
 Source: PostgreSQL 15, src/backend/executor/execPartition.c.
 """
 
@@ -38,28 +41,28 @@ from shardforge.sql.plan.table_changes import TableChange
 
 
 def target_of(change: TableChange) -> Target:
-    """The target that changes the rows of a table."""
+    """Return the target that modifies the rows of a table."""
     return Target(change) if change.partitions is None else PartitionedTarget(change)
 
 
 def tables_of(change: TableChange) -> Iterator[TableChange]:
-    """The changed table, and its partitions at every level."""
+    """Yield the modified table, and its partitions at every level."""
     yield change
     for part in () if change.partitions is None else change.partitions.changes.values():
         yield from tables_of(part)
 
 
 class Partition:
-    """A partition that stores rows, and how these map to the rows of the table that the statement names."""
+    """A leaf partition, and the mapping between its rows and those of the statement's target table."""
 
     def __init__(self, above: Target, change: TableChange, attnums: Mapping[int, int], path: tuple[Table, ...]) -> None:
         self.target = Target(change)
         self.attnums = attnums
-        """The numbers of the partition's columns, by those of the table."""
+        """Maps the target table's column numbers to the partition's."""
         self.path = path
-        """The tables below the named one that lead to this partition, and then this one."""
+        """The tables on the path from the target table (exclusive) to this partition (inclusive)."""
         self.between = frozenset([table.id for table in path[:-1]])
-        """The partitioned tables below the named one that hold this partition."""
+        """The partitioned tables between the target table and this partition."""
         theirs, own = above.writer, self.target.writer
         self._oid = change.table.id
         back = {there: here for here, there in self.attnums.items()}
@@ -78,28 +81,28 @@ class Partition:
         self.target.rules.shown_above = lambda row, ctx: above.rules.shown(self.up(row), ctx)
 
     def down(self, row: Row) -> Row:
-        """A row of the table as one of the partition; a new row has the row number 0."""
+        """Convert a row from the target table's layout to the partition's. A new row gets row number 0."""
         made = row if self._down is None else tuple(self._down((*row, None)))
         if self._number is not None and made[self._number] is None:
             made = (*made[: self._number], 0, *made[self._number + 1 :])
         return made
 
     def up(self, row: Row) -> Row:
-        """A row of the partition as one of the table."""
+        """Convert a row from the partition's layout to the target table's."""
         return row if self._up is None else tuple(self._up((*row, None, self._oid)))
 
     def has_key(self, key: bytes) -> bool:
-        """Whether a stored row's key is one of this partition."""
+        """Whether a row key belongs to this partition."""
         if self._table_of is None:
             self._table_of = table_finder([self.target.table])
         return self._table_of(key) is not None
 
     def columns(self, attnums: Iterable[int]) -> frozenset[int]:
-        """The partition's numbers of the table's columns."""
+        """Translate column numbers of the target table to those of the partition."""
         return frozenset(self.attnums.get(attnum, attnum) for attnum in attnums)
 
     async def insert(self, rows: Sequence[Row], run: Run) -> list[bytes]:
-        """Insert rows of the table, with row numbers of the partition where it has some."""
+        """Insert rows in the target table's layout, allocating row numbers if the partition uses them."""
         made = [self.down(row) for row in rows]
         if self._number is not None:
             numbers = run.exec.row_numbers
@@ -112,7 +115,7 @@ class Partition:
 
 
 class _Level:
-    """One partitioned table of a tree. It routes rows that are in the layout of the named table."""
+    """One partitioned table in a partition tree. It routes rows that use the target table's layout."""
 
     def __init__(
         self, named: PartitionedTarget, change: TableChange, attnums: Mapping[int, int], path: tuple[Table, ...] = ()
@@ -128,10 +131,10 @@ class _Level:
         self._key = [compile_expression(value, layout) for value in self._parts.key]
         self._known: dict[int, Partition | _Level] = {}
         self._reached: dict[int, tuple[PlannedPartition, Partition | _Level]] = {}
-        """The partitions that the plan lacks, as they were last reached. An execution has its own in `Run.memo`."""
+        """A cache of the partitions that the plan omits, as last planned. Each execution uses its own in `Run.memo`."""
 
     def find(self, row: Row, ctx: Any) -> Partition:
-        """The partition that stores such a row. Raises: 23514."""
+        """Return the leaf partition for a row. Raises 23514 if there is none."""
         values = [value(row, ctx) for value in self._key]
         oid = self._parts.map.find(values)
         if oid is None:
@@ -140,7 +143,7 @@ class _Level:
         return found if isinstance(found, Partition) else found.find(row, ctx)
 
     async def reach(self, rows: Sequence[Row], run: Run, *, updates: bool) -> None:
-        """Lock and plan the partitions of these rows that the plan lacks."""
+        """Lock and plan the partitions of these rows that the plan omits."""
         for oid, own in self._by_partition(rows, run).items():
             if oid in self._parts.changes:
                 found = self._below(oid)
@@ -157,7 +160,7 @@ class _Level:
         for row in rows:
             try:
                 oid = self._parts.map.find([value(row, run) for value in self._key])
-            except QueryError:  # `find` raises it again, when it is the turn of this row
+            except QueryError:  # `find` raises it again when this row is processed
                 continue
             if oid is not None:
                 found.setdefault(oid, []).append(row)
@@ -173,12 +176,12 @@ class _Level:
         return known[1]
 
     def all(self) -> Iterator[Partition]:
-        """Every partition below that stores rows."""
+        """Yield every leaf partition below this level."""
         for found in map(self._below, self._parts.changes):
             yield from (found,) if isinstance(found, Partition) else found.all()
 
     def _below(self, oid: int) -> Partition | _Level:
-        """One of the partitions; made when a row first belongs there."""
+        """Return a child partition, which is compiled when a row is first routed to it."""
         found = self._known.get(oid)
         if found is None:
             found = self._known[oid] = self._made(self._parts.changes[oid], self._parts.attnums[oid])
@@ -205,47 +208,47 @@ class _Level:
 
 
 class PartitionedTarget(Target):
-    """A partitioned table whose rows are changed. Its own `triggers` fire for statements only."""
+    """A partitioned table whose rows are modified. Its own `triggers` fire only at statement level."""
 
     def __init__(self, change: TableChange) -> None:
         super().__init__(change)
         self.has_reached_watched = False
-        """Whether an execution has reached a partition that `is_watched`, and that the plan lacks."""
+        """Whether an execution has reached a partition that the plan omits and that `is_watched`."""
         self._top = _Level(self, change, {attnum: attnum for attnum in self.writer.attnums})
         self._tables = list(tables_of(change))
         self.rules = PartitionRules(change, self.writer, self.of_new_row)
-        self.keys.any = True  # those of the partitions
+        self.keys.any = True  # the partitions can have foreign keys
         self.fires = any(part.table.triggers for part in self._tables)
         self._may_misplace = any(may_wait(part.partitions.key) for part in self._tables if part.partitions is not None)
-        """Whether a key calls a function of users, which may have been replaced since it placed the rows."""
+        """Whether a partition key calls a user-defined function, which may have changed since rows were routed."""
 
     async def reach(self, rows: Sequence[Row], run: Run, *, updates: bool) -> None:
-        """Lock and plan the partitions of new rows, where the plan lacks them. `updates`: ON CONFLICT may update."""
+        """Lock and plan any missing partitions of new rows. `updates` is true if ON CONFLICT can update rows."""
         await self._top.reach(rows, run, updates=updates)
 
     def of_row(self, row: Row, ctx: Any) -> Partition:
-        """The partition that stores a row."""
+        """Return the partition that stores a row."""
         return self._top.find(row, ctx)
 
     def of_old_row(self, change: Changed, ctx: Any) -> Partition:
-        """The partition that has a changed row. Raises: 23514, rather than change the indexes of another one."""
+        """Return the partition of an existing row. Raises 23514 instead of modifying the wrong partition's indexes."""
         partition = self.of_row(change.old or (), ctx)
         if self._may_misplace and not partition.has_key(change.key):
             raise QueryError(
                 f'a row of relation "{self.table.name}" is not in the partition that its key selects',
                 "23514",
-                detail="A function of the partition key gives other results than it did.",
+                detail="A function in the partition key returns different results than when the row was stored.",
                 hint="Restore the function, or delete the rows from each partition by its name and insert them again.",
             )
         return partition
 
     def of_new_row(self, row: Row, ctx: Any) -> Partition:
-        """The partition that a new row belongs to. Raises: 23514."""
+        """Return the partition that a new row belongs to. Raises 23514 if there is none."""
         self.rules.check_bounds(row, ctx)
         return self._top.find(row, ctx)
 
     def all(self) -> Iterator[Partition]:
-        """Every partition that stores rows."""
+        """Yield every leaf partition."""
         return self._top.all()
 
     def has_before(self, operation: str) -> bool:
@@ -255,7 +258,7 @@ class PartitionedTarget(Target):
     async def before(
         self, operation: str, old: Row | None, new: Row | None, run: Run, assigned: frozenset[int] = frozenset()
     ) -> Row | None:
-        """See `Target`. The triggers are those of the partition that has the old row."""
+        """See `Target`. This fires the triggers of the partition that stores the old row."""
         assert old is not None, "a new row is routed before its triggers fire"
         partition = self.of_row(old, run)
         given = None if new is None else partition.down(new)
@@ -277,7 +280,7 @@ class PartitionedTarget(Target):
         return keys
 
     def _grouped(self, partitions: Sequence[Partition]) -> Iterable[tuple[Partition, list[int]]]:
-        """The offsets of each partition's rows. Where triggers fire, the rows keep their order."""
+        """Group the row offsets by partition. If triggers fire, the order of the rows is preserved."""
         if self.fires:
             return [(one, list(offsets)) for one, offsets in groupby(range(len(partitions)), partitions.__getitem__)]
         found: dict[Partition, list[int]] = defaultdict(list)
@@ -291,12 +294,12 @@ class PartitionedTarget(Target):
         return not partition.target.rules.fits(partition.down(change.new or ()), ctx)
 
     def moves_in_turn(self, changes: Sequence[Changed], run: Run) -> bool:
-        """Whether a row leaves its partition where triggers or foreign keys have to follow it."""
+        """Whether a row moves to another partition, and triggers or foreign keys must process the move."""
         followed = self.fires or any(part.referencing for part in self._tables)
         return followed and any(self.leaves_partition(change, run) for change in each(changes))
 
     async def update(self, changes: Sequence[Changed], assigned: frozenset[int], run: Run) -> None:
-        """See `Target`. Rows go to other partitions too, unless `moves_in_turn`."""
+        """See `Target`. This also moves rows between partitions, but must not be used if `moves_in_turn` is true."""
         spools = run.spools
         moved: Sequence[Row] = []
         for partition, own in self._by_old_row(changes, run):

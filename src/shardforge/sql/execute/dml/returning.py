@@ -1,4 +1,4 @@
-"""RETURNING: the changed rows, seen through expressions over their columns and over the source's."""
+"""Implements RETURNING, which evaluates expressions over the columns of the modified rows and of the source."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class Returning:
-    """Makes result rows from (stored row + source row) tuples, laid out by `layout`."""
+    """Computes result rows from tuples of (stored row + source row) with the given `layout`."""
 
     def __init__(
         self,
@@ -35,14 +35,14 @@ class Returning:
     ) -> None:
         expressions: Sequence[Expression] = node.statement.returning_expressions
         self._partitioned: PartitionedTarget | None = None
-        """Where the stored rows are, if their partitions are asked for."""
+        """The partitioned target, if RETURNING needs each row's `tableoid`."""
         if isinstance(target, PartitionedTarget):
             used = references(expressions) if node.returning is None else node.given
             if node.statement.row.get(TABLE_OID) in used:
                 self._partitioned = target
         self._plan: Operator | None = None
         self.single: Function | None = None
-        """The function for one row, where that needs no plan and never has to wait."""
+        """The function for a single row, if the expressions need no plan and never wait."""
         if node.returning is not None:
             self._given = GivenRows(node.given)
             self._pick = picker([layout[column] for column in node.given])
@@ -53,7 +53,7 @@ class Returning:
                 self.single = row_function(expressions, layout)
 
     async def rows(self, combined: Iterable[Row], run: Run) -> Sequence[Row]:
-        """The result rows."""
+        """Compute the result rows."""
         if self._partitioned is not None:
             width, owner = len(self._partitioned.writer.attnums), self._partitioned.of_row
             combined = ((*row, owner(row[:width], run).target.table.id) for row in combined)
@@ -70,9 +70,9 @@ class Returning:
 def result_layout(
     row: Mapping[int, ColumnId], position: Mapping[int, int], source: Sequence[ColumnId]
 ) -> dict[ColumnId, int]:
-    """Where columns are in (stored row + source row); the stored row's come first.
+    """Return the column positions in (stored row + source row).
 
-    What follows the source row: of an upsert xmax, and of a partitioned table tableoid.
+    The source row is followed by xmax for an upsert, and by tableoid for a partitioned table.
     """
     width = len(position)
     layout = {column: width + offset for offset, column in enumerate(source)}

@@ -1,4 +1,4 @@
-"""A change whose rows are read, locked, written and returned one at a time, as in PostgreSQL (`Run.singly`)."""
+"""Runs DML that reads, locks, writes and returns one row at a time, as PostgreSQL does (`Run.singly`)."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from shardforge.sql.execute.operators.locking import Restart
 from shardforge.sql.execute.spilling.spools import KeySet
 
 QUICK_RETRIES: Final = 2
-"""A statement retries this often at the first changed row. Then it locks all its rows first, so that it must end."""
+"""Retries made at the first changed row. After that, all rows are locked before retrying, to ensure progress."""
 
 
 class RowChange(Protocol):
-    """The steps of UPDATE, DELETE, MERGE or a change of a view."""
+    """The steps of an UPDATE, DELETE, MERGE, or DML on a view."""
 
     async def begin(self, run: Run) -> None:
         """Fire the BEFORE STATEMENT triggers."""
 
     async def open_source(self, run: Run) -> Cursor:
-        """The candidates."""
+        """Open a cursor over the candidate rows."""
 
     async def lock_row(self, candidate: Row, seen: KeySet, run: Run) -> Row | None:
-        """Lock a candidate, and return the row to change. `seen` has the keys of earlier ones. Raises: Restart."""
+        """Lock a candidate and return the row to modify. `seen` holds the earlier keys. Can raise Restart."""
 
     async def change_row(self, row: Row, run: Run) -> tuple[int, Sequence[Row]]:
         """Return how many rows were changed, and the RETURNING rows."""
@@ -36,16 +36,16 @@ class RowChange(Protocol):
 
 
 async def change_row_by_row(change: RowChange, run: Run) -> tuple[int, Sequence[Row]]:
-    """Change all rows, without the statement's triggers."""
+    """Modify all rows, without firing the statement-level triggers."""
     result = await spooled(RowByRow(change, run, announced=False), run)
     return run.memo[change], result
 
 
 class RowByRow(Cursor):
-    """It changes a row only when its reader asks for the next RETURNING row, and counts them in `run.memo[change]`."""
+    """Modifies a row only when the next RETURNING row is fetched. It stores the row count in `run.memo[change]`."""
 
     def __init__(self, change: RowChange, run: Run, *, announced: bool) -> None:
-        """`announced`: it fires the statement's triggers too."""
+        """If `announced` is set, the cursor also fires the statement-level triggers."""
         self._change = change
         self._run = run
         self._announced = announced

@@ -1,10 +1,10 @@
-"""Rows as keys and values: what is stored for a row of a table, and how it is read back.
+"""Encodes a table's rows and index entries as keys and values, and decodes them.
 
-`RowWriter` serves INSERT, UPDATE, DELETE, COPY and the building of an index alike. A stored row is a tuple of the
-columns of the table's newest layout, in its order. Index expressions and predicates are bound over column ids: those in
-`row` (attnum -> id), or the attnums themselves.
+INSERT, UPDATE, DELETE, COPY and index builds all use `RowWriter`. A stored row is a tuple of the columns in the table's
+newest layout, in layout order. Index expressions and predicates are bound to column ids, which are either those in
+`row` (attnum -> id) or the attnums themselves.
 
-Invariant: `entries` of a row are the same whenever they are computed, so an entry is found again to be removed.
+Invariant: a row's `entries` are the same whenever they are computed, so an entry can always be found for deletion.
 """
 
 from __future__ import annotations
@@ -31,28 +31,28 @@ from shardforge.sql.types.tid import DatedTid, Tid, tid_of
 from shardforge.storage.rows.rowcodec import RowCodec
 
 _PLAIN: Final = frozenset({str, int, bytes})
-"""The classes of values that are the same in every respect if they are equal."""
+"""The Python types whose equal values are indistinguishable."""
 
 
 class Entry(NamedTuple):
-    """An index entry of a row. `unique`: its key must not be another row's."""
+    """An index entry of a row. If `unique` is set, no other row may have the same key."""
 
     key: bytes
     unique: bool
 
 
 class RowWrites:
-    """The writes of some rows and their entries, and the keys among them that have to be locked."""
+    """The writes for some rows and their index entries, and the keys among them that must be locked."""
 
     def __init__(self, rows: list[bytes]) -> None:
-        """`rows` are the keys of the rows, unless these need no lock."""
+        """`rows` lists the row keys, or is empty if they need no lock."""
         self.unique = rows
         self.places = list(range(len(rows)))
-        """For each unique key, the place of its row."""
+        """The position of the row that each unique key belongs to."""
         self.writes: list[tuple[bytes, bytes | None]] = []
 
     def add(self, entry: Entry, value: bytes | None, place: int = 0) -> None:
-        """Write or delete an entry of the row at `place`."""
+        """Add a write or deletion of an entry of the row at position `place`."""
         self.writes.append((entry.key, value))
         if entry.unique:
             self.unique.append(entry.key)
@@ -72,12 +72,12 @@ def row_codec(table: Table) -> RowCodec:
 
 
 def stored_positions(table: Table) -> dict[int, int]:
-    """attnum -> offset in a stored row."""
+    """Map each attnum to its offset in a stored row."""
     return {attnum: offset for offset, (attnum, _) in enumerate(table.layouts[-1])}
 
 
 def picker(offsets: Sequence[int]) -> Callable[[Sequence[Any]], Sequence[Any]]:
-    """A function from a row to its values at `offsets`."""
+    """Return a function that extracts the values at `offsets` from a row."""
     if not offsets:
         return lambda row: ()
     if len(offsets) == 1:
@@ -87,7 +87,7 @@ def picker(offsets: Sequence[int]) -> Callable[[Sequence[Any]], Sequence[Any]]:
 
 
 def ctid_function(table: Table) -> Callable[[bytes, bytes, int | None], Tid]:
-    """(a row's key, its stored value, its version's timestamp if that is to order it) -> its ctid."""
+    """Return a function from (row key, stored value, version timestamp if needed for ordering) to the ctid."""
     column = ctid_column(table)
     number_of = None if column is None else row_codec(table).decoder([stored_positions(table)[column]])
     return lambda key, value, timestamp: _ctid(key, None if number_of is None else number_of(value)[0], timestamp)
@@ -98,7 +98,7 @@ def _ctid(key: bytes, number: int | None, timestamp: int | None) -> Tid:
 
 
 class IndexWriter:
-    """The entries of one index."""
+    """Computes the entries of one index."""
 
     def __init__(
         self,
@@ -114,11 +114,11 @@ class IndexWriter:
         self.index = index
         self.space = space_of(table, index)
         self.is_computed = predicate is not None or any(e is not None for e in expressions)
-        """Whether the index has expressions or a predicate, which may fail."""
+        """Whether the index has expressions or a predicate, whose evaluation can fail."""
         self.is_referable = index.admits_once and not self.is_computed
-        """Whether KEY SHARE keeps a row's entry as it is. PostgreSQL counts deferrable keys among the referable."""
+        """Whether a KEY SHARE lock protects a row's entry. As in PostgreSQL, this includes deferrable keys."""
         self.columns = _inputs(index, position, layout, [predicate, *expressions])
-        """The columns from which a row's entries follow, besides those of its key."""
+        """The columns that determine a row's entries, in addition to those of the row key."""
         self._offsets = [position[attnum] for attnum in sorted(self.columns)]
         types = {column.id: column.type_oid for column in table.columns}
         self.types = [types.get(part.column_id, part.type_oid) for part in index.columns]
@@ -127,7 +127,7 @@ class IndexWriter:
         keys = [part.recorded_sort_keys for part in index.columns]
         self._values = _keyed(self._shown, keys, self.types) if any(keys) else self._shown
         self.shard = picker([position[attnum] for attnum in self.space.shard_key])
-        """A row's values of the shard key, when that leads the index's keys."""
+        """Extracts a row's shard key values, if the index's keys start with the shard key."""
         self._primary = picker([position[part.column_id] for part in table.indexes[0].columns])
         self._predicate = None if predicate is None else compile_expression(predicate, layout)
         if not index.is_computable:
@@ -136,9 +136,9 @@ class IndexWriter:
         self._delete_only = index.state == "delete_only"
         self._is_stale = index.state == "stale"
         self.shares_keys = index.unique and index.state in ("write_only", "stale")
-        """Whether a row may have no entry yet, while another row with the same key has one."""
+        """Whether a row can still lack its entry while another row with the same key has one."""
         self.inverted = index.inverted
-        """Whether a row has an entry for each term of its values, and not one for all of them."""
+        """Whether a row has one entry per term of its values, instead of a single entry."""
         self._terms = [term_class(name, oid).terms for name, oid in term_classes(index)] if self.inverted else []
         self._term_keys = [self.space.term_keys(number) for number in range(len(self._terms))]
 
@@ -161,7 +161,7 @@ class IndexWriter:
         return lambda row, ctx: [function(row, ctx) for function in functions]
 
     def entry(self, row: Row, ctx: Any) -> Entry | None:
-        """The row's entry in an index that is not inverted; None when the predicate leaves it out."""
+        """Return the row's entry in a non-inverted index, or None if the index predicate excludes the row."""
         if self._predicate is not None and not self._predicate(row, ctx):
             return None
         values = self._values(row, ctx)
@@ -171,21 +171,21 @@ class IndexWriter:
         return Entry(key, unique=False)
 
     def entries(self, row: Row, ctx: Any) -> Sequence[Entry]:
-        """The entries that are written with the row."""
+        """Return the entries that are written with the row."""
         entries = () if self._delete_only else self.old_entries(row, ctx)
         if entries and self._is_stale:
             raise _being_rebuilt(self.index)
         return entries
 
     def old_entries(self, row: Row, ctx: Any) -> Sequence[Entry]:
-        """The entries that a stored row may have, and that are removed with it."""
+        """Return the entries that a stored row can have, which are deleted with it."""
         if self.inverted:
             return [Entry(key, unique=False) for key in self._keys_of_terms(row, ctx)]
         entry = self.entry(row, ctx)
         return () if entry is None else (entry,)
 
     def _keys_of_terms(self, row: Row, ctx: Any) -> list[bytes]:
-        """The keys of the row's entries in an inverted index."""
+        """Return the keys of the row's entries in an inverted index."""
         keys: list[bytes] = []
         if self._predicate is not None and not self._predicate(row, ctx):
             return keys
@@ -197,7 +197,7 @@ class IndexWriter:
         return keys
 
     def changed_entries(self, old: Row, new: Row, ctx: Any) -> tuple[Sequence[Entry], Sequence[Entry]]:
-        """The entries that go and those that come when a row is updated and keeps its key."""
+        """Return the entries to remove and those to add when a row is updated without changing its key."""
         if self._has_same_inputs(old, new):
             return (), ()
         if not self.inverted or self._delete_only:
@@ -207,9 +207,9 @@ class IndexWriter:
         return _entries_without(had, has), _entries_without(has, had)
 
     def _has_same_inputs(self, old: Row, new: Row) -> bool:
-        """Whether two rows surely have the same values in `columns`.
+        """Whether two rows certainly have identical values in `columns`.
 
-        Equality is enough only for texts and integers. An expression can tell 1.0 from 1.00, and 0.0 from -0.0.
+        Equality suffices only for strings and integers. An expression can distinguish 1.0 from 1.00, and 0.0 from -0.0.
         """
         for offset in self._offsets:
             before, after = old[offset], new[offset]
@@ -218,13 +218,13 @@ class IndexWriter:
         return True
 
     def add_entries(self, rows: Sequence[Row], keys: Sequence[bytes], ctx: Any, new: RowWrites) -> None:
-        """Add the entries of new rows, which have these keys."""
+        """Add the entries of new rows, whose row keys are `keys`."""
         if not self._delete_only:
             for offset, row in enumerate(rows):
                 self._add(row, offset, keys[offset], ctx, new)
 
     def leaving(self, entry: Entry) -> Entry:
-        """An entry that is being removed. In a guarded index it is locked as a unique one is: new rows wait for it."""
+        """Return an entry for deletion. In a guarded index it is locked like a unique one, so new rows wait for it."""
         return Entry(entry.key, unique=True) if self._is_guarded else entry
 
     def add_removals(self, rows: Sequence[Row], ctx: Any, gone: RowWrites) -> None:
@@ -253,7 +253,7 @@ class IndexWriter:
 def _inputs(
     index: Index, position: Mapping[int, int], layout: Mapping[ColumnId, int], expressions: list[Expression | None]
 ) -> frozenset[int]:
-    """The index's plain columns, and those that its expressions and its predicate read."""
+    """Return the index's plain columns, and the columns that its expressions and predicate read."""
     if not index.is_computable:
         return frozenset(position)
     read = {layout[column] for column in references(expressions)}
@@ -272,13 +272,13 @@ def _keyed(values: Function, sort_keys: Sequence[str], types: Sequence[int]) -> 
 
 
 def _refusing(index: Index) -> Function:
-    """A predicate that lets no entry be made or sought, because it might not be the one that the row has."""
+    """Return a predicate that always raises an error, because a computed entry might differ from the stored one."""
     return lambda row, ctx: _refuse(index)
 
 
 def _refuse(index: Index) -> Any:
     raise QueryError(
-        f'the expressions of index "{index.name}" were computed by another library ICU than this node uses',
+        f'the expressions of index "{index.name}" were computed with a different ICU library than this node uses',
         "0A000",
         hint="REINDEX the table.",
     )
@@ -299,7 +299,7 @@ def _at(offset: int) -> Function:
 
 
 class RowWriter:
-    """Keys, entries and values of one table's rows."""
+    """Encodes the keys, index entries and values of one table's rows."""
 
     def __init__(
         self,
@@ -321,7 +321,7 @@ class RowWriter:
         self.primary = space_of(table, primary)
         self.key_columns = tuple(part.column_id for part in primary.columns)
         self.row_key = self._row_key()
-        """A stored row -> its key."""
+        """Computes the key of a stored row."""
         self.indexes = tuple(
             IndexWriter(
                 table,
@@ -344,7 +344,10 @@ class RowWriter:
         return lambda row: encode(pick(row), shard(row))
 
     def new_writes(self, rows: Sequence[Row], keys: list[bytes], ctx: Any, *, numbered: bool) -> RowWrites:
-        """All that is stored for new rows. `numbered`: their keys are row numbers that nobody else has."""
+        """Return all writes for new rows.
+
+        `numbered` means that their keys are generated row numbers, and need no lock.
+        """
         new = RowWrites([] if numbered else keys.copy())
         for index in self.indexes:
             index.add_entries(rows, keys, ctx, new)
@@ -355,5 +358,5 @@ class RowWriter:
         return new
 
     def entries(self, row: Row, ctx: Any) -> list[Entry]:
-        """The row's entries in every index but the primary."""
+        """Return the row's entries in all secondary indexes."""
         return [entry for index in self.indexes for entry in index.entries(row, ctx)]

@@ -1,4 +1,4 @@
-"""The base of the operators of INSERT, UPDATE and DELETE: it fires statement triggers around the row changes."""
+"""Defines the base class of the INSERT, UPDATE and DELETE operators, which fires the statement-level triggers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class TableOperator(Change):
-    """A change of a table by one or more operations, in the order in which their BEFORE STATEMENT triggers fire."""
+    """Modifies a table with one or more operations, listed in the order that their BEFORE STATEMENT triggers fire."""
 
     def __init__(self, columns: tuple[ColumnId, ...], modifiers: Sequence[Modifier]) -> None:
         super().__init__(columns)
@@ -27,7 +27,7 @@ class TableOperator(Change):
         self._announced = [modifier for modifier in modifiers if modifier.has_statement_triggers]
 
     async def change(self, run: Run) -> tuple[int, Sequence[Row]]:
-        """(how many rows were changed, the RETURNING rows)."""
+        """Return the number of modified rows, and the RETURNING rows."""
         if not self._announced:
             return await self.change_rows(run)
         await self.begin(run)
@@ -37,7 +37,7 @@ class TableOperator(Change):
 
     @abstractmethod
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
-        """As `change`, without the statement's triggers."""
+        """Like `change`, but without the statement-level triggers."""
 
     async def begin(self, run: Run) -> None:
         """Fire the BEFORE STATEMENT triggers."""
@@ -45,12 +45,12 @@ class TableOperator(Change):
             await modifier.begin(run)
 
     async def end(self, run: Run) -> None:
-        """Queue the AFTER STATEMENT triggers, in the opposite order."""
+        """Queue the AFTER STATEMENT triggers, in reverse order."""
         for modifier in reversed(self._announced):
             await modifier.end(run)
 
 
 def new_row_tests(node: nodes.Insert | nodes.Update, target: Target, compiler: Compiler) -> Tests:
-    """The policies and check options that the rows of a statement must pass."""
+    """Return the policies and check options that a statement's new rows must satisfy."""
     layout, shown = target.writer.layout, target.rules.shown
     return Tests(tests_of(node.tests, layout, compiler, shown), tests_of(node.options, layout, compiler, shown))

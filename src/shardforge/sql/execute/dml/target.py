@@ -1,8 +1,8 @@
-"""Changing rows of a table: the part that INSERT, UPDATE, DELETE, COPY and foreign-key actions share.
+"""Locks and writes the rows of a table, for INSERT, UPDATE, DELETE, COPY and foreign key actions.
 
-Locks come before writes, all of a batch together: rows to change, new row keys, and every unique index key that
-appears or goes away (so that two transactions never hold the same key). Entries of other indexes need no lock of their
-own: the row's protects them. Nor does a row whose key is a number that was allocated for it.
+All locks of a batch are taken together, before its writes. They cover the rows to modify, new row keys, and every
+unique index key that is added or removed, so that two transactions never hold the same key. Entries of other indexes
+need no lock, because the row lock protects them. Neither does a new row whose key is a generated row number.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.constraints.key_actions import Incoming
 
 ORDERED_ROWS_MAX: Final = 32
-"""Up to so many rows, foreign and deferrable keys are checked row by row, so that the first faulty row is reported."""
+"""Up to this many rows, foreign and deferrable keys are checked row by row, to report the first failing row."""
 
 
 class Changed(NamedTuple):
-    """One row before and after. None: it was not there, or is gone."""
+    """A row before and after a change. `old` is None for an insertion, and `new` is None for a deletion."""
 
     key: bytes
     old: Row | None
@@ -54,25 +54,25 @@ class Changed(NamedTuple):
 
 
 class Affected(NamedTuple):
-    """The columns that an update of some of them concerns."""
+    """The columns that an update affects."""
 
     named: frozenset[int]
-    """For UPDATE OF: those that are set, and the generated ones that follow."""
+    """For UPDATE OF: the assigned columns, and the generated columns that depend on them."""
     changed: frozenset[int]
-    """The columns whose values may differ afterwards: all, where a trigger may change the row."""
+    """The columns whose values can differ afterwards. This is all columns if a trigger can modify the row."""
 
 
 class _Leaving(NamedTuple):
-    """What an updated row gives up."""
+    """The keys that an updated row loses."""
 
     entries: Sequence[Entry] = ()
-    """Its entries, after its own key if that changes."""
+    """Its old entries, preceded by its old row key if that changes."""
     is_referable: bool = False
-    """Whether others could refer to one of these."""
+    """Whether a foreign key could reference one of them."""
 
 
 class _Arriving(NamedTuple):
-    """The key that an updated row has from now on, and its new entries."""
+    """The new row key of an updated row, and its new entries."""
 
     key: bytes
     entries: list[Entry]
@@ -82,7 +82,7 @@ _NOTHING: Final = _Leaving()
 
 
 def _until_repeated(keys: list[bytes]) -> list[bytes]:
-    """The keys before the first that comes a second time."""
+    """Return the keys that precede the first duplicate."""
     distinct = list(dict.fromkeys(keys))
     if len(distinct) == len(keys):
         return keys
@@ -90,7 +90,7 @@ def _until_repeated(keys: list[bytes]) -> list[bytes]:
 
 
 class Target:
-    """A table whose rows are changed."""
+    """A table whose rows are modified."""
 
     def __init__(self, change: TableChange) -> None:
         self.change = change
@@ -103,26 +103,26 @@ class Target:
             triggers_of(change.table, change.schema, self.writer.position) if change.table.triggers else None
         )
         self.fires = self.triggers is not None
-        """Whether triggers fire for a change of the table, or of one of its partitions."""
+        """Whether triggers fire when the table or one of its partitions is modified."""
         self.journal = None if change.published_in is None else Journal(change.published_in, self.writer)
         self._affected: dict[frozenset[int], Affected] = {}
 
     @cached_property
     def is_watched(self) -> bool:
-        """Whether a check, a domain or a trigger's condition can tell how many rows have been written."""
+        """Whether a check, a domain or a trigger condition can observe how many rows have been written."""
         return bool(self.change.effects() & BESIDE_WRITES)
 
     @cached_property
     def features(self) -> Feature:
-        """The features of the table and its partitions, which decide what shortcuts a statement may take."""
+        """The features of the table and its partitions, which determine the shortcuts that a statement can use."""
         return features_of_change(self.change)
 
     # ---- inserting -------------------------------------------------------------------------------
 
     async def insert(self, rows: Sequence[Row], run: Run, *, numbered: bool = False) -> list[bytes]:
-        """Store new, completed rows, and give their keys. `numbered`: those are row numbers that nobody else has.
+        """Store new, completed rows and return their keys. `numbered` means that the keys are generated row numbers.
 
-        Raises: 23505; `run.failed` is then the offset of the row.
+        Raises 23505 for a duplicate key, and sets `run.failed` to the offset of the row.
         """
         run.exec.usage.of(self.table.id).inserted += len(rows)
         keys = list(map(self.writer.row_key, rows))
@@ -136,9 +136,9 @@ class Target:
         return keys
 
     async def claim(self, new: RowWrites, rows: Iterable[Row], run: Run) -> None:
-        """Lock the unique keys of new rows. The rows are looked at only to explain a duplicate.
+        """Lock the unique keys of new rows. `rows` is read only to report a duplicate.
 
-        Raises: 23505; `run.failed` is then the offset of the first row that has another's key.
+        Raises 23505 for a duplicate key, and sets `run.failed` to the offset of the first such row.
         """
         if not new.unique:
             return
@@ -154,7 +154,7 @@ class Target:
         return unique_violation(self.change, self.writer, self.index_of(row, key, run), row, run)
 
     def index_of(self, row: Row, key: bytes, run: Run) -> Index:
-        """The index in which a row has an entry under this key."""
+        """Return the index in which a row has an entry with this key."""
         for index in self.writer.indexes:
             if any(entry.key == key for entry in index.entries(row, run)):
                 return index.index
@@ -174,21 +174,21 @@ class Target:
         return found
 
     def strength_for(self, assigned: frozenset[int]) -> LockStrength:
-        """The lock for an update of these columns that cannot see first whether their values change."""
+        """Return the lock strength for updating these columns, before it is known whether their values change."""
         named = self.affected(assigned).named
         keys = [self.writer.key_columns, *[one.columns for one in self.writer.indexes if one.is_referable]]
         return LockStrength.NO_KEY_UPDATE if all(map(named.isdisjoint, keys)) else LockStrength.FOR_UPDATE
 
     def leaves_partition(self, change: Changed, ctx: Any) -> bool:
-        """Whether an updated row no longer belongs in the partition that has it."""
+        """Whether an updated row no longer belongs in its current partition."""
         return bool(self.change.within) and not self.rules.fits(change.new or (), ctx)
 
     def indexes_of_update(self, assigned: frozenset[int]) -> list[IndexWriter]:
-        """The indexes whose entries an update of these columns may change, if the row keeps its key."""
+        """Return the indexes whose entries an update of these columns can change, if the row key stays the same."""
         return self._touched(self.affected(assigned).changed, moves=False)
 
     def features_of_update(self, assigned: frozenset[int]) -> Feature:
-        """The `features`, without the indexes and foreign keys that an update of these columns leaves alone."""
+        """Return `features` without the indexes and foreign keys that an update of these columns cannot affect."""
         changed, change = self.affected(assigned).changed, self.change
         keys = present(
             (FOREIGN_KEYS, any(changed.intersection(one.key.columns) for one in change.references)),
@@ -199,7 +199,7 @@ class Target:
         return self.features & ~(FOREIGN_KEYS | Feature.REFERENCED | INDEXES) | keys | indexes
 
     def keeps_keys(self, old: Row, new: Row, assigned: frozenset[int], ctx: Any) -> bool:
-        """Whether an update of these columns leaves a row's key and its unique entries as they are."""
+        """Whether an update of these columns leaves a row's key and unique entries unchanged."""
         attnums = self.affected(assigned).changed
         if self._moves(attnums) and self.writer.row_key(old) != self.writer.row_key(new):
             return False
@@ -209,18 +209,19 @@ class Target:
         return True
 
     def _moves(self, attnums: frozenset[int]) -> bool:
-        """Whether the row's key may change with these columns."""
+        """Whether changing these columns can change the row key."""
         primary = self.writer.primary
         return not attnums.isdisjoint(self.writer.key_columns) or not attnums.isdisjoint(primary.shard_key)
 
     def _touched(self, attnums: frozenset[int], *, moves: bool) -> list[IndexWriter]:
-        """The indexes whose entries may change with these columns."""
+        """Return the indexes whose entries can change with these columns."""
         return [index for index in self.writer.indexes if moves or not attnums.isdisjoint(index.columns)]
 
     async def update(self, changes: Sequence[Changed], assigned: frozenset[int], run: Run) -> None:
-        """Replace locked rows by completed new ones, in which the columns `assigned` were set.
+        """Replace locked rows with completed new versions, in which the `assigned` columns were set.
 
-        Rows whose keys change get a stronger lock, because others may refer to the keys. Raises: 23505, Restart.
+        Rows whose keys change get a stronger lock, because other rows can reference those keys. Can raise 23505 or
+        Restart.
         """
         self._check_identity("update")
         affected = self.affected(assigned)
@@ -243,26 +244,26 @@ class Target:
             await self.queue_after(UPDATE, changes, run, affected)
 
     def _check_identity(self, action: str) -> None:
-        """The planner checks the table that a statement names; this is for those that foreign keys lead to."""
+        """Check the replica identity of a table reached through a foreign key. The planner checks the target table."""
         if action in self.change.refusals:
             raise self.change.refusals[action].error()
 
     def _replaced(self, change: Changed) -> frozenset[int]:
-        """The columns that may have other values than before. Triggers could change all, but seldom do."""
+        """Return the columns whose values may have changed. Triggers can change any column, but rarely change many."""
         columns = zip(self.writer.attnums, change.old or (), change.new or (), strict=True)
         return frozenset([attnum for attnum, old, new in columns if old is not new])
 
     def _overwrite(self, changes: Sequence[Changed], run: Run) -> None:
-        """Rows that stay where they are, in the table and in every index."""
+        """Write rows whose row key and index entries are unchanged."""
         encode = self.writer.encode
         run.put_rows(self.table, ((change.key, encode(change.new or ())) for change in changes))
 
     async def _move(self, changes: Sequence[Changed], touched: Sequence[IndexWriter], run: Run) -> None:
-        """Rows whose key or index entries may change: everything old goes before anything new comes."""
+        """Write rows whose key or index entries can change. All old keys are deleted before any new key is written."""
         if len(changes) <= BATCH_ROWS:  # one round trip locks the old keys and the new ones
             leaving, arriving = await self._differences(changes, touched, run)
             await self._lock(changes, leaving, arriving, run)
-            if self.journal is not None:  # only now, because a statement that has written cannot begin again
+            if self.journal is not None:  # after locking, because a statement that has written cannot be retried
                 await self.journal.update(changes, touched, run)
             await self._take_away(leaving, run)
             await self._bring(changes, arriving, run)
@@ -306,7 +307,7 @@ class Target:
         return leaving, arriving
 
     async def _own_entries(self, entries: Sequence[Entry], row_key: bytes, run: Run) -> Sequence[Entry]:
-        """The entries of a row in a unique index that is being built, without those that another row holds."""
+        """Return a row's entries in a unique index that is being built, excluding those that belong to another row."""
         unique = [entry.key for entry in entries if entry.unique]
         held = await run.transaction.lock(unique, LockStrength.UPDATE, WaitPolicy.LEAVING)
         others = {lock.key for lock in held if lock.value not in (None, row_key)}
@@ -315,7 +316,10 @@ class Target:
     async def _lock(
         self, changes: Sequence[Changed], leaving: Sequence[_Leaving], arriving: Sequence[_Arriving], run: Run
     ) -> None:
-        """Lock the unique keys that rows lose and get. A row may get one that another loses. Raises: 23505, Restart."""
+        """Lock the unique keys that the rows lose and gain. A row can gain a key that another one loses.
+
+        Can raise 23505 or Restart.
+        """
         freed = {entry.key for gone in each(leaving) for entry in gone.entries if entry.unique}
         wanted: list[KeyChange] = []
         owners: dict[bytes, Row] = {}
@@ -369,7 +373,7 @@ class Target:
 
     @property
     def indexed_columns(self) -> frozenset[int]:
-        """The columns of a row that the keys of its index entries are made of."""
+        """The columns from which the keys of a row's index entries are built."""
         writer = self.writer
         own = [*writer.key_columns, *writer.primary.shard_key] if writer.indexes else []
         return frozenset(own).union(*[(*index.columns, *index.space.shard_key) for index in writer.indexes])
@@ -381,7 +385,7 @@ class Target:
             await self.queue_after(DELETE, changes, run)
 
     async def move_out(self, change: Changed, run: Run) -> None:
-        """Remove a row that goes to another partition. Only the foreign keys to this very partition lose it."""
+        """Delete a row that moves to another partition. Only foreign keys to this partition itself see a deletion."""
         await lock_for_removal([change.key], run)
         await self._remove([change], run)
         own = [incoming for incoming in self.keys.incoming if incoming.declared_on == self.table.id]
@@ -410,13 +414,13 @@ class Target:
     # ---- triggers and foreign keys -----------------------------------------------------------------
 
     def has_before(self, operation: str) -> bool:
-        """Whether a trigger may change or skip a row before the operation."""
+        """Whether a BEFORE ROW trigger can modify or skip a row in this operation."""
         return has_before(self.table, operation)
 
     async def before(
         self, operation: str, old: Row | None, new: Row | None, run: Run, assigned: frozenset[int] = frozenset()
     ) -> Row | None:
-        """The row that is to be stored (or deleted) once BEFORE triggers have fired; None when they skip it."""
+        """Fire the BEFORE ROW triggers. Return the row to store or delete, or None if they skip it."""
         if self.triggers is None:
             return old if new is None else new
         columns = self.affected(assigned).named if operation == UPDATE else None
@@ -424,13 +428,13 @@ class Target:
 
     @property
     def has_after_work(self) -> bool:
-        """Whether a change may leave work for the end of the statement."""
+        """Whether a modification can queue work for the end of the statement."""
         return self.keys.any or self.deferrable.any or self.triggers is not None
 
     async def queue_after(
         self, operation: str, changes: Sequence[Changed], run: Run, affected: Affected | None = None
     ) -> None:
-        """Queue that work for rows that were written: row by row where triggers see the order, else for all at once."""
+        """Queue that work for written rows: row by row if triggers can observe the order, otherwise as one batch."""
         triggers = self._after_triggers(operation, affected)
         if not (triggers or self.keys.any or self.deferrable.any):
             return
@@ -460,7 +464,7 @@ class Target:
         *,
         alone: bool,
     ) -> None:
-        """Queue the work of some rows. Where `triggers` fire, it is one row. `alone`: see `WorkQueue.add`."""
+        """Queue the work for some rows, or for a single row if `triggers` fire. See `WorkQueue.add` for `alone`."""
         if triggers and triggers[0].name < FOREIGN_KEY_NAME:
             await self._queue_triggers([t for t in triggers if t.name < FOREIGN_KEY_NAME], operation, changes, run)
         for one in incoming:

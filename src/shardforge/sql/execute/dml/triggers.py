@@ -1,11 +1,12 @@
-"""Triggers of a table that changes: which of them fire, when, and with which rows. The session runs their functions.
+"""Decides which triggers of a modified table fire, when, and with which rows. The session runs their functions.
 
-    before the statement, before each row (which may change or skip it), after each row and after the statement;
-    instead of changing a row of a view
+Triggers fire before the statement, before each row (which they can modify or skip), after each row, and after the
+statement. On a view, they can also fire instead of a row change. Triggers with the same timing fire in name order. An
+AFTER trigger is queued in `run.after`, and its WHEN condition is evaluated before it is queued.
 
-An AFTER trigger waits in `run.after`; its WHEN is evaluated before it is put there. Triggers of one moment fire in the
-order of their names. The changes in a statement's WITH and the actions of foreign keys belong to that statement: they
-share its statement triggers and transition tables, until a trigger has read those tables.
+Data-modifying CTEs and foreign key actions count as part of their statement. They share its statement-level triggers
+and transition tables, until a trigger has read those tables.
+
 Source: PostgreSQL 15, src/backend/commands/trigger.c.
 """
 
@@ -30,9 +31,9 @@ from shardforge.sql.types.values import Record
 INSERT, UPDATE, DELETE, TRUNCATE = "INSERT", "UPDATE", "DELETE", "TRUNCATE"
 _LETTERS: Final = {INSERT: "i", UPDATE: "u", DELETE: "d", TRUNCATE: "t"}
 BEGUN: Final = "triggers"
-"""In `run.memo`: the statements, as (table, operation), whose triggers have fired before it."""
+"""The `run.memo` key for the set of (table, operation) pairs whose BEFORE STATEMENT triggers have fired."""
 FOREIGN_KEY_NAME: Final = "RI_ConstraintTrigger"
-"""Foreign keys take their turn among a row's AFTER triggers under this name, as in PostgreSQL."""
+"""As in PostgreSQL, foreign key work is ordered among a row's AFTER triggers as if it had this name."""
 
 Columns = frozenset[int] | None
 """The columns that an UPDATE sets; None for other operations."""
@@ -40,19 +41,19 @@ Columns = frozenset[int] | None
 
 @dataclass(slots=True, eq=False)
 class Transition:
-    """The rows that one operation of a statement has changed in a table."""
+    """The transition tables of one operation of a statement on one table."""
 
     old: list[Record] = field(default_factory=Pile)
     new: list[Record] = field(default_factory=Pile)
     endings: int = 0
-    """How often the AFTER STATEMENT triggers were queued. Only the last time counts."""
+    """The number of times that the AFTER STATEMENT triggers were queued. Only the last instance fires."""
     accounts: dict[str, Account] = field(default_factory=dict)
-    """The memory of `old` and of `new`. A trigger gets each as one value, so they cannot go to a file."""
+    """Accounts for the memory of `old` and `new`. A trigger receives each as one value, so they cannot spill."""
 
 
 @dataclass(slots=True, eq=False)
 class Event:
-    """Why a trigger fires."""
+    """The event that fires a trigger."""
 
     operation: str
     table: Table
@@ -63,19 +64,19 @@ class Event:
 
 
 def triggers_of(table: Table, schema: str, position: Mapping[int, int]) -> Triggers | None:
-    """The triggers of a table that are enabled; None for none."""
+    """Return the table's enabled triggers, or None if it has none."""
     enabled = sorted((t for t in table.triggers if t.enabled in ("O", "A")), key=lambda t: t.name)
     return Triggers(table, schema, enabled, position) if enabled else None
 
 
 def has_before(table: Table, operation: str) -> bool:
-    """Whether a trigger of the table may change or skip a row before the operation."""
+    """Whether a BEFORE ROW trigger of the table can modify or skip a row in this operation."""
     letter = _LETTERS[operation]
     return any(t.row and t.timing == "b" and letter in t.events and t.enabled in ("O", "A") for t in table.triggers)
 
 
 class Triggers:
-    """The enabled triggers of a table. `position`: where columns are in stored rows."""
+    """The enabled triggers of a table. `position` maps each attnum to its offset in a stored row."""
 
     def __init__(self, table: Table, schema: str, enabled: Sequence[Trigger], position: Mapping[int, int]) -> None:
         self._table = table
@@ -89,13 +90,13 @@ class Triggers:
         self._old_tables = "".join(t.events for t in enabled if t.old_table)
         self._new_tables = "".join(t.events for t in enabled if t.new_table)
         self.captures = bool(self._old_tables or self._new_tables)
-        """Whether a trigger reads transition tables."""
+        """Whether any trigger reads transition tables."""
         self.of_statements = not all(t.row for t in enabled)
-        """Whether a trigger fires for statements."""
+        """Whether there is any statement-level trigger."""
         self._tasks: dict[Any, Any] = {}
 
     def firing(self, timing: str, operation: str, columns: Columns = None, *, row: bool = True) -> list[Trigger]:
-        """The triggers of one moment, in their order."""
+        """Return the triggers for this timing and operation, in firing order."""
         letter = _LETTERS[operation]
         return [
             t
@@ -116,7 +117,7 @@ class Triggers:
     # ---- statements ------------------------------------------------------------------------------
 
     async def begin(self, operation: str, run: Run, columns: Columns = None) -> None:
-        """Fire the BEFORE STATEMENT triggers: once, however often the statement starts again."""
+        """Fire the BEFORE STATEMENT triggers. They fire only once, even if the statement is retried."""
         begun: set[tuple[int, str]] = run.memo.setdefault(BEGUN, set())
         if (self._table.id, operation) in begun:
             return
@@ -129,7 +130,7 @@ class Triggers:
                 attempts.after_statement_triggers()
 
     async def end(self, operation: str, run: Run, columns: Columns = None) -> None:
-        """Queue the AFTER STATEMENT triggers behind those of the rows, in place of any that still wait."""
+        """Queue the AFTER STATEMENT triggers after the row-level ones, superseding any that are still queued."""
         event = self._event(operation)
         transition = event.transition = self._transition(operation, run)
         transition.endings += 1
@@ -138,7 +139,7 @@ class Triggers:
                 run.queue(self._task(trigger, operation, transition, run), [transition.endings])
 
     def _task(self, trigger: Trigger, operation: str, transition: Transition | None, run: Run) -> Task:
-        """The one task for all events of an AFTER trigger. With transition tables it belongs to one execution."""
+        """Return the task shared by all events of an AFTER trigger. With transition tables, it is per execution."""
         known = self._tasks if transition is None else run.memo
         key = (self, trigger.name, operation, transition)
         task: Task | None = known.get(key)
@@ -150,7 +151,7 @@ class Triggers:
     async def _fire_queued(
         self, trigger: Trigger, operation: str, transition: Transition | None, items: Sequence[Any], run: Run
     ) -> None:
-        """`items`: the old row and the new one; for a statement, the number of its ending."""
+        """`items` is the old and new row, or for a statement-level trigger the `endings` count at queueing."""
         if trigger.row:
             event = self._event(operation, items[0], items[1])
         elif transition is not None and transition.endings == items[0]:
@@ -167,7 +168,7 @@ class Triggers:
         return found
 
     def capture(self, operation: str, run: Run, *, old: Iterable[Row] = (), new: Iterable[Row] = ()) -> None:
-        """Add changed rows to the transition tables that some trigger reads. Raises: 53200."""
+        """Add modified rows to the transition tables that a trigger reads. Can raise 53200."""
         if _LETTERS[operation] in self._old_tables:
             self._hold(self._transition(operation, run), "old", old, run)
         if _LETTERS[operation] in self._new_tables:
@@ -188,9 +189,9 @@ class Triggers:
     async def before(
         self, operation: str, old: Row | None, new: Row | None, run: Run, columns: Columns, fits: Callable[..., bool]
     ) -> Row | None:
-        """The row that is to be stored (or deleted) instead; None: neither.
+        """Fire the BEFORE ROW triggers. Return the row to store or delete, or None if they skip it.
 
-        `fits(row, run)` tells whether a row belongs in this partition. Raises: 0A000.
+        `fits(row, run)` returns whether a row belongs in this partition. Can raise 0A000.
         """
         for trigger in self.firing("b", operation, columns):
             row = await self._passed(trigger, operation, old, new, run)
@@ -208,7 +209,7 @@ class Triggers:
         return old if new is None else new
 
     async def instead(self, operation: str, old: Row | None, new: Row | None, run: Run) -> Row | None:
-        """The row that INSTEAD OF triggers return for a change of a view's row; None: they have done nothing."""
+        """Fire the INSTEAD OF triggers for a view's row. Return their row, or None if they did nothing."""
         for trigger in self.firing("i", operation):
             row = await self._passed(trigger, operation, old, new, run)
             if row is None:
@@ -218,13 +219,13 @@ class Triggers:
         return old if new is None else new
 
     async def _passed(self, trigger: Trigger, operation: str, old: Row | None, new: Row | None, run: Run) -> Row | None:
-        """The row that one trigger passes on to the next; None when it skips the row."""
+        """Fire one trigger. Return the row to pass to the next trigger, or None if it skips the row."""
         routines, event = run.exec.session.routines, self._event(operation, old, new)
         if trigger.condition is not None and not await routines.applies(trigger, event):
             return old if new is None else new
         if self._generated and operation == UPDATE and event.new is not None:
             fields = [None if place in self._generated else value for place, value in enumerate(event.new)]
-            event.new = Record(fields, self._types, self._names)  # they are computed after the triggers
+            event.new = Record(fields, self._types, self._names)  # generated after the triggers
         result = await routines.fire(trigger, event)
         if result is None or new is None:
             return None if result is None else old
@@ -236,7 +237,7 @@ class Triggers:
     async def after(
         self, triggers: Sequence[Trigger], operation: str, old: Row | None, new: Row | None, run: Run
     ) -> None:
-        """A row has been changed: queue those of these triggers whose WHEN holds now."""
+        """For a modified row, queue those of the triggers whose WHEN condition is true now."""
         routines = run.exec.session.routines
         for trigger in triggers:
             if trigger.condition is None or await routines.applies(trigger, self._event(operation, old, new)):
@@ -251,7 +252,7 @@ class Triggers:
             trigger = current[1]
         key = (self._table.id, event.operation)
         if (trigger.old_table or trigger.new_table) and run.memo.get(key) is event.transition:
-            # The tables are read now, so what foreign keys change from here on is a statement of its own.
+            # The transition tables are being read, so later foreign key actions count as a separate statement.
             del run.memo[key]
             run.memo.get(BEGUN, set()).discard(key)
         await run.exec.session.routines.fire(trigger, event)

@@ -1,4 +1,4 @@
-"""UPDATE and DELETE."""
+"""Implements the UPDATE and DELETE operators."""
 
 from __future__ import annotations
 
@@ -58,11 +58,11 @@ class _OfLockedRows(TableOperator):
 
     @abstractmethod
     async def change_row(self, row: Row, run: Run) -> tuple[int, Sequence[Row]]:
-        """Change a row, given as its key and its source row."""
+        """Modify one row, which is given as (key, source row)."""
 
 
 class Update(_OfLockedRows):
-    """UPDATE; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
+    """The UPDATE operator. Its batches are the RETURNING rows, and it stores the row count in `run.memo[self]`."""
 
     def __init__(self, node: nodes.Update, compiler: Compiler) -> None:
         statement = node.statement
@@ -101,7 +101,7 @@ class Update(_OfLockedRows):
             self.only_row = scan.access, self.updater.strength
 
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
-        """(how many rows were changed, the RETURNING rows)."""
+        """Return the number of updated rows, and the RETURNING rows."""
         if run.singly:
             return await change_row_by_row(self, run)
         in_turn = self.updater.in_turn or bool(run.transaction.writes.hidden)
@@ -121,7 +121,7 @@ class Update(_OfLockedRows):
         return count, await self._returning.rows(combined, run)
 
     async def _change_portion(self, found: Sequence[tuple[bytes, Row]], run: Run) -> None:
-        """Rows that keep their keys: what was written need not be kept to the end."""
+        """Update a portion of rows whose keys do not change. The changes need not be kept until the end."""
         await self._together(found, run)
         await run.changed()
 
@@ -134,9 +134,9 @@ class Update(_OfLockedRows):
         return await self.updater.many(changes, run)
 
     async def _in_turn(self, found: Sequence[tuple[bytes, Row]], run: Run) -> tuple[int, Iterable[Row]]:
-        """Triggers that fire before a row see what has become of the rows before.
+        """Update one row at a time, so that BEFORE ROW triggers see the effects of earlier rows.
 
-        It returns how many rows were stored, and for RETURNING each of them with its source row.
+        Returns the number of stored rows and, for RETURNING, each stored row joined with its source row.
         """
         count = 0
         combined: Sequence[Row] = []
@@ -158,7 +158,7 @@ class Update(_OfLockedRows):
         return 1, await self._returning.rows([new + source], run)
 
     def _assign(self, key: bytes, source: Row, run: Run) -> Changed:
-        """The row as it was, and with the assigned values in it."""
+        """Return the old row together with a copy that has the assigned values."""
         yield_point()
         old = tuple(self._old(source))
         values: list[Any] = list(old)
@@ -168,7 +168,7 @@ class Update(_OfLockedRows):
 
 
 class Delete(_OfLockedRows):
-    """DELETE; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
+    """The DELETE operator. Its batches are the RETURNING rows, and it stores the row count in `run.memo[self]`."""
 
     def __init__(self, node: nodes.Delete, compiler: Compiler) -> None:
         statement = node.statement
@@ -194,7 +194,7 @@ class Delete(_OfLockedRows):
             self._source.locks = delete_locks_of(self.target, places)
 
     async def change_rows(self, run: Run) -> tuple[int, Sequence[Row]]:
-        """(how many rows were deleted, the RETURNING rows)."""
+        """Return the number of deleted rows, and the RETURNING rows."""
         if run.singly:
             return await change_row_by_row(self, run)
         try:
@@ -223,7 +223,7 @@ class Delete(_OfLockedRows):
         return len(gone), await self._returning.rows(sources, run)
 
     async def _change_portion(self, found: Sequence[tuple[bytes, Row]], run: Run) -> None:
-        """Rows that nothing else depends on."""
+        """Delete a portion of rows that nothing else depends on."""
         await self.target.delete(list(self._gone(found)), run)
         await run.changed()
 
@@ -233,7 +233,7 @@ class Delete(_OfLockedRows):
 
 
 def _sources_of(gone: Sequence[Changed], found: Sequence[tuple[bytes, Row]]) -> Iterator[Row]:
-    """The source rows of some of the rows that were found. Both are in the same order."""
+    """Yield the source rows of `gone`, which is a subsequence of `found`."""
     left = iter(found)
     for change in gone:
         yield next(source for key, source in left if key == change.key)

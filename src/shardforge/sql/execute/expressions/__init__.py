@@ -1,14 +1,18 @@
-"""Expressions as Python functions: `compile_expression(expression, layout)` gives `f(row, ctx)`.
+"""Compiles expressions into Python functions: `compile_expression(expression, layout)` returns `f(row, ctx)`.
 
-`row` is a tuple; `layout` says where in it each column id is. A column that is not in the layout belongs to an
-enclosing query and is read from `ctx.outer`. `ctx` also has `params` and `eval` (the EvalContext): an `ExecContext`
-or a `Run`. NULL is None. Expressions are compiled once a plan; what is common (column, constant, parameter, strict
-function of one or two arguments) has a function of its own, because a call costs more than most expressions do.
-What no row decides is computed once for a `Run` (`dependence`).
-Subqueries are not here: the planner replaces them by columns. A lazy column asks its `Apply` for the value.
+`row` is a tuple, and `layout` maps each column id to its position in that tuple. A column that is not in the layout
+belongs to an enclosing query, and is read from `ctx.outer`. `ctx` is an `ExecContext` or a `Run`, and also provides
+`params` and `eval` (the EvalContext). NULL is represented by None.
 
-Invariant: all arguments are evaluated before a strict function is skipped for a NULL, as in PostgreSQL; CASE, COALESCE,
-AND and OR evaluate only what they need.
+Expressions are compiled once per plan. Common forms (a column, a constant, a parameter, a strict function of one or two
+arguments) get specialized functions, because a call costs more than most expressions. Subexpressions that do not depend
+on the row are evaluated once per `Run` (`dependence`).
+
+Subqueries are not compiled here, because the planner replaces them with columns. A lazy column requests its value from
+its `Apply` operator.
+
+Invariant: as in PostgreSQL, all arguments are evaluated before a strict function is skipped because of a NULL. CASE,
+COALESCE, AND and OR evaluate only the arguments that they need.
 """
 
 from shardforge.sql.execute.expressions import (

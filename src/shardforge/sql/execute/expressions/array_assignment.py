@@ -1,4 +1,4 @@
-"""Assignment to elements and slices of arrays, and to parts of jsonb: UPDATE t SET a[1] = ..."""
+"""Compiles assignments to array elements, array slices and parts of jsonb, as in `UPDATE t SET a[1] = ...`."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def _assignment(expression: tree.SubscriptAssignment, layout: Layout) -> Functio
 
 
 def set_part(value: tuple[Any, ...], at: Sequence[int | None], part: Any) -> tuple[Any, ...]:
-    """A geometric value with another coordinate or corner."""
+    """Return a geometric value with one coordinate or corner replaced."""
     if len(at) != 1 or at[0] is None:
         raise QueryError("wrong number of array subscripts", "2202E")
     place = at[0]

@@ -1,4 +1,4 @@
-"""Calls of functions and operators, and what is built of comparisons: IS DISTINCT FROM, NULLIF, row comparisons."""
+"""Compiles function and operator calls, and the comparison forms IS DISTINCT FROM, NULLIF and row comparisons."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _STRICT_WITH_CONTEXT: dict[int, Callable[..., Function]] = {
 def implementation_of(
     proc: int, arg_types: tuple[int, ...] | None = None, result_type: int | None = None
 ) -> Implementation:
-    """The Python function of a pg_proc oid, for these actual types; 0A000 when there is none."""
+    """Return the Python implementation of a pg_proc oid for these actual types. Raises 0A000 if there is none."""
     if proc >= FIRST_USER_OID:
         assert arg_types is not None, "a call has its types"
         assert result_type is not None, "a call has its types"
@@ -52,19 +52,19 @@ def _use(call: tree.Call) -> Use:
 
 
 def _actual_type(argument: tree.Expression) -> int:
-    """As in PostgreSQL, a parameter of type `record` takes its argument's row type, and so its fields' modifiers."""
+    """As in PostgreSQL, a `record` parameter takes its argument's row type, including the fields' type modifiers."""
     return argument.arg.type if isinstance(argument, tree.Relabel) and argument.type == oids.RECORD else argument.type
 
 
 def implementation_for(call: tree.Call, *, on_demand: bool = False) -> Implementation:
-    """The Python function for a call. `on_demand`: its set is computed only as far as it is read, if it can be."""
+    """Return the Python implementation of a call. With `on_demand`, a result set is computed lazily if possible."""
     if call.proc >= FIRST_USER_OID:
         return (stored_set if on_demand else stored_routine)(_use(call))
     return implementation_of(call.variant or call.proc, tuple(arg.type for arg in call.args), call.type)
 
 
 def comparer_of(proc: int, left: int, right: int) -> Comparer:
-    """A comparison as a function of the context and two values that are not NULL."""
+    """Return a comparison as a function of the context and two non-NULL values."""
     found = implementation_of(proc, (left, right), oids.BOOL)
     if found.needs_context:
         return found.call
@@ -73,7 +73,7 @@ def comparer_of(proc: int, left: int, right: int) -> Comparer:
 
 
 def is_strict(proc: int) -> bool:
-    """Whether the function is NULL as soon as an argument is."""
+    """Whether the function returns NULL whenever any argument is NULL."""
     row = pgdata.proc_by_oid(proc)
     return row is None or row.proisstrict
 
@@ -99,7 +99,7 @@ def _call(expression: tree.Call, layout: Layout) -> Function:
     if expression.volatile == "v" and expression.proc < FIRST_USER_OID and of_node(expression) & IRREVERSIBLE:
         return _with_context(partial(_irreversibly, found), compiled, strict=expression.strict)
     if found.needs_context:
-        # A routine may call itself, and each call through a compiled form would take room on the C stack.
+        # Routines can recurse, and each call through a compiled form would use C stack space, so they are excluded.
         if expression.strict and len(args) in _STRICT_WITH_CONTEXT and expression.proc < FIRST_USER_OID:
             return _STRICT_WITH_CONTEXT[len(args)](call, *compiled)
         return _with_context(call, compiled, strict=expression.strict)
@@ -120,10 +120,10 @@ def _irreversibly(function: Implementation, context: EvalContext, *values: Any) 
 
 
 def _spread_call(expression: tree.Call, layout: Layout) -> Function:
-    """A call of a VARIADIC "any" function, whose last arguments are an array's elements."""
+    """Compile a call of a VARIADIC "any" function whose last arguments are the elements of an array."""
     types = tuple(arg.type for arg in expression.args)
     compiled = [compile_expression(arg, layout) for arg in expression.args]
-    # NULL has no elements for format(), and makes the others NULL.
+    # format() treats a NULL array as empty. The other functions return NULL for it.
     is_format = expression.name == "format"
 
     @lru_cache(maxsize=16)
@@ -173,7 +173,7 @@ def _strict2(
     right: Function,
     layout: Layout,
 ) -> Function:
-    """A strict function of two arguments, with the commonest shapes spelled out."""
+    """Compile a strict function of two arguments, with specializations for the most common argument forms."""
     offset = offset_of(left_expression, layout)
     if offset is not None:
         other = offset_of(right_expression, layout)
@@ -186,7 +186,7 @@ def _strict2(
     return common_forms.strict2(call, left, right)
 
 
-# ---------------------------------------------------------------- made of comparisons
+# ---------------------------------------------------------------- forms built on comparisons
 
 
 @compiles(tree.DistinctTest)
@@ -223,7 +223,7 @@ def _null_if(expression: tree.NullIf, layout: Layout) -> Function:
 
 
 def _tid_less(_context: Any, first: Any, second: Any) -> bool:
-    """In a comparison of rows a ctid breaks ties. That is no range of blocks, which the operator `<` refuses."""
+    """Compare ctids as a tiebreaker in a row comparison. The `<` operator itself rejects them, as a block range."""
     return bool(first < second)
 
 

@@ -1,4 +1,4 @@
-"""Sort keys, and the functions whose result depends on a collation."""
+"""Compiles collation sort keys, and calls of functions whose result depends on a collation."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The commonest forms of expressions, in a module that is compiled.
+"""Provides the functions for the most common expression forms, in a module that mypyc compiles.
 
-They are lambdas because a compiled function within a function is a reference cycle, which a cached plan would keep.
+They are lambdas because a compiled nested function forms a reference cycle, which a cached plan would keep alive.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def outer_column(column_id: Any) -> _Function:
 
 
 def kept(function: _Function) -> _Function:
-    """A function of parameters, whose value a run keeps. Other contexts keep nothing."""
+    """Cache the value of a function of the parameters for the duration of a run. Other contexts do not cache."""
     return lambda row, ctx: _kept(function, ctx)
 
 
@@ -47,7 +47,7 @@ def _kept(function: _Function, ctx: Any) -> Any:
 
 
 def kept_in_session(function: _Function) -> _Function:
-    """As `kept`, for as long as the session's settings, times and catalog stay."""
+    """Like `kept`, but invalidated when the session's settings, timestamps or catalog change."""
     return lambda row, ctx: _kept_in_session(function, ctx)
 
 
@@ -71,17 +71,17 @@ def strict1(call: _Call, arg: _Function) -> _Function:
 
 
 def strict2(call: _Call, left: _Function, right: _Function) -> _Function:
-    """A strict function of two arguments. Both are evaluated in any case."""
+    """A strict function of two arguments. Both arguments are always evaluated."""
     return lambda row, ctx: None if ((a := left(row, ctx)) is None) | ((b := right(row, ctx)) is None) else call(a, b)
 
 
 def strict1_with_context(call: _Call, arg: _Function) -> _Function:
-    """As `strict1`, for a function that takes the evaluation context first."""
+    """Like `strict1`, for a function whose first argument is the evaluation context."""
     return lambda row, ctx: None if (value := arg(row, ctx)) is None else call(ctx.eval, value)
 
 
 def strict2_with_context(call: _Call, left: _Function, right: _Function) -> _Function:
-    """As `strict2`, for a function that takes the evaluation context first."""
+    """Like `strict2`, for a function whose first argument is the evaluation context."""
     return lambda row, ctx: (
         None if ((a := left(row, ctx)) is None) | ((b := right(row, ctx)) is None) else call(ctx.eval, a, b)
     )
@@ -108,14 +108,14 @@ def negation(arg: _Function) -> _Function:
 
 
 def both(left: _Function, right: _Function) -> _Function:
-    """AND of two."""
+    """AND of two operands."""
     return lambda row, ctx: (
         False if (a := left(row, ctx)) is False or (b := right(row, ctx)) is False else None if a is None else b
     )
 
 
 def all_true(tests: list[_Function]) -> _Function:
-    """Whether each is true."""
+    """A condition that holds if all the tests are true."""
     return lambda row, ctx: _passes(tests, row, ctx)
 
 
@@ -127,5 +127,5 @@ def _passes(tests: list[_Function], row: Any, ctx: Any) -> bool:
 
 
 def either(left: _Function, right: _Function) -> _Function:
-    """OR of two."""
+    """OR of two operands."""
     return lambda row, ctx: True if (a := left(row, ctx)) or (b := right(row, ctx)) else None if a is None else b

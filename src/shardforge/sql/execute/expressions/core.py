@@ -1,4 +1,4 @@
-"""The dispatch of the expression compiler, and its leaves. See the package's docstring."""
+"""Dispatches expressions to their compilers, and compiles the leaf nodes. See the package docstring."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ type Compiler = Callable[[Any, Layout], Function]
 _COMPILERS: dict[type, Compiler] = {}
 _WITHOUT_WORK: Final = frozenset((tree.Const, tree.Param, tree.ColumnRef, tree.Relabel))
 _KEPT_WHOLE: Final[Layout] = {}
-"""The layout within a part that no row decides. Its own parts need not be kept."""
+"""A marker layout used inside a cached, row-independent subexpression, whose parts need no caching of their own."""
 _AMID_ROWS: Final[Layout] = {}
-"""The layout within an expression that has no columns of its own, but differs from call to call."""
+"""A marker layout used inside an expression that has no columns of its own, but varies between calls."""
 
 
 def compiles[C: Compiler](kind: type) -> Callable[[C], C]:
@@ -36,10 +36,10 @@ def compiles[C: Compiler](kind: type) -> Callable[[C], C]:
 
 
 def compile_expression(expression: Expression, layout: Layout) -> Function:
-    """`expression` as a function of a row and a context. The parts that no row decides are computed once for a run.
+    """Compile `expression` into a function of a row and a context.
 
-    A whole expression without a row, such as a key to look up or a cell of VALUES, is seldom asked for twice, and is
-    not kept.
+    Subexpressions that do not depend on the row are evaluated once per run. A top-level expression without a row, such
+    as a lookup key or a VALUES cell, is rarely evaluated twice, so it is not cached.
     """
     yield_point()
     compiler = _COMPILERS.get(type(expression))
@@ -55,22 +55,22 @@ def compile_expression(expression: Expression, layout: Layout) -> Function:
 
 
 def once_for_run(function: Function, depends: Dependence) -> Function:
-    """A function that reads no row, called again only when what it depends on has changed."""
+    """Wrap a row-independent function so that it is reevaluated only when something that it depends on changes."""
     return common_forms.kept(function) if depends is Dependence.PARAMETERS else common_forms.kept_in_session(function)
 
 
 def compile_optional(expression: Expression | None, layout: Layout) -> Function | None:
-    """The same, or None for no expression."""
+    """Like `compile_expression`, but return None if there is no expression."""
     return None if expression is None else compile_expression(expression, layout)
 
 
 def layout_of(columns: tuple[ColumnId, ...]) -> dict[ColumnId, int]:
-    """Where each of a node's columns is in its rows."""
+    """Map each of a node's columns to its position in the node's rows."""
     return {column: offset for offset, column in enumerate(columns)}
 
 
 def offset_of(expression: Expression, layout: Layout) -> int | None:
-    """Where the value of an expression lies in the row, if the expression is just one of the row's columns."""
+    """Return the expression's position in the row if it is a plain column reference, or else None."""
     while isinstance(expression, tree.Relabel):
         expression = expression.arg
     return layout.get(expression.column) if isinstance(expression, tree.ColumnRef) else None

@@ -1,4 +1,4 @@
-"""The value of a `Counterpart`: what a date or timestamp corresponds to in another of the three types."""
+"""Compiles `Counterpart`, which maps a date, timestamp or timestamptz to its equivalents in another of these types."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""What the value of an expression depends on, which tells how often a run has to compute it.
+"""Determines what an expression's value depends on, and therefore how often a run must evaluate it.
 
-A part that no row decides is computed when it is first needed, and kept in `Run.computed`. So a branch that no row
-takes raises no error. Functions of users are called each time, whatever they declare: they may send notices.
+A row-independent subexpression is evaluated when it is first needed, and cached in `Run.computed`. A branch that no row
+takes therefore raises no error. User-defined functions are called every time, whatever their declared volatility,
+because they can send notices.
 """
 
 from __future__ import annotations
@@ -22,19 +23,19 @@ from shardforge.sql.types.registry import type_by_oid
 
 
 class Dependence(IntEnum):
-    """Each includes those before it."""
+    """Levels of dependence. Each level includes the lower ones."""
 
     PARAMETERS = 0
     SESSION = 1
-    """Settings, times and the catalog. They can change amid a run: by a function, or between two FETCHes."""
+    """Settings, timestamps and the catalog. These can change during a run: in a function, or between two FETCHes."""
     ROW = 2
-    """A column, also of an enclosing query, or anything that is not known to stay the same."""
+    """A column, including one of an enclosing query, or anything else that is not known to be constant."""
 
 
 DEPTH_MAX: Final = 16
-"""Each level of an expression asks about those below it. The limit keeps that linear."""
+"""Each level of an expression inspects the levels below it. This limit keeps the total cost linear."""
 _STEADY_FAMILIES: Final = ("arrays.", "datetime.", "json.build", "numbers.", "strings.", "textsearch.")
-"""Their stable functions read no more of the context than `Dependence.SESSION` names."""
+"""The stable functions of these families read only the context that `Dependence.SESSION` covers."""
 _STEADY_FUNCTIONS: Final = ("current_setting", "current_user", "session_user")
 
 _OPERANDS: Final[dict[type, Callable[[Any], Collection[Any]]]] = {
@@ -65,7 +66,7 @@ _GIVEN_IN_CAST: Final = _GIVEN | {tree.Placeholder}
 
 
 def dependence(expression: Any, depth: int = 0, given: frozenset[type] = _GIVEN) -> Dependence:
-    """What an expression depends on. `given` are the kinds of leaves that no row decides."""
+    """Return what an expression depends on. `given` lists the leaf types that do not depend on the row."""
     kind = type(expression)
     operands = _OPERANDS.get(kind)
     if operands is None or depth > DEPTH_MAX:
@@ -99,6 +100,6 @@ def _of_function(oid: int) -> Dependence:
 
 
 def _of_text(oid: int) -> Dependence:
-    """Names of objects and labels of enums are read and written by the catalog of the very moment."""
+    """Text conversion of object names and enum labels uses the current catalog, so it is never cached."""
     has_names = oid >= FIRST_USER_OID or type_by_oid(oid).name.startswith(("reg", "_reg"))
     return Dependence.ROW if has_names else Dependence.SESSION

@@ -1,4 +1,4 @@
-"""Values that become a domain's, or a composite type's.
+"""Compiles the checks that apply when a value is cast to a domain or a composite type.
 
 Source: PostgreSQL 15, src/backend/utils/adt/domains.c, ExecEvalConstraintCheck (execExprInterp.c).
 """
@@ -56,7 +56,7 @@ def _field_checks(expression: tree.FieldChecks, layout: Layout) -> Function:
                 raise QueryError(
                     "a composite value does not have the fields of its type",
                     "42804",
-                    detail="The type was altered after the value was made.",
+                    detail="The type was altered after the value was created.",
                 )
             for check in checks:
                 check((value,), ctx)
@@ -66,7 +66,7 @@ def _field_checks(expression: tree.FieldChecks, layout: Layout) -> Function:
 
 
 def _fits(value: Any, fields: tuple[int, ...]) -> bool:
-    """Whether each field is NULL, or is stored as one of the wanted type is."""
+    """Whether each field is NULL or has the same storage representation as the expected type."""
     return len(value) == len(fields) and all(
         item is None or (kind_of(given) or given) == (kind_of(wanted) or wanted)
         for item, given, wanted in zip(value, value.types, fields, strict=True)

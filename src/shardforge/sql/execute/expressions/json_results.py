@@ -1,7 +1,8 @@
-"""The value of JSON_VALUE, JSON_QUERY, JSON_EXISTS or a column of JSON_TABLE, from the items that its path selects.
+"""Computes JSON_VALUE, JSON_QUERY, JSON_EXISTS and JSON_TABLE columns from the items that their path selects.
 
-ON ERROR stands in for what the document causes: a path that fails, too many items, an item that is no value of the
-type. It hides no error of the arguments, and none of ON EMPTY.
+ON ERROR handles errors caused by the document: a failing path, too many items, or an item that is invalid for the
+result type. It does not handle errors in the arguments or in ON EMPTY.
+
 Source: PostgreSQL 18, section 9.16.3.
 """
 
@@ -25,14 +26,14 @@ from shardforge.sql.types.json.tree_text import format_tree
 from shardforge.sql.types.json.trees import JsonTree
 
 _BAD_VALUES: Final = ("22", "23", "3F", "426", "427", "428", "42P")
-"""The errors of input functions and domains. Those about names come from types such as regclass."""
+"""The SQLSTATE prefixes of errors from input functions and domains. Name errors come from types such as regclass."""
 _EMPTY: Final = object()
 _NULL: Final = object()
-"""SQL's NULL among items, where None is JSON's null."""
+"""Represents SQL NULL among items, where None is JSON null."""
 
 
 def items_of(evaluator: Evaluator) -> list[JsonTree]:
-    """All items that a path selects. Dates and times keep their types."""
+    """Return all items that a path selects. Dates and times keep their types."""
     try:
         return evaluator.items(evaluator.path.root)
     except RecursionError:
@@ -57,7 +58,7 @@ class Result:
         self._has_rules = isinstance(node.checks, tree.DomainCast) and bool(node.checks.not_null or node.checks.checks)
 
     def of_path(self, evaluator: Evaluator, row: Any, ctx: Any) -> Any:
-        """The value for a document and a path."""
+        """Return the result for a document and a path."""
         try:
             item = self._select(evaluator)
         except QueryError as error:
@@ -72,7 +73,7 @@ class Result:
         return self._instead("ON EMPTY", row, ctx)
 
     def of_null(self, row: Any, ctx: Any) -> Any:
-        """The value where the document or the path is NULL. A domain may refuse that."""
+        """Return the result for a NULL document or path. A domain can reject it."""
         return self._of_item(_NULL, row, ctx)
 
     # ---- the item --------------------------------------------------------------------------------
@@ -83,7 +84,7 @@ class Result:
         return self._scalar(evaluator) if self._node.function == "JSON_VALUE" else self._part(evaluator)
 
     def _scalar(self, evaluator: Evaluator) -> Any:
-        """The item of JSON_VALUE, as the text that its type is to read."""
+        """Return the item for JSON_VALUE, as the input text for its result type."""
         items = items_of(evaluator)
         if not items:
             return _EMPTY
@@ -95,7 +96,7 @@ class Result:
             return _NULL
         if (self._node.domain or self._node.type) in (oids.JSON, oids.JSONB):
             return format_tree(without_moment(item))
-        if self._has_rules:  # PostgreSQL gives such a domain JSON's spelling, and other types SQL's
+        if self._has_rules:  # PostgreSQL uses JSON syntax for such a domain, and SQL syntax for other types
             return without_moment(item)
         if isinstance(item, Moment):
             assert evaluator.context is not None, "SQL/JSON may use the time zone"
@@ -103,7 +104,7 @@ class Result:
         return "ft"[item] if isinstance(item, bool) else item
 
     def _part(self, evaluator: Evaluator) -> Any:
-        """The item of JSON_QUERY."""
+        """Return the item for JSON_QUERY."""
         items = items_of(evaluator)
         if not items:
             return _EMPTY

@@ -1,9 +1,9 @@
-"""Many conditions that compare the same values with different constants, answered by one look into a dictionary.
+"""Evaluates many conditions that compare the same values with different constants by one dictionary lookup.
 
-    CASE WHEN id = 1 THEN ... WHEN id = 2 THEN ...           an ORM updates many objects
-    (a, b) IN ((1, 2), (3, 4), ...), which is bound to an OR  it fetches many by a key of two columns
+    CASE WHEN id = 1 THEN ... WHEN id = 2 THEN ...    an ORM's bulk update
+    (a, b) IN ((1, 2), (3, 4), ...)                   a bulk fetch by composite key, which is bound as an OR
 
-Such a statement has a condition for each of its rows, so trying them in turn would take quadratic time.
+Such a statement has one condition per row, so testing the conditions in sequence would take quadratic time.
 """
 
 from __future__ import annotations
@@ -26,27 +26,27 @@ from shardforge.sql.plan.comparisons import EQUAL, strategy_of, without_relabel
 from shardforge.sql.plan.lazy import is_delicate
 
 CONDITIONS_MIN: Final = limits.declare(__name__, "CONDITIONS_MIN", 8, small=2)
-"""Fewer conditions are tried in less time than a dictionary is made."""
+"""With fewer conditions than this, testing them in sequence is faster than building a dictionary."""
 NONE_TRUE: Final = -1
-"""The answer when all conditions are false."""
+"""The result when all conditions are false."""
 UNKNOWN: Final = -2
-"""The answer when no condition is true, and at least one is NULL."""
+"""The result when no condition is true and at least one is NULL."""
 
 _Key = tuple[Any, ...]
 
 
 class _Keys(NamedTuple):
-    """What the conditions compare with, in one execution."""
+    """The values that the conditions compare against, in one execution."""
 
     places: dict[_Key, int]
-    """The first condition of each key without a NULL."""
+    """The index of the first condition for each key that has no NULL."""
     with_nulls: list[_Key]
 
 
 def first_true(conditions: Sequence[Expression], layout: Layout) -> Function | None:
-    """(row, ctx) -> the place of the first condition that is true, NONE_TRUE or UNKNOWN.
+    """Return a function from (row, ctx) to the index of the first true condition, NONE_TRUE or UNKNOWN.
 
-    Return None unless the conditions are many, and differ only in constants and parameters.
+    Returns None unless there are many conditions, and they differ only in constants and parameters.
     """
     if len(conditions) < CONDITIONS_MIN or (first := _sides(conditions[0])) is None or not _are_steady(first[0]):
         return None
@@ -74,7 +74,7 @@ def first_true(conditions: Sequence[Expression], layout: Layout) -> Function | N
 
 
 def _sides(condition: Expression) -> tuple[list[Expression], list[Expression]] | None:
-    """The left and the right sides of an AND of equalities, if the right ones are constants or parameters."""
+    """Return the left and right sides of an AND of equalities, if all right sides are constants or parameters."""
     lefts: list[Expression] = []
     rights: list[Expression] = []
     for part in walk.conjuncts(condition):
@@ -89,13 +89,13 @@ def _sides(condition: Expression) -> tuple[list[Expression], list[Expression]] |
 
 
 def _are_steady(subjects: list[Expression]) -> bool:
-    """Whether nobody can tell that each is evaluated exactly once. An AND may never get to its later parts."""
+    """Whether evaluating each subject exactly once is unobservable. An AND can skip its later operands."""
     first, *later = subjects
     return not is_delicate(first) and all(isinstance(without_relabel(one), tree.ColumnRef) for one in later)
 
 
 def _keys_function(given: list[list[Expression]]) -> Function:
-    """(row, ctx) -> the `_Keys`. They are made now if they are constants, and else once for a run."""
+    """Return a function from (row, ctx) to the `_Keys`. They are built now if constant, otherwise once per run."""
     functions = [[compile_expression(value, {}) for value in values] for values in given]
 
     def keys(row: Any, ctx: Any) -> _Keys:
@@ -114,5 +114,5 @@ def _keys_function(given: list[list[Expression]]) -> Function:
 
 
 def may_equal(one: _Key, other: _Key) -> bool:
-    """Whether no two values tell the keys apart."""
+    """Whether the keys are equal in every position where neither is NULL."""
     return all(ours is None or theirs is None or ours == theirs for ours, theirs in zip(one, other, strict=True))

@@ -1,4 +1,4 @@
-"""Three-valued logic, tests for NULL and truth, and the conditional expressions."""
+"""Compiles three-valued logic, NULL and Boolean tests, and conditional expressions."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _SUBJECT: Final = ColumnId(-3)
 
 
 def compile_condition(condition: Expression, layout: Layout) -> Function:
-    """A condition that only has to tell whether it is true. Unlike AND as a value, it stops at a part that is NULL."""
+    """Compile a condition for which false and NULL are equivalent. Unlike AND, it stops at the first NULL."""
     tests = [compile_expression(part, layout) for part in walk.conjuncts(condition)]
     if len(tests) == 1:
         return tests[0]
@@ -122,18 +122,18 @@ def _case(expression: tree.Case, layout: Layout) -> Function:
 
 
 def _keyed_case(expression: tree.Case, find: Function, layout: Layout) -> Function:
-    """`find` gives the place of a row's arm, or a negative number."""
+    """`find` returns the index of the arm that matches a row, or a negative number."""
     results = [compile_expression(then, layout) for _, then in expression.whens]
     otherwise = compile_optional(expression.otherwise, layout) or common_forms.constant(None)
     return lambda row, ctx: (results[place] if (place := find(row, ctx)) >= 0 else otherwise)(row, ctx)
 
 
 def _simple_case(expression: tree.Case, subject: Expression, layout: Layout) -> Function:
-    """The subject is evaluated first, and the conditions find its value at the end of the row."""
+    """Evaluate the subject first, and append its value to the row, where the conditions read it."""
 
     def over_value(when: Expression) -> Any:
         first = next((node for node in walk.nodes(when) if node == subject), None)
-        if first is None:  # the comparison with a NULL has become a constant
+        if first is None:  # a comparison with NULL was folded to a constant
             return when
         return walk.replaced(when, {id(first): tree.ColumnRef(_SUBJECT, subject.type, subject.typmod)})
 

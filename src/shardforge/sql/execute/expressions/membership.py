@@ -1,7 +1,7 @@
-"""A value beside many: IN lists, and comparisons with ANY and ALL of an array.
+"""Compiles IN lists, and ANY and ALL comparisons with an array.
 
-Equality is a question to a set, which an array keeps, so that a scan asks each row once. Other comparisons go from
-element to element.
+Equality uses a hash set, which the array caches, so that a scan needs one lookup per row. Other comparisons test the
+elements one by one.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from shardforge.sql.types.values import Array, keys_of
 
 Key = Callable[[Any], Any] | None
 FEW = limits.declare(__name__, "FEW", 8, small=1)
-"""Elements that are compared one by one in less time than a set is made."""
+"""Up to this many elements, comparing them one by one is faster than building a set."""
 
 
 @compiles(tree.ScalarArrayOp)
@@ -36,7 +36,7 @@ def _scalar_array_op(expression: tree.ScalarArrayOp, layout: Layout) -> Function
     left = compile_expression(expression.left, layout)
     by_set = _is_membership(expression, found, element_type)
     key = None if not by_set or found.call in (operator.eq, operator.ne) else sort_key(element_type)
-    # Anonymous records may have fields of other types than the value's, which only comparing them finds out.
+    # The fields of anonymous records can have different types from the value's. Only comparing them detects that.
     depends = Dependence.ROW if element_type == oids.RECORD else dependence(array)
     if isinstance(array, tree.ArrayExpr) and not array.nested and array.elements:
         elements = array.elements
@@ -60,7 +60,7 @@ def _scalar_array_op(expression: tree.ScalarArrayOp, layout: Layout) -> Function
 
 
 def _given_items(elements: tuple[tree.Expression, ...]) -> Function:
-    """The values of a list that no row decides."""
+    """Compile a list whose values do not depend on the row."""
     functions = [compile_expression(element, {}) for element in elements]
     return lambda row, ctx: [function(row, ctx) for some in parts(functions) for function in some]
 
@@ -75,7 +75,7 @@ def element_type_of(array_type: int) -> int:
 
 
 def _is_membership(expression: tree.ScalarArrayOp, found: Implementation, element_type: int) -> bool:
-    """Whether it asks if the value is among the others: = ANY, or <> ALL, by an equality that hashes have."""
+    """Whether the expression is a membership test: = ANY or <> ALL, with a hashable equality operator."""
     if found.call is (operator.eq if expression.use_or else operator.ne):
         return True
     return expression.left.type == element_type and expression.proc in _hashed(use_or=expression.use_or)
@@ -83,7 +83,7 @@ def _is_membership(expression: tree.ScalarArrayOp, found: Implementation, elemen
 
 @cache
 def _hashed(*, use_or: bool) -> frozenset[int]:
-    """The functions of all = that have hashes; of their <> for ALL."""
+    """Return the functions of all hashable = operators, or for ALL those of their <> negators."""
     equalities = [operator for operator in pgdata.operators() if operator.oprcanhash and operator.oprname == "="]
     if use_or:
         return frozenset(equality.oprcode for equality in equalities)
@@ -92,7 +92,7 @@ def _hashed(*, use_or: bool) -> frozenset[int]:
 
 
 def _member(left: Function, constants: list[Any], key: Key, *, use_or: bool) -> Function:
-    """IN and NOT IN over constants. NULL when only a NULL could have decided."""
+    """Compile IN or NOT IN over constants. The result is NULL if there is no match and the list has a NULL."""
     members = keys_of(constants, key)
     otherwise = None if None in members else not use_or
 
@@ -114,7 +114,7 @@ def _member(left: Function, constants: list[Any], key: Key, *, use_or: bool) -> 
 def _array_member(
     found: Implementation, left: Function, whole: Function, key: Key, expression: tree.ScalarArrayOp, *, few: int
 ) -> Function:
-    """The same over an array, which may be another for each row. Up to `few` elements are compared one by one."""
+    """Like `_member`, for an array that can differ per row. Up to `few` elements are compared one by one."""
     use_or, compare = expression.use_or, _comparison(found, expression)
 
     def member(row: Any, ctx: Any) -> Any:
@@ -131,13 +131,13 @@ def _array_member(
 
 
 def _any_of(found: Implementation, left: Function, items: Function, expression: tree.ScalarArrayOp) -> Function:
-    """The function true for the left side and some item (use_or), or each."""
+    """Return a function that tests the left side against any item (`use_or`) or all items."""
     compare = _comparison(found, expression)
     return lambda row, ctx: compare(ctx, left(row, ctx), items(row, ctx))
 
 
 def _comparison(found: Implementation, expression: tree.ScalarArrayOp) -> Callable[[Any, Any, Any], Any]:
-    """(ctx, value, elements) -> whether it is true for some element (use_or), or for each."""
+    """Return a function of (ctx, value, elements) that tests any element (`use_or`) or all elements."""
     use_or = expression.use_or
     strict = is_strict(expression.proc)
     plain, contextual = found.call, found.needs_context

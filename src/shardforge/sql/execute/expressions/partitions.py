@@ -1,4 +1,4 @@
-"""Whether a partition may hold what a statement looks for."""
+"""Compiles `MayHold`, which tests whether a partition can contain rows that a statement is looking for."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The value of a `PrefixBound`: one end of the range of texts that a pattern can match."""
+"""Compiles `PrefixBound`, which computes one bound of the range of strings that a pattern can match."""
 
 from __future__ import annotations
 

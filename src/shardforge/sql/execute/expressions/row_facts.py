@@ -1,4 +1,4 @@
-"""System columns of rows that are at hand and not read: in RETURNING, and in DO UPDATE."""
+"""Computes system columns for rows that are in memory and not read by a scan, in RETURNING and DO UPDATE."""
 
 from __future__ import annotations
 

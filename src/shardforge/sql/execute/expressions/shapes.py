@@ -1,4 +1,4 @@
-"""The value of an `Edge`: how far a shape reaches."""
+"""Compiles `Edge`, which computes one bound of a shape's extent."""
 
 from __future__ import annotations
 

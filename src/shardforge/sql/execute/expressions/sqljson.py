@@ -1,4 +1,4 @@
-"""The expressions of SQL/JSON, and the rows of JSON_TABLE."""
+"""Compiles SQL/JSON expressions and JSON_TABLE."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def _item_maker(oid: int) -> Callable[[TypeSettings, Any], Any]:
 
 
 def _variables(variables: Sequence[sqljson.JsonVariable], layout: Layout) -> Function:
-    """The entries of PASSING as one object. Of equal names the first counts."""
+    """Compile the PASSING clause into one JSON object. If a name is repeated, its first value is used."""
     parts = [(one.name, _item_maker(one.arg.type), compile_expression(one.arg, layout)) for one in variables]
 
     def passed(row: Any, ctx: Any) -> Jsonb:
@@ -93,7 +93,7 @@ def _query(node: sqljson.JsonQuery, layout: Layout) -> Function:
 
 
 def json_table(node: sqljson.JsonTable) -> Callable[[Any, Any], Iterable[Any]]:
-    """A function that gives the rows of a JSON_TABLE; of a single column, its values."""
+    """Return a function that produces the rows of a JSON_TABLE, or bare values if it has one column."""
     document, variables = compile_expression(node.document, {}), _variables(node.variables, {})
     rows = _Rows(node.rows, raises=node.raises)
 
@@ -106,7 +106,7 @@ def json_table(node: sqljson.JsonTable) -> Callable[[Any, Any], Iterable[Any]]:
 
 
 class _Rows:
-    """A path of JSON_TABLE. Its items are left-joined to the rows of its nested paths, which follow one another."""
+    """One path of JSON_TABLE. Its items are left-joined to the concatenated rows of its nested paths."""
 
     def __init__(self, node: sqljson.JsonRows, *, raises: bool) -> None:
         self._path = compile_expression(node.path, {})
@@ -138,7 +138,7 @@ class _Rows:
 
 
 def _cell(column: sqljson.JsonColumn) -> Callable[[int, Jsonb, Jsonb, Any], Any]:
-    """A column as a function of the row's number, its item, the variables and the context."""
+    """Compile a column into a function of the row number, the item, the variables and the context."""
     if column.path is None or column.result is None:
         return lambda number, item, variables, ctx: number
     path, result = compile_expression(column.path, {}), Result(column.result, {}, column.name)

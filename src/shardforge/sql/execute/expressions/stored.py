@@ -1,4 +1,4 @@
-"""A column that is decoded from a stored row only now."""
+"""Compiles `StoredField`, which decodes a column from a stored row only when it is needed."""
 
 from __future__ import annotations
 

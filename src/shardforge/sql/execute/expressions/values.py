@@ -1,4 +1,4 @@
-"""Casts, arrays, rows and what is taken out of them."""
+"""Compiles casts, array and row constructors, field selection and subscripts."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def _row(expression: tree.RowExpr, layout: Layout) -> Function:
     offsets = [
         layout[arg.column] for arg in expression.args if isinstance(arg, tree.ColumnRef) and arg.column in layout
     ]
-    if len(offsets) == len(args) > 1:  # a whole row, mostly
+    if len(offsets) == len(args) > 1:  # usually a whole-row reference
         pick = itemgetter(*offsets)
         return lambda row, ctx: Record(pick(row), types, names)
     return lambda row, ctx: Record([arg(row, ctx) for arg in args], types, names)
@@ -124,7 +124,7 @@ def _subscript(expression: tree.Subscript, layout: Layout) -> Function:
 
 
 def _slice(arg: Function, pairs: list[tuple[Function | None, Function | None]]) -> Function:
-    """array[a:b]; a missing bound is the array's own, a plain index i among slices means 1:i."""
+    """Compile array[a:b]. A missing bound defaults to the array's own. Among slices, a plain index i means 1:i."""
 
     def cut(row: Any, ctx: Any) -> Any:
         value = arg(row, ctx)
@@ -172,4 +172,4 @@ def _fetch(node: Any, path: list[Any]) -> Jsonb | None:
 
 @compiles(tree.Subquery)
 def _subquery(expression: tree.Subquery, layout: Layout) -> Function:
-    raise unsupported("a subquery in this place")
+    raise unsupported("a subquery in this context")

@@ -1,4 +1,4 @@
-"""XMLELEMENT and its kin: values into XML text. XMLTABLE: XML text into rows."""
+"""Compiles XMLELEMENT and related expressions, which build XML text, and XMLTABLE, which turns XML into rows."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def _as_text(arg: tree.Expression, layout: Layout, *, escape: bool) -> Function:
 
 
 def xml_table(node: tree.XmlTable) -> Callable[[Any, Any], Iterator[Any]]:
-    """A function that gives the rows of an XMLTABLE; of a single column, its values."""
+    """Return a function that produces the rows of an XMLTABLE, or bare values if it has one column."""
     document, row_path = compile_expression(node.document, {}), compile_expression(node.path, {})
     uris = [compile_expression(uri, {}) for uri in node.uris]
     columns = [_Column(column) for column in node.columns]
@@ -156,7 +156,7 @@ def _parsed(path: str | None, what: str, sqlstate: str) -> Term:
 
 
 class _Column:
-    """A column of XMLTABLE. Its path is computed once for a document, and its default for each row that needs it."""
+    """A column of XMLTABLE. Its path is evaluated once per document, and its default for each row that needs it."""
 
     def __init__(self, node: tree.XmlColumn) -> None:
         self._node = node

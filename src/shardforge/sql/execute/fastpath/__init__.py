@@ -1,13 +1,15 @@
-"""This package runs statements about one row or a few in one step, which saves a task and mostly a snapshot.
+"""Runs statements that touch one or a few rows synchronously, which saves a task and usually a snapshot.
 
-An `Executable` finds out when it is compiled whether its plan has such a fast path.
+An `Executable` determines at compile time whether its plan has such a fast path.
 
-    short_query      steps the cursors of a query for few rows
-    onerow           changes one row without operators, with `row_functions`, in one of the `row_stores`
-    shortcuts        lists all shortcuts for changing rows, each with the `features` of tables that it supports
+    short_query      drives the cursors of a query that reads few rows
+    onerow           modifies one row without operators, using `row_functions` and one of the `row_stores`
+    shortcuts        lists all shortcuts for modifying rows, each with the table `features` that it supports
+
+A fast path *declines* a statement that it cannot finish in one step. The statement then runs on the general path.
 
 Invariants:
-- A fast path gives the same result as the ordinary way, which the statement takes whenever the fast path declines.
-- A fast path that declines or raises has written nothing. A lock that it took stays with the transaction.
-- A plan that is compiled under `shardforge.fast_paths_off` has no fast path, and takes no shortcut.
+- A fast path returns the same result as the general path.
+- A fast path that declines or raises an error has written nothing. The transaction keeps any lock that it took.
+- A plan that is compiled under `shardforge.fast_paths_off` has no fast path, and uses no shortcut.
 """

@@ -1,8 +1,8 @@
-"""The features of a table: all that makes a change of its rows more than storing them. PURE.
+"""Enumerates the table features that make modifying a row more than just storing it. PURE.
 
-A shortcut (`shortcuts.py`) names the features that it supports. So a feature that is added here turns every shortcut
-off for the tables that have it, until somebody allows it there. A test fails for a new field of a descriptor that is
-neither read here nor listed as harmless.
+Each shortcut (`shortcuts.py`) lists the features that it supports. A feature that is added here therefore disables
+every shortcut for the tables that have it, until it is explicitly allowed there. A test fails if a new descriptor field
+is neither read here nor listed as harmless.
 """
 
 from __future__ import annotations
@@ -25,28 +25,28 @@ class Feature(Flag):
     GENERATED_COLUMN = auto()
     COMPOSITE_COLUMN = auto()
     COMPUTED_INDEX = auto()
-    """An index has an expression, a predicate or a collation's sort keys."""
+    """An index has an expression, a predicate or collation sort keys."""
     INVERTED_INDEX = auto()
     """An index has many entries for one row."""
     GUARDED_INDEX = auto()
     """A deferrable key or an exclusion constraint is checked after the rows are written."""
     UNFINISHED_INDEX = auto()
-    """An index is being built or dropped beside the writers."""
+    """An index is being built or dropped concurrently with writers."""
     FOREIGN_KEY = auto()
     LATE_FOREIGN_KEY = auto()
-    """A foreign key is deferrable, or it may refer to another row of the same statement."""
+    """A foreign key is deferrable, or can reference another row written by the same statement."""
     REFERENCED = auto()
-    """A foreign key refers to the table."""
+    """A foreign key references the table."""
     NEW_ROW_KEY = auto()
     """An UPDATE sets a column of the row's own key."""
     ROW_TRIGGER = auto()
     BEFORE_INSERT_TRIGGER = auto()
-    """A row trigger may change or skip a new row."""
+    """A row-level trigger can modify or skip a new row."""
     STATEMENT_TRIGGER = auto()
     IDLE_TRIGGER = auto()
-    """A trigger is disabled, or fires only for a replica."""
+    """A trigger is disabled, or fires only in the replica role."""
     PARTITIONS = auto()
-    """Rows lie in the table's partitions, or in the tables that inherit from it."""
+    """Rows are stored in the table's partitions or inheritance children."""
     PARTITION_BOUND = auto()
     """The table is a partition, so its rows must stay within a bound."""
     RULE = auto()
@@ -54,7 +54,7 @@ class Feature(Flag):
     ROW_TESTS = auto()
     """The statement's rows must pass policies, or the CHECK OPTION of a view."""
     VIEW = auto()
-    """It stands in for a view, whose INSTEAD OF triggers get the rows."""
+    """The table represents a view, whose INSTEAD OF triggers receive the rows."""
     MATERIALIZED = auto()
     PUBLISHED = auto()
 
@@ -65,7 +65,7 @@ FOREIGN_KEYS: Final = Feature.FOREIGN_KEY | Feature.LATE_FOREIGN_KEY
 
 
 def features_of_table(table: Table) -> Feature:
-    """The features that a table's own definition gives it."""
+    """Return the features that follow from a table's own definition."""
     columns, keys = [column for column in table.columns if not column.dropped], table.foreign_keys
     found = present(
         (Feature.CHECK, table.checks),
@@ -73,7 +73,7 @@ def features_of_table(table: Table) -> Feature:
         (Feature.GENERATED_COLUMN, any(column.generated for column in columns)),
         (Feature.COMPOSITE_COLUMN, any(column.type_oid in RECORD_OIDS for column in columns)),
         (Feature.FOREIGN_KEY, keys),
-        # The key of a partition may refer to the partitioned table, and so to the partition's own rows.
+        # A partition's foreign key can reference the partitioned table, and so the partition's own rows.
         (Feature.LATE_FOREIGN_KEY, any(key.deferrable or key.target == table.id or table.bound for key in keys)),
         (Feature.REFERENCED, table.referenced_by),
         (Feature.PARTITIONS, table.partitioning is not None),
@@ -89,9 +89,9 @@ def features_of_table(table: Table) -> Feature:
 
 
 def features_of_change(change: TableChange) -> Feature:
-    """The features of a changed table and of all its partitions.
+    """Return the features of a modified table and all its partitions.
 
-    Foreign keys count only where the planner has found that they act on this change.
+    Foreign keys count only if the planner found that they apply to this statement.
     """
     found = features_of_table(change.table) & ~(FOREIGN_KEYS | Feature.REFERENCED)
     found |= present(
@@ -106,7 +106,7 @@ def features_of_change(change: TableChange) -> Feature:
 
 
 def features_of_indexes(indexes: Iterable[Index]) -> Feature:
-    """The features that these indexes give their table."""
+    """Return the features that these indexes give their table."""
     found = NO_FEATURES
     for index in indexes:
         found |= present(
@@ -127,7 +127,7 @@ def _features_of_trigger(trigger: Trigger) -> Feature:
 
 
 def present(*conditions: tuple[Feature, object]) -> Feature:
-    """The features whose conditions are true."""
+    """Return the union of the features whose conditions are true."""
     found = NO_FEATURES
     for feature, condition in conditions:
         if condition:

@@ -1,13 +1,13 @@
-"""One row changed by its key, without waiting: the shortest way of the UPDATE, DELETE or INSERT of most transactions.
+"""Modifies one row by its key without waiting. This is the fast path for most UPDATEs, DELETEs and INSERTs.
 
-    key encode -> lock -> assignments, entries and RETURNING (`row_functions`) -> the writes of a `RowStore`
+    encode the key -> lock -> assignments, entries and RETURNING (`row_functions`) -> write to a `RowStore`
 
-A plan qualifies when it concerns only one row (`shortcuts.py`), and none of its expressions may have to wait.
-If the row's lock takes a call, the session makes that call (`MissingRow`).
-The operators get whatever else may come, such as a duplicate key or a second change of a published row.
+A plan qualifies if it affects only one row (`shortcuts.py`) and none of its expressions can wait. If locking the row
+requires a remote call, the session makes that call (`MissingRow`). Any other case, such as a duplicate key or a second
+change to a published row, falls back to the operators.
 
-Invariant: a change that raises or declines has written nothing, and may be tried again. The write is its last step.
-A lock that it took stays with the transaction, as if the operator had taken it.
+Invariant: the write is the last step, so a change that raises an error or declines has written nothing and can be
+retried. The transaction keeps any lock that it took, as if the operator had taken it.
 """
 
 from __future__ import annotations
@@ -36,35 +36,38 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.dml.target import Target
     from shardforge.sql.execute.operators.scans import TableScanOperator
 
-INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
+INTERRUPTIBLE = False  # it reads the latest row versions without a snapshot
 
 
 class OneRow(ABC):
-    """A change of one row."""
+    """The fast path of a statement that modifies one row."""
 
     __slots__ = ("_indexes", "_published", "is_self_contained", "table")
 
     def __init__(self, target: Target, indexes: Sequence[IndexWriter]) -> None:
-        """`indexes` are those whose entries may change."""
+        """`indexes` lists the indexes whose entries can change."""
         self.table: Table = target.table
         self._indexes = list(indexes)
         self._published = target.journal is not None
         self.is_self_contained = not may_wait(rules_of(target.change))
-        """Whether a leader may commit it. A function in a CHECK or an index may write or lock other rows."""
+        """Whether a leader can commit it on its own.
+
+        A function in a CHECK or an index could write or lock other rows.
+        """
 
     @abstractmethod
     def try_change(self, store: RowStore, context: ExecContext, ctx: Parameters) -> list[Row] | MissingRow | None:
-        """Change the row, and return a list of its RETURNING row, which is empty if no row was changed.
+        """Modify the row, and return a list with its RETURNING row, or an empty list if no row was modified.
 
-        None means that it declines.
+        Returns None to decline.
         """
 
     @abstractmethod
     def count(self, usage: Usage, is_found: bool, is_changed: bool) -> None:
-        """Count an execution in the statistics of the table."""
+        """Record an execution in the table's usage statistics."""
 
     def _is_journal_step(self, store: RowStore, key: bytes) -> bool:
-        """Whether the table's subscribers must get this write apart from the transaction's others."""
+        """Whether this write needs its own replication journal step, so that subscribers receive it separately."""
         if not self._published or store.transaction is None:
             return False
         note_change(store.transaction, self.table.id)
@@ -73,7 +76,7 @@ class OneRow(ABC):
     def entries(
         self, store: RowStore, key: bytes, old: Row | None, new: Row | None, ctx: Parameters
     ) -> RowWrites | None:
-        """Lock the row's unique index entries, and return the writes of all its entries. None: it declines."""
+        """Lock the row's unique index entries, and return the writes for all its entries, or None to decline."""
         writes = RowWrites([])
         for index in self._indexes:
             before = None if old is None else index.entry(old, ctx)
@@ -88,7 +91,8 @@ class OneRow(ABC):
                 writes.add(before, None)
             if after is not None:
                 writes.add(after, key)
-        for entry, value in writes.writes:  # only now, or it might keep an entry while it waits for the row (rule R11)
+        # Lock entries last, to avoid holding one while waiting for the row (rule R11).
+        for entry, value in writes.writes:
             if entry in writes.unique and not (
                 store.lock_old_key(entry) if value is None else store.lock_new_key(entry)
             ):
@@ -97,13 +101,13 @@ class OneRow(ABC):
 
 
 def rules_of(change: TableChange) -> list[object]:
-    """The expressions that a table evaluates for its rows."""
+    """Return the expressions that a table evaluates for each row."""
     indexed: list[object] = [*change.index_expressions.values(), *change.index_predicates.values()]
     return [change.checks, change.generated, change.domains, *indexed, *[member.key for member in change.within]]
 
 
 class ChangeByKey(OneRow):
-    """The row that a condition on the whole primary key finds, locked."""
+    """Locks and modifies the row that a condition on the full primary key selects."""
 
     __slots__ = ("_filter", "_reader", "_used", "access", "strength")
 
@@ -124,7 +128,7 @@ class ChangeByKey(OneRow):
     def change_key(
         self, store: RowStore, context: ExecContext, ctx: Parameters, key: bytes
     ) -> list[Row] | MissingRow | None:
-        """Go on with `try_change` once the key is known. A leader begins here, with the key that it was sent."""
+        """Continue `try_change` once the key is known. A leader starts here, with the key that it received."""
         if self._is_journal_step(store, key):
             return None
         if self._filter is None:
@@ -141,7 +145,7 @@ class ChangeByKey(OneRow):
         return None if locked is None or locked[1] != value else self.change_locked(store, ctx, key, value)
 
     def change_locked(self, store: RowStore, ctx: Parameters, key: bytes, value: bytes | None) -> list[Row] | None:
-        """Go on with `try_change` once the row is locked, or known to be absent."""
+        """Continue `try_change` once the row is locked or known to be absent."""
         if value is None:
             return []
         store.is_found = True
@@ -157,15 +161,15 @@ class ChangeByKey(OneRow):
 
     @abstractmethod
     def _change(self, store: RowStore, key: bytes, value: bytes, ctx: Parameters) -> Row | None:
-        """Write the change of the locked row, and return its RETURNING row. None: it declines."""
+        """Write the change to the locked row, and return its RETURNING row, or None to decline."""
 
     @abstractmethod
     def _count(self, counts: Counts) -> None:
-        """Count such a change of the table."""
+        """Increment the table's counter for this kind of change."""
 
 
 class UpdateByKey(ChangeByKey):
-    """UPDATE of a row that keeps its key."""
+    """An UPDATE that does not change the row's key."""
 
     __slots__ = ("_update",)
 
@@ -189,12 +193,12 @@ class UpdateByKey(ChangeByKey):
 
 
 class DeleteByKey(ChangeByKey):
-    """DELETE of a row that no foreign key can refer to."""
+    """A DELETE of a row that no foreign key can reference."""
 
     __slots__ = ("_old", "_returning")
 
     def __init__(self, scan: TableScanOperator, target: Target, old: Sequence[int], returning: Function | None) -> None:
-        """`old`: where the scan's row has the columns of the stored one."""
+        """`old` gives the position in the scan's row of each column of the stored row."""
         super().__init__(scan, target, LockStrength.UPDATE, target.writer.indexes)
         self._old = list(old)
         self._returning = returning
@@ -216,14 +220,14 @@ class DeleteByKey(ChangeByKey):
 
 
 class InsertOne(OneRow):
-    """INSERT of one row of VALUES."""
+    """An INSERT of a single VALUES row."""
 
     __slots__ = ("_encode", "_hashed", "_insert", "_returning", "_row_key", "_rules", "_storage_id")
 
     def __init__(self, insert: Generated, numbered: int | None, target: Target, returning: Function | None) -> None:
-        """`insert` is the plan's `insert_function`. `returning` takes the stored row followed by that of VALUES.
+        """`insert` is the plan's `insert_function`. `returning` takes the stored row followed by the VALUES row.
 
-        `numbered`: whose row numbers are the keys; None: the key is among the columns.
+        `numbered` is the storage id whose row numbers serve as keys, or None if the key consists of table columns.
         """
         super().__init__(target, target.writer.indexes)
         self._insert = insert
@@ -239,7 +243,7 @@ class InsertOne(OneRow):
         if self._storage_id is not None:
             assert context.row_numbers is not None, "a session with tables has row numbers"
             number = context.row_numbers.take_rowid(self._storage_id, store.transaction if self._hashed else None)
-            if number is None:  # no row number is at hand
+            if number is None:  # no preallocated row number is available
                 return None
         source, values = self._insert(number, ctx.params, ctx)
         row = self._rules.completed(values, ctx)

@@ -1,4 +1,4 @@
-"""The evaluation context of a statement that runs without operators."""
+"""Defines the evaluation context of a statement that runs without operators."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from shardforge.sql.execute.context import ExecContext
 
 
 class Parameters:
-    """The evaluation context for the expressions of a statement about one row."""
+    """The evaluation context for the expressions of a single-row statement."""
 
     __slots__ = ("eval", "outer", "params")
 
@@ -20,7 +20,7 @@ class Parameters:
 
 
 class MissingRow:
-    """The only row of a statement, for which its leader has to be asked. The statement goes on from here."""
+    """A statement's only row, which must be requested from its leader. This holds the state needed to resume."""
 
     __slots__ = ("context", "ctx", "key")
 

@@ -1,6 +1,6 @@
-"""The generated function of each plan that updates or inserts one row.
+"""Generates a Python function for each plan that updates or inserts one row.
 
-An UPDATE decodes only the columns that it looks at, and patches the stored row. For `SET n = n + $2 RETURNING name`:
+An UPDATE decodes only the columns that it uses, and patches the stored row. For `SET n = n + $2 RETURNING name`:
 
     row = read(key, stored)                     # n and name
     row = (row[0] + params[1],) + row           # with tests for NULL and overflow
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def update_function(statement: tree.Update, scan: nodes.TableScan, target: Target, *, has_entries: bool) -> Generated:
-    """A function that gives the patched row, the writes of its entries and the RETURNING row; or None, to decline."""
+    """Generate a function that returns (patched row, index entry writes, RETURNING row), or None to decline."""
     assigned, values = zip(*statement.assignments, strict=True) if statement.assignments else ((), ())
     writer, rules = target.writer, target.rules.of_update(target.affected(frozenset(assigned)).named)
     returned = () if statement.returning is None else statement.returning_expressions
@@ -63,9 +63,10 @@ def update_function(statement: tree.Update, scan: nodes.TableScan, target: Targe
 
 
 def insert_function(values: Sequence[Expression], defaults: Sequence[Expression], order: Sequence[int]) -> Generated:
-    """A function that gives the row of VALUES, and the row to store.
+    """Generate a function that returns the VALUES row and the row to store.
 
-    `order` has the place of each stored column among the values, the defaults, NULL and the row number.
+    `order` gives each stored column's position in the concatenation of the values, the defaults, NULL and the row
+    number.
     """
     source = Source("def run(number, params, ctx):")
     writer = ExpressionWriter(source, {})

@@ -1,4 +1,8 @@
-"""The places in which a change of one row locks and writes. One interface lets `onerow.py` have one way for all."""
+"""Defines the stores in which a single-row change locks and writes, behind one interface for `onerow.py`.
+
+The change runs either in the session's transaction, or as a *lone change*: a single-row change that is a transaction by
+itself, and that the row's leader commits in one call.
+"""
 
 from __future__ import annotations
 
@@ -13,50 +17,50 @@ from shardforge.sql.execute.write_guard import check_write
 from shardforge.storage.newest_cache import Entry
 from shardforge.txn.coordinator import LockStrength, Transaction, WaitPolicy
 
-INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
+INTERRUPTIBLE = False  # it reads the latest row versions without a snapshot
 
 type Writes = list[tuple[bytes, bytes | None]]
 
 
 class RowStore(ABC):
-    """Where one execution of a change takes its locks and leaves its writes.
+    """The locking and writing interface for one execution of a single-row change.
 
-    No step waits. One that would have to wait returns None, or raises DeclinedError.
+    No method waits. One that would have to wait returns None or raises DeclinedError.
     """
 
     def __init__(self, transaction: Transaction | None) -> None:
         self.transaction = transaction
-        """The session's transaction. A lone change has none."""
+        """The session's transaction, or None for a lone change."""
         self.is_found = False
-        """Whether the row that the statement asks for exists, even if it then fails the condition."""
+        """Whether the requested row exists, even if it then fails the condition."""
 
     @abstractmethod
     def read(self, key: bytes) -> Entry | None:
-        """The newest version of a row, which is not locked by this."""
+        """Return the latest version of a row without locking it."""
 
     @abstractmethod
     def lock(self, key: bytes, strength: LockStrength, policy: WaitPolicy) -> Entry | None:
-        """Lock a key, and return its newest version."""
+        """Lock a key, and return its latest version."""
 
     @abstractmethod
     def write(self, key: bytes, value: bytes | None, entries: RowWrites | None, *, is_locked: bool = True) -> None:
-        """Write or delete a row together with its index entries. A row under a new row number has no lock."""
+        """Write or delete a row together with its index entries. A row keyed by a new row number has no lock."""
 
     def lock_old_key(self, key: bytes) -> bool:
-        """Lock a unique key that goes away, or a row to which others may refer by such a key."""
+        """Lock a unique key that is being removed, or a row that others can reference through such a key."""
         return self.lock(key, LockStrength.UPDATE, WaitPolicy.BLOCK) is not None
 
     def lock_new_key(self, key: bytes) -> bool:
-        """Lock a key that must have no row yet. For a duplicate it declines, and the operator reports the error."""
+        """Lock a key that must be vacant. On a duplicate this declines, and the operator reports the error."""
         newest = self.lock(key, LockStrength.UPDATE, WaitPolicy.BLOCK)
         return newest is not None and newest[1] is None
 
 
 class InTransaction(RowStore):
-    """The session's open transaction."""
+    """A store backed by the session's open transaction."""
 
     def __init__(self, session: ExecHost, transaction: Transaction, table: Table) -> None:
-        """`table` is the descriptor by which the change encodes its row."""
+        """`table` is the descriptor with which the change encodes its row."""
         check_write(session, table)
         super().__init__(transaction)
         self._open = transaction
@@ -79,7 +83,7 @@ class InTransaction(RowStore):
 
 
 class AtLeader(RowStore):
-    """The draft of a lone change, which the leader of its row commits."""
+    """A store backed by the draft of a lone change, which the row's leader commits."""
 
     def __init__(self, draft: Draft) -> None:
         super().__init__(None)
@@ -97,7 +101,7 @@ class AtLeader(RowStore):
         self._draft.writes = [(key, value)] if entries is None else [*entries.writes, (key, value)]
 
     def add_row(self, vacant: list[bytes], writes: Writes) -> None:
-        """Carry out what a `NewRow` has noted. Raises DeclinedError."""
+        """Apply the locks and writes that a `NewRow` has recorded. Can raise DeclinedError."""
         for key in vacant:
             if not self.lock_new_key(key):
                 raise DeclinedError
@@ -105,13 +109,13 @@ class AtLeader(RowStore):
 
 
 class NewRow(RowStore):
-    """The notes of a lone INSERT. It has to compute its row before it knows which leader will store it."""
+    """Records the locks and writes of a lone INSERT, which must compute its row to find the leader that stores it."""
 
     def __init__(self) -> None:
         super().__init__(None)
         self.key = b""
         self.vacant: list[bytes] = []
-        """The keys that must have no row yet."""
+        """The keys that must be vacant."""
         self.writes: Writes = []
 
     def read(self, key: bytes) -> Entry | None:

@@ -1,8 +1,8 @@
-"""A query for few rows, answered in one step: its cursors run without a task, and mostly without a snapshot.
+"""Answers a query for few rows synchronously, without a task and usually without a snapshot.
 
-A plan qualifies when it only reads tables, and none of its expressions may wait or give another value the second time.
-The query declines if it would have to wait, takes long, or finds many rows. It then runs the ordinary way.
-A read by key needs no cursors either, and it can go on when its row has come from another process.
+A plan qualifies if it only reads tables, and none of its expressions can wait or return a different value when
+reevaluated. The fast path declines if it would have to wait, runs too long or finds many rows. The query then runs on
+the general path. A read by key does not even need cursors, and can resume when its row arrives from another process.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from shardforge.telemetry import ways
 from shardforge.txn.coordinator import Transaction
 from shardforge.txn.newest import Newest
 
-INTERRUPTIBLE = False  # it reads the newest rows, without a snapshot
+INTERRUPTIBLE = False  # it reads the latest row versions without a snapshot
 
 ROWS_MAX: Final = 128
-"""The most rows that a result may have, because it is sent in the same step."""
+"""The maximum number of result rows. The limit is small because the result is sent in the same step."""
 READ_MAX: Final = limits.declare(__name__, "READ_MAX", 1000, small=3)
-"""The most rows that the query may read from tables."""
+"""The maximum number of rows that the query can read from tables."""
 BACKOFF_EXECUTIONS: Final = 50
-"""A query that finds too many rows skips this path for its next 50 executions."""
+"""A query that finds too many rows skips this path for this many executions."""
 _READ_NO_TABLE: Final = (nodes.VirtualTableScan, nodes.FunctionScan, nodes.NearestScan, nodes.NearestVectors)
 
 
@@ -48,14 +48,14 @@ class ShortQuery:
         self._by_key = scan if reads_one_key and isinstance(scan, TableScanOperator) else None
         self._executions_to_skip = 0
         self._reads_copies = False
-        """Whether the query has met a copy before, so that it had better begin with a snapshot."""
+        """Whether the query has needed a local replica (a copy) before, and so should take a snapshot first."""
 
     def try_rows(
         self, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
     ) -> list[Row] | MissingRow | Shard | None:
-        """Run the query, in a transaction or outside any. None means that it declines.
+        """Run the query, inside or outside a transaction. Returns None to decline.
 
-        A shard means that the query could read that shard's copy, if it had a snapshot and the read index.
+        A returned shard means that the query could read that shard's local copy, given a snapshot and the read index.
         """
         if self._executions_to_skip:
             self._executions_to_skip -= 1
@@ -75,7 +75,7 @@ class ShortQuery:
     def try_rows_at(
         self, snapshot: Timestamp, transaction: Transaction | None, context: ExecContext, params: Sequence[Any]
     ) -> list[Row] | Shard | None:
-        """As `try_rows`, by cursors. A snapshot other than 0 requires that the transaction `sees_newest`."""
+        """Like `try_rows`, using cursors. A nonzero snapshot requires that the transaction `sees_newest`."""
         newest = context.newest
         if newest is None:
             newest = context.newest = Newest(context.coordinator)
@@ -95,9 +95,8 @@ class ShortQuery:
     def _step_cursors(self, run: Run) -> list[Row] | None:
         run.seen_max, run.has_seen = READ_MAX, _decline
         try:
-            rows: list[Row] = run_or_decline(
-                _stepped, self._root, run
-            )  # without a snapshot, nobody may commit meanwhile
+            # Without a snapshot, no commit may run while the cursors do.
+            rows: list[Row] = run_or_decline(_stepped, self._root, run)
         except DeclinedError:
             if run.seen > ROWS_MAX:
                 self._executions_to_skip = BACKOFF_EXECUTIONS
@@ -108,7 +107,7 @@ class ShortQuery:
         return None
 
     def rows_of(self, context: ExecContext, ctx: Parameters, key: bytes, value: bytes | None) -> list[Row]:
-        """The result of a query that `reads_one_key`, given the stored row under that key."""
+        """Return the result of a query that `reads_one_key`, given the stored row for that key."""
         assert self._by_key is not None, "it reads one key"
         context.usage.of(self._by_key.access.used).count_lookup(value)
         return [] if value is None else self._root.rows_of_pair(key, value, ctx)
@@ -150,7 +149,7 @@ async def _collect(cursor: Cursor, rows: list[Row]) -> None:
 
 
 def _stepped(root: Operator, run: Run) -> list[Row]:
-    """The rows, or more than ROWS_MAX of them. Raises: DeclinedError."""
+    """Run the cursor synchronously, stopping once it exceeds ROWS_MAX rows. Raises DeclinedError if it would wait."""
     rows: list[Row] = []
     collecting: Any = _collect(root.open(run), rows)
     for _ in collecting.__await__():
@@ -159,13 +158,13 @@ def _stepped(root: Operator, run: Run) -> list[Row]:
 
 
 def short_query_of(plan: nodes.Node, root: Operator) -> ShortQuery | None:
-    """The fast path of a query without locks or changes, if it qualifies. `root` is the plan's operator."""
+    """Return the fast path of a read-only query without locks, if it qualifies. `root` is the plan's operator."""
     below = nodes.all_below(plan)
     scans = [node for node in below if isinstance(node, nodes.TableScan)]
     scans += [node.scan for node in below if isinstance(node, nodes.IndexJoin)]
     if not scans or any(isinstance(node, _READ_NO_TABLE) for node in below):
         return None
-    # The estimate of rows is not asked, because a wrong guess costs little (`BACKOFF_EXECUTIONS`).
+    # The row estimate is ignored, because a wrong guess is cheap (`BACKOFF_EXECUTIONS`).
     limited = any(isinstance(node, nodes.Limit) for node in below)
     if any(scan.access.searches for scan in scans) or (not limited and all(scan.access.whole for scan in scans)):
         return None

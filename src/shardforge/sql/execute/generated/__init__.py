@@ -1,8 +1,9 @@
-"""This package writes Python functions for work that is repeated often: changes of one row, and bodies in PL/pgSQL.
+"""Generates Python functions for frequently repeated work: single-row changes and PL/pgSQL bodies.
 
-`source` collects the lines of a function and compiles them. `expressions` writes SQL's expressions as Python's.
+`source` collects the lines of a function and compiles them. `expressions` translates SQL expressions to Python.
 
 Invariants:
-- The source has only the generators' own words and numbers. Names and values of users are passed in as objects.
-- The source of a function is short, because Python's compiler does not yield.
+- Generated source contains only the generators' own tokens and numbers. User-supplied names and values are passed in as
+  objects.
+- The source of each function is short, because Python's compiler blocks the event loop.
 """

@@ -1,7 +1,8 @@
-"""SQL's expressions as Python's, for generated functions that have the variables `row`, `params` and `ctx`.
+"""Translates SQL expressions to Python source, for generated functions with the variables `row`, `params` and `ctx`.
 
-The commonest forms are written out. Any other part is a call of what `compile_expression` makes of it.
-Invariant: values, errors and the order of evaluation are those of `compile_expression`.
+The most common forms are inlined. Any other subexpression becomes a call of its `compile_expression` function.
+
+Invariant: values, errors and evaluation order are the same as with `compile_expression`.
 """
 
 from __future__ import annotations
@@ -22,13 +23,13 @@ from shardforge.sql.execute.rows import row_function
 from shardforge.sql.types.registry import coercion
 
 PARTS_MAX: Final = 100
-"""This many parts of expressions are written out, and a row has no more values."""
+"""The maximum number of inlined subexpressions, and of values in an inlined row."""
 DEPTH_MAX: Final = 10
-"""Python's parser refuses deep parentheses."""
+"""The maximum nesting depth. Python's parser rejects deeply nested parentheses."""
 OPERANDS_MAX: Final = 6
 
 _SMALL: Final = 2**30 - 1
-"""No integer or bigint overflows up to here, and Python compares such numbers fastest."""
+"""Values up to this size overflow neither integer nor bigint, and Python compares them fastest."""
 _ARITHMETIC: Final = re.compile(r"int(?:4|8|[248][248])(pl|mi|mul|div|mod)")
 _SIGNS: Final = {"pl": "+", "mi": "-", "mul": "*", "div": "//", "mod": "%"}
 _COMPARISONS: Final[dict[object, str]] = {
@@ -42,7 +43,7 @@ _COMPARISONS: Final[dict[object, str]] = {
 
 
 class ExpressionWriter:
-    """Writes expressions over a `row` of one layout."""
+    """Generates the source of expressions over a `row` with the given layout."""
 
     def __init__(self, source: Source, layout: Layout) -> None:
         self._source = source
@@ -51,13 +52,13 @@ class ExpressionWriter:
         self._depth = 0
 
     def row(self, expressions: Sequence[Expression]) -> str:
-        """The tuple of the expressions' values."""
+        """Return the source of a tuple of the expressions' values."""
         if len(expressions) > PARTS_MAX:
             return f"{self._source.name_of(row_function(expressions, self._layout))}(row, ctx)"
         return f"({''.join(f'{self.value(expression)}, ' for expression in expressions)})"
 
     def value(self, expression: Expression) -> str:
-        """The value of an expression. The text needs no further parentheses."""
+        """Return the source of an expression. It needs no additional parentheses."""
         text = self._leaf(expression)
         if text is None and self._parts < PARTS_MAX and self._depth < DEPTH_MAX:
             self._parts += 1
@@ -111,7 +112,7 @@ class ExpressionWriter:
         return None
 
     def _strict(self, operands: Sequence[Expression], result: Callable[..., str]) -> str:
-        """NULL if an operand is, and else the `result` of the names of their values."""
+        """Return source that is NULL if any operand is NULL, and otherwise `result` applied to the operands' names."""
         names, computed, given = [], list[str](), list[str]()
         for operand in operands:
             if isinstance(operand, tree.Const) and operand.value is not None:
@@ -120,7 +121,7 @@ class ExpressionWriter:
             names.append(self._source.variable())
             tests = given if isinstance(operand, tree.Param | tree.ColumnRef) else computed
             tests.append(f"(({names[-1]} := {self.value(operand)}) is None)")
-        # An operand that may fail is evaluated even beside a NULL.
+        # An operand that can fail is evaluated even if another operand is NULL.
         is_null = " or ".join([" | ".join(computed), *given] if computed else given)
         return f"(None if {is_null} else {result(*names)})" if is_null else f"({result(*names)})"
 
@@ -135,7 +136,7 @@ class ExpressionWriter:
         if arithmetic is None:
             return general
         direct = f"{values[0]} {_SIGNS[arithmetic[1]]} {values[1]}"
-        if arithmetic[1] in ("div", "mod"):  # Python rounds negative quotients otherwise
+        if arithmetic[1] in ("div", "mod"):  # Python rounds negative quotients differently
             return f"{direct} if {values[0]} >= 0 and {values[1]} > 0 else {general}"
         result = self._source.variable()
         return f"{result} if ({result} := {direct}) <= {_SMALL} and {result} >= -{_SMALL} else {general}"
@@ -145,7 +146,7 @@ class ExpressionWriter:
 
 
 def function_of_parameters(expression: Expression) -> Function:
-    """An expression without columns as a function of the parameters and a context that has them too."""
+    """Compile an expression without columns into a function of (params, ctx). `ctx` must have the same parameters."""
     source = Source("def run(params, ctx):")
     source.add("row = ()", f"return {ExpressionWriter(source, {}).value(expression)}")
     return source.function()

@@ -1,4 +1,4 @@
-"""The source of one generated function, and the objects that it uses."""
+"""Builds the source of one generated function, and tracks the objects that it uses."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ type Generated = Callable[..., Any]
 
 
 class Source:
-    """A function that is being written."""
+    """A function under construction."""
 
     def __init__(self, head: str) -> None:
-        """`head` is its first line. It has to call the function `run`."""
+        """`head` is the `def` line. It must name the function `run`."""
         self.lines = [f" {head}"]
         self.depth = 2
         """The indentation of the next line."""
@@ -22,12 +22,12 @@ class Source:
         self._variables = 0
 
     def name_of(self, value: object) -> str:
-        """A name under which the function finds an object."""
+        """Return a name by which the generated code can refer to an object."""
         self._objects.append(value)
         return f"c{len(self._objects) - 1}"
 
     def variable(self) -> str:
-        """The name of a new local variable."""
+        """Return the name of a new local variable."""
         self._variables += 1
         return f"v{self._variables}"
 
@@ -37,21 +37,21 @@ class Source:
 
     @contextmanager
     def block(self, head: str) -> Iterator[None]:
-        """The lines that are added within it stand below `head`."""
+        """Open an indented block under the line `head`."""
         self.add(head, " pass")
         self.depth += 1
         yield
         self.depth -= 1
 
     def function(self) -> Generated:
-        """The finished function."""
+        """Compile and return the finished function."""
         names = ", ".join(f"c{place}" for place in range(len(self._objects)))
         return _maker("\n".join([f"def make({names}):", *self.lines, " return run"]))(*self._objects)
 
 
 @lru_cache(maxsize=512)
 def _maker(text: str) -> Callable[..., Generated]:
-    """Functions of the same form share their code, so most plans compile nothing."""
+    """Compile the source. Functions with the same source share their code, so most plans compile nothing."""
     made: dict[str, Callable[..., Generated]] = {}
     exec(compile(text, "<generated>", "exec", dont_inherit=True), {}, made)
     return made["make"]

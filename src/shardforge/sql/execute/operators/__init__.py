@@ -1,4 +1,4 @@
-"""This package has the operators, which are the nodes of a plan that can run.
+"""Implements the operators, which are the executable form of plan nodes.
 
-`basic.py` defines them and has the simple ones. Each other module has one family.
+`basic.py` defines the base class and the simple operators. Each other module implements one family.
 """

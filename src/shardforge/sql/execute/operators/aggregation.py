@@ -1,9 +1,11 @@
-"""GROUP BY: rows fall into groups by hashed keys, each group has a state for each aggregate.
+"""Implements GROUP BY as hash aggregation. Each group has one state per aggregate.
 
-A batch is first divided among its groups; then each aggregate takes a group's rows in one go. Simple
-aggregates take the batch as it is, since most groups have few rows in it. When there is no memory for more groups,
-the rows of new ones wait on disk, divided by their keys, until those in memory have ended. If the states in memory go
-on growing, the rows of their groups wait too, and each of these groups ends with the part that has its rows.
+A batch is first split by group, and each aggregate then processes a group's rows in one call. Simple aggregates process
+the unsplit batch, because most groups have few rows in it.
+
+When there is no memory for more groups, the rows of new groups spill to disk, partitioned by key, until the in-memory
+groups are finished. If the in-memory states keep growing, the rows of their groups spill too, and each such group is
+finished together with the partition that holds its rows.
 """
 
 from __future__ import annotations
@@ -29,15 +31,15 @@ from shardforge.sql.plan import nodes
 from shardforge.sql.types.registry import sort_key
 
 STATE_BYTES: Final = 200
-"""About the memory of a state without its wide values."""
+"""The approximate memory of a state, excluding its wide values."""
 WRAPPING_BYTES: Final = 200
-"""About the memory of the lists and tuples around the keys and values of a collected row."""
+"""The approximate memory of the lists and tuples around a collected row's keys and values."""
 GROUPS_SORTED_MAX: Final = limits.declare(__name__, "GROUPS_SORTED_MAX", 64, small=2)
-"""This many groups write what they have collected as sorted runs. The runs of more would be too short."""
+"""Up to this many groups spill their collected rows as sorted runs. With more, the runs would be too short."""
 
 
 class Aggregate(Operator):
-    """Groups and their aggregates; with grouping sets, once for each set."""
+    """Computes groups and their aggregates, once per grouping set."""
 
     def __init__(self, node: nodes.Aggregate, source: Operator) -> None:
         super().__init__(node.columns)
@@ -48,7 +50,7 @@ class Aggregate(Operator):
         self.width = len(keys)
         self.keys = project_function(keys, source.layout)
         self.carried = row_function(node.carried, source.layout) if node.carried else None
-        """Gives the values that the keys determine. Only a group's first row is asked."""
+        """Computes the values that are functionally dependent on the keys, from a group's first row."""
         self.transforms = [sort_key(key.type) for key in keys]
         self.calls = [accumulator(call, source.layout) for call in node.calls]
         self.by_row = [call for call in self.calls if isinstance(call, ByRow)]
@@ -59,11 +61,11 @@ class Aggregate(Operator):
         return self._source.first_scan()
 
     def open(self, run: Run) -> Cursor:
-        source = self._source.open(run)  # a batch would go to one aggregate after the other
+        source = self._source.open(run)  # with side effects, batching would change the order of the aggregates' calls
         return _Aggregated(self, Rationed(source, singly=True) if self._has_changes else source, run)
 
     def masks(self, places: Sequence[int]) -> Row:
-        """The values of GROUPING() for a set."""
+        """Return the values of GROUPING() for a grouping set."""
         return tuple(
             [
                 sum((place not in places) << bit for bit, place in enumerate(reversed(offsets)))
@@ -107,25 +109,25 @@ class _Groups:
         self._run = run
         self._account = account
         self._outer = outer
-        """The groups for which these rows have waited."""
+        """The parent groups that spilled these rows."""
         self._level: int = 0 if outer is None else outer._level + 1
         self._found: MutableMapping[Any, tuple[Row, list[Any]]] = {}
-        """Key -> (the keys' values with those that are carried, a state for each call)."""
+        """Maps each key to (key values and carried values, one state per aggregate call)."""
         self._later: Parts | None = None
-        """Rows of groups that there was no room for."""
+        """The spilled rows of groups that did not fit in memory."""
         self._all_wait = False
-        """Whether the rows of the groups in memory go there too."""
+        """Whether the rows of in-memory groups are spilled too."""
         self._size = 0
-        """The memory of keys and states, without that of collected rows."""
+        """The memory of keys and states, excluding collected rows."""
         self._collected = 0
         self._size_max = 0
-        """Once new groups wait, those in memory may grow to this size."""
+        """Once new groups are being spilled, the in-memory groups can grow to this size."""
         self._has_runs: bool = outer is not None and outer._has_runs
         self._growth = Growth()
         self._new_keys: list[Row] = []
         self._left_out = [place for place in range(operator.width) if place not in places]
         if not places:
-            self._begin((), (None,) * operator.width, ())  # it is there without any row
+            self._begin((), (None,) * operator.width, ())  # this group exists even without any rows
 
     def _begin(self, key: Any, values: Row, first: Row) -> list[Any]:
         carried = self._operator.carried
@@ -140,12 +142,12 @@ class _Groups:
         return group[1]
 
     def _handed_over(self, key: Any) -> tuple[Row, list[Any]] | None:
-        """A group that had begun before its rows had to wait."""
+        """Remove and return a group that was started before its rows began to spill."""
         group = self._found.pop(key, None)
         return self._outer._handed_over(key) if group is None and self._outer is not None else group
 
     def add(self, batch: list[Row]) -> None:
-        """Take rows."""
+        """Add a batch of rows to their groups."""
         operator = self._operator
         if self._places and not self._left_out and self._later is None and len(operator.by_row) == len(operator.calls):
             self._add_by_row(batch)
@@ -157,7 +159,7 @@ class _Groups:
             self._make_room()
 
     def _count(self) -> None:
-        """Count what the last batch has added."""
+        """Account for the memory that the last batch has added."""
         growth, keys = self._growth, self._new_keys
         size, collected = growth.size, 0
         if keys:
@@ -169,7 +171,7 @@ class _Groups:
         if growth.collected:
             collected = size_of_rows(growth.collected) + len(growth.collected) * WRAPPING_BYTES
             growth.collected.clear()
-        growth.size = min(size, 0)  # memory that has become free is set against later growth
+        growth.size = min(size, 0)  # freed memory is credited against later growth
         size = max(size, 0)
         if size or collected:
             self._size += size
@@ -209,7 +211,7 @@ class _Groups:
             self._later.add(late_keys, late)
 
     def _divided(self, batch: list[Row]) -> dict[Any, tuple[Row, list[Row]]]:
-        """Key -> (the keys' values, rows). Keys that are not in the set are NULL."""
+        """Split a batch into {key: (key values, rows)}. Keys outside the grouping set are NULL."""
         if not self._places:
             return {(): ((), batch)}
         operator = self._operator
@@ -243,7 +245,7 @@ class _Groups:
         )
 
     def _make_room(self) -> None:
-        """The collected rows of few groups go to disk. Else no more groups begin, and then no state grows."""
+        """Spill collected rows if there are few groups. Otherwise spill new groups, and as a last resort all rows."""
         if self._collected and len(self._found) <= GROUPS_SORTED_MAX:
             for _, states in self._found.values():
                 for state in states:
@@ -257,7 +259,7 @@ class _Groups:
         if self._later is None:
             self._later = Parts(self._account.file(), self._level)
             self._size_max = size + size // 8
-        elif size > self._size_max and len(self._found) > 1:  # dividing the rows of one group gains nothing
+        elif size > self._size_max and len(self._found) > 1:  # partitioning a single group gains nothing
             self._all_wait = True
 
     def _count_only(self, size: int) -> None:
@@ -265,7 +267,7 @@ class _Groups:
         self._account.keep_bytes(size)
 
     def finished(self) -> Iterator[list[Row]]:
-        """The rows of all groups."""
+        """Yield the result rows of all groups."""
         if not self._all_wait:
             yield from self._ended()
         if self._later is not None:
@@ -285,9 +287,9 @@ class _Groups:
                 self._count_only(size * len(self._found) // begun)
 
     def _ended(self) -> Iterator[list[Row]]:
-        """The rows of the groups that are in memory, which they leave."""
+        """Yield the result rows of the in-memory groups, and free them."""
         calls, run, masks = self._operator.calls, self._run, self._operator.masks(self._places)
-        most = 1 if self._has_runs else BATCH_ROWS  # a value that is made of runs may be as large as they are
+        most = 1 if self._has_runs else BATCH_ROWS  # a value built from spilled runs can be as large as the runs
         out: list[Row] = []
         for values, states in self._found.values():
             yield_point()

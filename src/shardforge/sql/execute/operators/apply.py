@@ -1,12 +1,12 @@
-"""Subqueries in expressions: a column with the subquery's value for each row.
+"""Evaluates subqueries in expressions, by adding a column with the subquery's value for each row.
 
-A subquery that takes nothing from outside is run once a statement, another one once for each different set of
-values that it takes (remembered up to a bound), or each time if it has side effects. ANY and ALL over equalities of
-keys are looked up in a set, which goes to files if the memory is short.
+An uncorrelated subquery runs once per statement. A correlated one runs once per distinct set of outer values (cached up
+to a limit), or every time if it has side effects. ANY and ALL over key equalities use a hash set, which spills to files
+if memory is short.
 
-`Apply` runs the subquery for a whole batch of rows. `LazyApply` runs none: it gives each row a *ticket*, the values
-that the subquery takes, and the subquery runs when an expression hands that ticket in. A ticket is plain data, so it
-may go through sorts, joins and files with its row.
+`Apply` runs the subquery for a whole batch of rows. `LazyApply` defers it: each row gets a *ticket*, which is the tuple
+of outer values that the subquery needs, and the subquery runs when an expression evaluates that ticket. A ticket is
+plain data, so it can pass through sorts, joins and spill files with its row.
 """
 
 from __future__ import annotations
@@ -53,11 +53,11 @@ class Collected:
     rows: Sequence[Row]
     members: Container[Any] | None = None
     with_nulls: Sequence[Row] = ()
-    """The different rows that have a NULL: they equal nothing, but may leave the answer unknown."""
+    """The distinct rows that contain a NULL. They equal nothing, but can make the result NULL."""
 
 
 class _Subquery:
-    """A subquery and its test, for rows with these columns."""
+    """A subquery and its test, for outer rows with the given columns."""
 
     def __init__(self, node: nodes.Apply, inner: Operator, columns: tuple[ColumnId, ...]) -> None:
         layout = layout_of(columns)
@@ -93,16 +93,16 @@ class _Subquery:
         self._probe = row_function(probed, layout)
 
     def identity(self, row: Row, run: Run) -> tuple[Any, ...]:
-        """The values that the subquery takes from outside, by which its result is remembered."""
+        """Return the outer values that the subquery uses, as the cache key for its result."""
         key = [_exactly(row[offset]) for _, offset in self._given]
         for column in self._enclosing:
-            key.append(_exactly(run.outer[column]))  # noqa: PERF401 - there are hardly ever any
+            key.append(_exactly(run.outer[column]))  # noqa: PERF401 - there are rarely any
         if run.singly and key:
             key.append(run.moment())
         return tuple(key)
 
     async def result(self, run: Run) -> Any:
-        """The subquery's value for the current outer row, or for ANY and ALL what that is found from."""
+        """Run the subquery for the current outer row. Return its value, or for ANY and ALL the rows to test."""
         yield_point()
         kind = self._kind
         if kind == "exists":
@@ -126,7 +126,7 @@ class _Subquery:
         return Collected(rows, key_set(rows), frozen(key_set(row for row in each(rows) if None in row)))
 
     async def decided(self, row: Row, run: Run) -> bool | None:
-        """The value of ANY or ALL for a row. The subquery ends at the first of its rows that decides."""
+        """Evaluate ANY or ALL for a row, stopping the subquery at the first row that decides the result."""
         assert self._test is not None, "ANY and ALL have a test"
         use_or = self._kind == "any"
         result: bool | None = not use_or
@@ -151,7 +151,7 @@ class _Subquery:
         return found
 
     def value(self, found: Any, row: Row, run: Run) -> Any:
-        """The new value of a row, from the subquery's result."""
+        """Compute the added column of a row from the subquery's result."""
         if type(found) is not Collected:
             return found
         use_or = self._kind == "any"
@@ -170,7 +170,7 @@ class _Subquery:
 
 
 class Apply(Operator):
-    """The source's rows with one value more."""
+    """Appends the subquery's value to each source row."""
 
     def __init__(self, node: nodes.Apply, source: Operator, inner: Operator, has_effects: bool) -> None:
         super().__init__(node.columns)
@@ -206,7 +206,7 @@ class _Applied(Cursor):
             once = memory[()]
             return [(*row, subquery.value(once, row, run)) for part in parts(batch) for row in part]
         keys = [subquery.identity(row, run) for row in batch]
-        fresh: dict[tuple[Any, ...], Any] = {}  # for the results that there is no room to remember
+        fresh: dict[tuple[Any, ...], Any] = {}  # results that do not fit in the cache
         unknown: list[Row] = []
         for key, row in zip(keys, batch, strict=True):
             if key not in memory and key not in fresh:
@@ -235,7 +235,7 @@ class _Applied(Cursor):
 
 
 class LazyApply(Operator):
-    """The source's rows, each with a ticket for the `_Desk` in `run.subqueries[column]`."""
+    """Appends a ticket to each source row. The `_Desk` in `run.subqueries[column]` evaluates the tickets."""
 
     def __init__(self, node: nodes.Apply, source: Operator, inner: Operator, has_effects: bool) -> None:
         super().__init__(node.columns)
@@ -244,13 +244,13 @@ class LazyApply(Operator):
         self.outer = node.outer
         self.pure = node.pure
         self.per_row = any(column in source.layout for column in node.outer)
-        """Whether the subquery takes anything from the source's rows. Else it runs once for each execution at most."""
+        """Whether the subquery uses columns of the source rows. If not, it runs at most once per execution."""
         tested = sorted(walk.references(node.test).difference(node.outer, inner.columns))
         taken = (*node.outer, *tested)
         self.ticket = row_function([tree.ColumnRef(column, 0) for column in taken], source.layout)
         self.stops_early = self.per_row and not node.pure and node.kind in ("any", "all")
         self.tests_anew = walk.is_volatile(node.test)
-        """Whether equal tickets may have different values, although the subquery's rows are the same."""
+        """Whether equal tickets can have different values, even though the subquery's rows are the same."""
         self.reached = None if node.reached is None else compile_condition(node.reached, source.layout)
         self.subquery = _Subquery(node, inner, taken)
 
@@ -290,7 +290,7 @@ class _Ticketed(Cursor):
 
 
 class _Desk:
-    """Runs a subquery for the tickets that are handed in, and reads ahead for those that will probably follow."""
+    """Runs a subquery for each ticket that is evaluated, and prefetches for the tickets that are likely to follow."""
 
     def __init__(self, apply: LazyApply) -> None:
         self._apply = apply
@@ -303,15 +303,15 @@ class _Desk:
         self._batch: list[Row] = []
         self._coming: list[Row] = []
         self._places: dict[int, int] = {}
-        """By its id(), the place of each ticket among those that are coming."""
+        """The position of each upcoming ticket in `_coming`, by its id()."""
         self._turn = 0
 
     def expect(self, batch: list[Row]) -> None:
-        """The tickets at the ends of these rows are the next ones."""
+        """Announce the next tickets, which are the last values of these rows."""
         self._batch = batch
 
     def value(self, ticket: Row, run: Run, shared: bool) -> Any:
-        """The subquery's value for a ticket. See `LazyColumn.shared`."""
+        """Return the subquery's value for a ticket. See `LazyColumn.shared`."""
         apply, subquery = self._apply, self._subquery
         if ticket is self._last and (shared or self._remembers) and not apply.tests_anew:
             return self._last_value
@@ -330,7 +330,7 @@ class _Desk:
 
     async def _result(self, ticket: Row, run: Run) -> Any:
         outer = run.outer
-        # A lateral join below may be amid one of its rows, and needs the same columns again.
+        # A lateral join below can be in the middle of a row, so its outer columns must be restored.
         before = {column: outer[column] for column in self._apply.outer if column in outer}
         try:
             run.ahead = None
@@ -344,7 +344,7 @@ class _Desk:
             outer.update(before)
 
     def _place(self, ticket: Row, run: Run) -> int | None:
-        """The place of a ticket among those that are coming. None: it comes out of turn, as behind a sort."""
+        """Return a ticket's position among the upcoming ones, or None if it is out of order, as it is after a sort."""
         if self._batch:
             self._sort_out(run)
         place = self._places.get(id(ticket), -1)
@@ -354,7 +354,7 @@ class _Desk:
         return place
 
     def _sort_out(self, run: Run) -> None:
-        """Find the tickets of the last batch for which the subquery may have to run."""
+        """Find the tickets of the last batch for which the subquery may need to run."""
         coming: dict[Any, Row] = {}
         for row in each(self._batch):
             ticket: Row = row[-1]
@@ -368,12 +368,12 @@ class _Desk:
         reached = self._apply.reached
         try:
             return reached is None or bool(reached(row, run))
-        except QueryError:  # the expression raises it, if it gets so far
+        except QueryError:  # the expression itself raises the error if it gets this far
             return False
 
 
 def _collected_on_disk(rows: Spool, run: Run) -> Collected:
-    """The members of a subquery that is too large for the memory."""
+    """Build the member set of a subquery result that does not fit in memory."""
     members = KeySet(run.spools)
     with_nulls: Sequence[Row] = []
     for batch in rows.batches():
@@ -383,7 +383,7 @@ def _collected_on_disk(rows: Spool, run: Run) -> Collected:
 
 
 def _has_room(results: dict[tuple[Any, ...], Any], found: Any, run: Run) -> bool:
-    """Whether one more result may be remembered, which is counted then. The first one always may."""
+    """Whether another result can be cached. If so, its memory is accounted for. The first result always fits."""
     if len(results) >= REMEMBERED_MAX:
         return False
     if type(found) is Collected and results:
@@ -394,12 +394,12 @@ def _has_room(results: dict[tuple[Any, ...], Any], found: Any, run: Run) -> bool
 
 
 def _exactly(value: Any) -> Any:
-    """A key that tells 1.0 from 1.00: equal numerics may still give different results."""
+    """Return a key that distinguishes 1.0 from 1.00, because equal numerics can still give different results."""
     return value.as_tuple() if type(value) is Decimal else value
 
 
 def quantified(test: Function, row: Row, rows: Sequence[Row], ctx: Any, *, use_or: bool) -> bool | None:
-    """Whether the test holds for some row, or for every one, in three-valued logic."""
+    """Whether the test is true for any row (`use_or`) or for all rows, in three-valued logic."""
     result: bool | None = not use_or
     for inner in rows:
         yield_point()
@@ -412,7 +412,7 @@ def quantified(test: Function, row: Row, rows: Sequence[Row], ctx: Any, *, use_o
 
 
 def _stacked(arrays: Sequence[Array | None]) -> Array:
-    """Arrays of a subquery as one array with a dimension more."""
+    """Combine a subquery's arrays into one array with an additional dimension."""
     present = frozen(array for array in arrays if array is not None and array.dims)
     if len(present) != len(arrays):
         raise QueryError("cannot accumulate null arrays", "22004")

@@ -1,11 +1,12 @@
-"""Operators: nodes of a plan that can run. `open(run)` gives a cursor over the rows of one execution (`cursors`).
+"""Defines `Operator`, the executable form of a plan node, and the simple operators.
 
-An operator holds no state of an execution; it may run several times at once. A cursor passes its goal on to its source
-if each of the source's rows makes one row at most. A source that reads begins with as few rows as the goal.
+`open(run)` returns a cursor over the rows of one execution (see `cursors`). An operator holds no per-execution state,
+so it can run several times concurrently. A cursor passes its row goal on to its source if each source row produces at
+most one row. A source that reads from storage starts with a batch as small as the goal.
 
-Where somebody may stop (`Run.stops`), an operator with side effects works on no more rows than its goal (`as_needed`),
-and no operator keeps rows back to fill a batch. So a row that nobody takes has no effect.
-Where the order of effects can show (`Run.singly`), it works on one row at a time.
+If the consumer can stop early (`Run.stops`), an operator with side effects processes no more rows than its goal
+(`as_needed`), and no operator buffers rows to fill a batch. Rows that are never fetched therefore have no side effects.
+If the order of side effects is observable (`Run.singly`), the operator processes one row at a time.
 """
 
 from __future__ import annotations
@@ -40,58 +41,58 @@ if TYPE_CHECKING:
     from shardforge.sql.execute.fastpath.onerow import OneRow
 
 type Expectant = Callable[[list[Row], Run], Awaitable[None]]
-"""It is given rows that later executions of an operator will probably give."""
+"""A callback that receives rows which later executions of an operator will probably return."""
 
 
 OF_FEW_SCHEMAS: Final = 1
 FEW_ROWS: Final = 2
 FEW_SCHEMAS: Final = 3
-"""The grades of `Operator.selective`. Rows that are schemas rank highest: they also narrow a search by name."""
+"""The grades of `Operator.selective`. Rows that represent schemas rank highest: they also narrow a name search."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Operator(ABC):
-    """A running node."""
+    """An executable plan node."""
 
     def __init__(self, columns: tuple[ColumnId, ...]) -> None:
         self.columns = columns
         self.layout = layout_of(columns)
         self.selective = 0
-        """How well its rows tell which rows of a catalog table are needed: 0, or one of the grades above."""
+        """How well its rows restrict the rows needed from a catalog table: 0, or one of the grades above."""
         self.has_effects = False
-        """Whether its own work on a row has effects (`bind/effects.py`)."""
+        """Whether its own processing of a row has side effects (`bind/effects.py`)."""
 
     def narrows(self, column: ColumnId) -> bool:
-        """Whether it takes less time when only rows with certain values in a column are needed."""
+        """Whether it runs faster if only rows with certain values in this column are needed."""
         del column
         return False
 
     def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
-        """Only rows with these values are needed in the next execution, or all (None). Others may come, too."""
+        """Limit the next execution to rows with these values, or with None lift the limit. Extra rows are allowed."""
         raise AssertionError("it does not narrow")
 
     @abstractmethod
     def open(self, run: Run) -> Cursor:
-        """The cursor of one execution, which has to be closed."""
+        """Open a cursor for one execution. The caller must close it."""
 
     def first_scan(self) -> Operator | None:
-        """The scan of a table with which each execution begins, if there is one."""
+        """Return the table scan with which each execution starts, if there is one."""
         return None
 
     def rows_of_pair(self, key: bytes, value: bytes, ctx: Any) -> list[Row]:
-        """Its rows for one stored row, without a cursor. Requires: it is a scan by primary key, or projects one."""
+        """Return the rows for one stored row, without a cursor. Valid only for a primary key scan or its projection."""
         raise AssertionError("it needs a cursor")
 
     def announce_to(self, expectant: Expectant) -> None:
-        """Tell the operator above of the rows that are read ahead (`read_ahead`). Most operators know of none."""
+        """Register a callback for the rows that are prefetched (`read_ahead`). Most operators have none to report."""
         del expectant
 
     def as_needed(self, source: Cursor, run: Run) -> Cursor:
-        """The batches that it works on: no more than the goal, where its work on an untaken row would have effects."""
+        """Limit the source's batches to the goal, if processing a row that is never fetched would have side effects."""
         return Rationed(source, run.singly) if run.stops and self.has_effects else source
 
     async def all_rows(self, run: Run, account: Account | None = None) -> list[Row]:
-        """Every row, kept on an account (the statement's, when none is given)."""
+        """Return all rows, charging their memory to `account`, or by default to the statement's account."""
         kept = account or run.account
         rows: list[Row] = Pile()
         cursor = self.open(run)
@@ -105,7 +106,7 @@ class Operator(ABC):
 
 
 async def spooled(cursor: Cursor, run: Run) -> Sequence[Row]:
-    """Every row of a cursor, in a file if memory is short. It closes the cursor."""
+    """Return all rows of a cursor, spilled to a file if memory is short, and close the cursor."""
     rows: Sequence[Row] = []
     try:
         while (batch := await cursor.next(ALL_ROWS)) is not None:
@@ -116,24 +117,24 @@ async def spooled(cursor: Cursor, run: Run) -> Sequence[Row]:
 
 
 def goal_of_left(goal: int, run: Run) -> int:
-    """The goal for a source of which one row may make many, as the left side of a join."""
+    """Return the goal for a source whose rows can each produce many rows, such as the left side of a join."""
     return 1 if run.stops and goal < ALL_ROWS else goal
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Change(Operator):
-    """INSERT, UPDATE or DELETE; its batches are the RETURNING rows, and `run.memo[self]` the number of rows."""
+    """A DML operator. Its batches are the RETURNING rows, and it stores the row count in `run.memo[self]`."""
 
     def __init__(self, columns: tuple[ColumnId, ...]) -> None:
         super().__init__(columns)
         self.one_row: OneRow | None = None
-        """The way of a change of one row."""
+        """The single-row fast path, if the statement has one."""
         self.only_row: tuple[AccessReader, LockStrength] | None = None
-        """The key and the lock of an UPDATE that begins by locking one row, and reads no other itself."""
+        """The access path and lock strength of an UPDATE that starts by locking one row, and itself reads no other."""
 
     @abstractmethod
     async def change(self, run: Run) -> tuple[int, Sequence[Row]]:
-        """(how many rows were changed, the RETURNING rows)."""
+        """Return the number of modified rows, and the RETURNING rows."""
 
     def open(self, run: Run) -> Cursor:
         return _Changed(self, run)
@@ -153,7 +154,7 @@ class _Changed(Staged):
 
 
 class ValuesScan(Operator):
-    """VALUES; one empty row when there are no columns."""
+    """Returns the rows of a VALUES list, or one empty row if there are no columns."""
 
     def __init__(self, columns: tuple[ColumnId, ...], lists: Sequence[Sequence[Expression]]) -> None:
         super().__init__(columns)
@@ -162,7 +163,7 @@ class ValuesScan(Operator):
         waits = may_wait(tuple(lists))
         self.has_effects = waits and has_effects(tuple(lists))
         self.single: Sequence[Expression] | None = lists[0] if len(self._rows) == 1 and not waits else None
-        """The one row, when there is one and it never has to wait."""
+        """The expressions of the only row, if there is exactly one and it never waits."""
 
     def __len__(self) -> int:
         return len(self._rows)
@@ -176,7 +177,7 @@ class ValuesScan(Operator):
         return rows
 
     def evaluated(self, start: int, end: int, run: Run) -> list[Row]:
-        """The rows from one place to another."""
+        """Evaluate the rows from `start` up to `end`."""
         return [function((), run) for part in parts(self._rows[start:end]) for function in part]
 
 
@@ -194,18 +195,18 @@ class _Values(Cursor):
         return values.evaluated(start, self._at, self._run)
 
     def close(self) -> None:
-        """It holds nothing."""
+        """There is nothing to release."""
 
 
 class GivenRows(Operator):
-    """Rows that the operator above put into the run's memo."""
+    """Returns the rows that the parent operator has stored in `run.memo`."""
 
     def open(self, run: Run) -> Cursor:
         return Listed(run.memo[self])
 
 
 class Filter(Operator):
-    """Rows for which the condition is true."""
+    """Returns the rows for which the condition is true."""
 
     def __init__(self, source: Operator, condition: Expression, source_has_effects: bool) -> None:
         super().__init__(source.columns)
@@ -249,7 +250,7 @@ class _Filtered(Cursor):
 
 
 class Project(Operator):
-    """The outputs, computed from each row."""
+    """Computes the output expressions for each row."""
 
     def __init__(self, source: Operator, columns: tuple[ColumnId, ...], outputs: Sequence[Expression]) -> None:
         super().__init__(columns)
@@ -303,7 +304,7 @@ class _Projected(Cursor):
 
 
 class Materialize(Operator):
-    """Keeps the rows of its first complete execution and gives them again, as long as they are not too many."""
+    """Caches the rows of its first complete execution and replays them, unless they are too large."""
 
     def __init__(self, source: Operator) -> None:
         super().__init__(source.columns)
@@ -314,7 +315,7 @@ class Materialize(Operator):
         return self._source.narrows(column)
 
     def narrow(self, run: Run, column: ColumnId, values: Collection[Any] | None) -> None:
-        if values is not None:  # it stays set, because another join may have narrowed another column
+        if values is not None:  # never cleared, because another join may have narrowed another column
             run.memo[self._narrow] = True
         self._source.narrow(run, column, values)
 
@@ -332,13 +333,13 @@ class _Materialized(Staged):
         self._cursor: Cursor | None = None
         self._kept: list[list[Row]] | None = None
         self._size = 0
-        """The bytes of `_kept`, until that is complete."""
+        """The size of `_kept` in bytes, while it is incomplete."""
         self._moment = 0
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         run = self._run
         if self._cursor is None:
-            if not run.memo.get(self._narrow):  # else the next execution may need others
+            if not run.memo.get(self._narrow):  # a narrowed result is not valid for the next execution
                 known: tuple[int, int, list[list[Row]]] | None = run.memo.get(self._operator)
                 self._moment = run.moment()
                 if known is not None:
@@ -367,7 +368,7 @@ class _Materialized(Staged):
         return one_batch(batch or [])
 
     def _forget(self) -> None:
-        """Incomplete rows must not stay on the account: they would add up over the executions."""
+        """Drop an incomplete result and release its memory, which would otherwise accumulate over executions."""
         if self._size:
             self._run.account.keep_bytes(-self._size)
         self._kept, self._size = None, 0
@@ -378,7 +379,7 @@ class _Materialized(Staged):
 
 
 class Append(Operator):
-    """One source after the other."""
+    """Concatenates the rows of its sources."""
 
     def __init__(self, columns: tuple[ColumnId, ...], sources: Sequence[Operator]) -> None:
         super().__init__(columns)
@@ -389,7 +390,7 @@ class Append(Operator):
 
 
 class Appended(Cursor):
-    """The rows of one operator after the other."""
+    """A cursor over the concatenated rows of several operators."""
 
     def __init__(self, sources: Sequence[Operator], run: Run) -> None:
         self._sources = sources

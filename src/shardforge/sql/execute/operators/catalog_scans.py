@@ -1,4 +1,4 @@
-"""Scans of catalog tables, which find or make as few rows as the conditions and joins need."""
+"""Scans system catalog tables, looking up or generating only the rows that the conditions and joins need."""
 
 from __future__ import annotations
 
@@ -38,15 +38,15 @@ _WHOLE_NAME: Final = re.compile(r"\^\((\w+)\)\$", re.ASCII)
 """psql's pattern for a name without wildcards."""
 _LAST_ROWS: Final = "last rows"
 _SEARCHED: Final = frozenset({oids.OID, oids.NAME, oids.CHAR})
-"""The types of columns by which kept rows are found. Their values are equal in SQL when they are in Python."""
+"""The column types by which cached rows can be looked up. For these, SQL equality matches Python equality."""
 _PATTERNS: Final = ("nameregexeq", "textregexeq", "nameregexeq_ascii", "textregexeq_ascii")
 _UNEQUAL: Final = "oidne"
 _LISTED_MAX: Final = 256
-"""Schemas with up to this number of relations are gone through, although an index over all rows may find fewer."""
+"""Schemas with up to this many relations are enumerated, even if an index over all rows might find fewer."""
 
 
 class VirtualScan(Operator):
-    """Rows of a catalog table."""
+    """Returns the rows of a system catalog table."""
 
     def __init__(self, node: VirtualTableScan) -> None:
         super().__init__(node.columns)
@@ -57,7 +57,7 @@ class VirtualScan(Operator):
         self._finders = {p: finders[table.columns[p].name] for _, p in known if table.columns[p].name in finders}
         named = SCHEMA_COLUMNS.get(f"{table.schema}.{table.name}", ())
         self._of_schemas = {place for _, place in known if table.columns[place].name in named}
-        """The places of the columns that tell the schema of a row's relation."""
+        """The positions of the columns that identify the schema of a row's relation."""
         self._places = {
             column: place
             for column, place in known
@@ -76,14 +76,14 @@ class VirtualScan(Operator):
         self.selective = max([OF_FEW_SCHEMAS if self._is_visible else 0, *grades])
 
     def _grade(self, column: ColumnId) -> int:
-        """How selective a condition on a column is."""
+        """Return the selectivity grade of a condition on a column."""
         place = self._places[column]
         if lists_schemas(self._finders.get(place)):
             return FEW_SCHEMAS
         return FEW_ROWS if column in self._keys else OF_FEW_SCHEMAS if place in self._of_schemas else 0
 
     def _tests_visibility(self, condition: Expression) -> bool:
-        """Whether only rows about relations in the search path pass a condition."""
+        """Whether a condition accepts only rows for relations in the search path."""
         if not isinstance(condition, tree.Call) or condition.name not in VISIBLE:
             return False
         column = without_relabel(condition.args[0])
@@ -91,7 +91,7 @@ class VirtualScan(Operator):
         return self._finders.get(place) is VISIBLE[condition.name]
 
     def _conditions(self, condition: Expression | None) -> Iterator[tuple[ColumnId, Expression, str]]:
-        """Columns to search by, each with a value, an array or a pattern, and the name of the comparing function."""
+        """Yield each searchable column, with its value, array or pattern, and the name of the comparison function."""
         own = set(self.columns)
         for part in walk.conjuncts(condition):
             comparison = as_comparison(part)
@@ -120,12 +120,13 @@ class VirtualScan(Operator):
         return _CatalogRows(self, run)
 
     def rows(self, run: Run) -> list[Row]:
-        """The rows of an execution that begins now."""
+        """Return the rows for an execution that starts now."""
         context, wanted = run.exec.virtual_context(), self._wanted(run)
         relations = self._relations(context, wanted)
         if self._table.find is None:
             wanted = [] if relations is None else [one for one in wanted if not one.negated]
-        # A subquery may ask again for each outer row. Views, such as pg_locks, can change within a statement.
+        # Cache the result, because a subquery can repeat the scan for each outer row. Views such as pg_locks are not
+        # cached, because they can change within a statement.
         asked = (wanted, context.snapshot.version, context.search_path) if wanted else None
         last: tuple[object, list[Row]] | None = run.memo.get((self, _LAST_ROWS))
         if last is not None and last[0] == asked:
@@ -140,12 +141,12 @@ class VirtualScan(Operator):
         return rows
 
     def _wanted(self, run: Run) -> list[Wanted]:
-        """What the scan's own conditions and the joins above it ask for."""
+        """Return the restrictions from the scan's own conditions and from the joins above it."""
         wanted = []
         for column, function, test in self._given:
             try:
                 value = function((), run)
-            except QueryError:  # another condition may rule its row out
+            except QueryError:  # another condition may prevent this one from being evaluated
                 continue
             if test in _PATTERNS:
                 name = _WHOLE_NAME.fullmatch(value or "")
@@ -158,7 +159,7 @@ class VirtualScan(Operator):
         return wanted + [Wanted(self._places[column], some) for column, some in joined.items() if some is not None]
 
     def _relations(self, context: VirtualContext, wanted: list[Wanted]) -> set[int] | None:
-        """The relations that there can be rows for; None: it may be any."""
+        """Return the relations that can have matching rows, or None if they are unrestricted."""
         snapshot, schemas = context.snapshot, self._schemas(context, wanted)
         found: set[int] | None = None
         for place, values, negated in wanted:
@@ -173,14 +174,14 @@ class VirtualScan(Operator):
         return {relation.id for schema in each(schemas) for relation in snapshot.relations_of_schema(schema)}
 
     def _prefers_index(self, wanted: list[Wanted], listed: int, total: int) -> bool:
-        """Whether an index over all relations is better than going through those of the wanted schemas."""
+        """Whether an index over all relations is cheaper than enumerating those of the wanted schemas."""
         if self._table.find is None or listed <= _LISTED_MAX:
             return False
         keys = {self._places[column] for column in self._keys}
         return 2 * listed > total or any(one.place in keys and not one.negated for one in wanted)
 
     def _schemas(self, context: VirtualContext, wanted: list[Wanted]) -> set[int] | None:
-        """The schemas of those relations; None: it may be any."""
+        """Return the schemas that can contain matching relations, or None if they are unrestricted."""
         found = searched_schemas(context.snapshot, context.search_path) if self._is_visible else None
         for place, values, negated in wanted:
             if place in self._of_schemas and not negated:

@@ -1,4 +1,4 @@
-"""count(*) of a whole table: its keys are counted, and no row is read."""
+"""Computes count(*) of a whole table by counting its keys, without reading any row."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from shardforge.sql.plan import nodes
 
 
 class CountRows(Operator):
-    """One row with the number of a table's rows, once or several times."""
+    """Returns one row that has the table's row count in each column."""
 
     def __init__(self, columns: tuple[ColumnId, ...], scan: TableScanOperator) -> None:
         super().__init__(columns)
@@ -25,7 +25,7 @@ class CountRows(Operator):
         return _Count(self, run)
 
     async def row(self, run: Run) -> Row:
-        """The one row."""
+        """Count the table's keys, and return the result row."""
         access, usage = self._scan.access, run.exec.usage
         usage.of(access.used).scans += 1
         total = 0
@@ -50,7 +50,7 @@ class _Count(Staged):
 
 
 def counts_rows(node: nodes.Aggregate) -> bool:
-    """Whether an aggregate asks for nothing but the number of a table's rows."""
+    """Whether an aggregate computes only the row count of a whole table."""
     scan = node.input
     return (
         isinstance(scan, nodes.TableScan)

@@ -1,8 +1,9 @@
-"""WITH: queries whose rows are kept for the rest of the statement, recursive ones, and changes among them.
+"""Implements WITH queries (CTEs): materialized, recursive and data-modifying.
 
-Each gives its rows as they are needed. A change runs whole when its first row is needed, or else when the rest of the
-statement is done. Its writes are hidden from the statement's reads (`WriteBuffer.hide`): every part of a statement sees
-the same snapshot.
+Each CTE produces its rows on demand. A data-modifying CTE runs to completion when its first row is needed, or otherwise
+after the rest of the statement. Its writes are hidden from the statement's reads (`WriteBuffer.hide`), so every part of
+a statement sees the same snapshot.
+
 Source: PostgreSQL 15, src/backend/executor/execMain.c (ExecPostprocessPlan).
 """
 
@@ -26,11 +27,11 @@ from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.types.collation.values import Order
 
 _CHANGES: Final = "changes in WITH"
-"""In `Run.memo`: the names of these, and the queries beside them, which last to the statement's end."""
+"""The `Run.memo` key for the names of data-modifying CTEs, and for the CTEs kept open until the statement ends."""
 
 
 class CteOperator(NamedTuple):
-    """One WITH query, compiled. `step` is the recursive part."""
+    """One compiled CTE. `step` is its recursive term."""
 
     name: int
     plan: Operator
@@ -42,7 +43,7 @@ class CteOperator(NamedTuple):
 
 
 class With(Operator):
-    """The body, with its CTEs announced."""
+    """Registers its CTEs with the run, and returns the rows of its body."""
 
     def __init__(self, body: Operator, ctes: Sequence[CteOperator], inner: Sequence[Operator]) -> None:
         super().__init__(body.columns)
@@ -50,22 +51,22 @@ class With(Operator):
         self._ctes = ctes
         self._changes = [cte.name for cte in ctes if cte.modifies]
         self._inner = inner
-        """All operators below."""
+        """All operators in the subtree."""
 
     def open(self, run: Run) -> Cursor:
         return _Announced(self, run)
 
     def announce(self, run: Run, own: ExitStack) -> Cursor:
-        """Announce the CTEs, and open the body. `own` closes those that end with the body."""
+        """Register the CTEs and open the body. `own` closes the CTEs whose lifetime ends with the body."""
         kept = own
-        if self._changes or (_CHANGES in run.memo and not run.outer):  # RETURNING may read the outermost ones
+        if self._changes or (_CHANGES in run.memo and not run.outer):  # RETURNING can read the outermost CTEs
             changes, kept = run.memo[_CHANGES]
             changes += self._changes
         for cte in self._ctes:
             rows = run.memo[cte.name] = CteRows(cte, run)
             kept.callback(rows.close)
             run.ctes.pop(cte.name, None)
-        for operator in self._inner:  # what they remember is of the CTEs as they were for another outer row
+        for operator in self._inner:  # invalidate results that were cached for another outer row's CTEs
             run.memo.pop(operator, None)
             run.subqueries.pop(operator, None)
         return self._body.open(run)
@@ -90,7 +91,7 @@ class _Announced(Cursor):
 
 
 class CteRows:
-    """The rows of one WITH query in one execution: computed once, as far as somebody reads them."""
+    """The rows of one CTE in one execution. They are computed once, and only as far as they are read."""
 
     def __init__(self, cte: CteOperator, run: Run) -> None:
         self._name = cte.name
@@ -102,8 +103,8 @@ class CteRows:
         self._failure: QueryError | None = None
 
     async def more(self, goal: int) -> list[Row] | None:
-        """The next batch, which is kept from now on; None once all are."""
-        if self._failure is not None:  # a subquery whose value was not needed has met it
+        """Compute and cache the next batch. Returns None at the end."""
+        if self._failure is not None:  # first raised in a subquery whose value was not needed
             raise self._failure
         if self._source is None:
             return None
@@ -120,22 +121,22 @@ class CteRows:
         return batch
 
     async def all(self) -> Iterable[list[Row]]:
-        """All batches."""
+        """Compute the remaining rows, and return all batches."""
         while await self.more(ALL_ROWS) is not None:
             yield_point()
         return self.kept.batches()
 
     def close(self) -> None:
-        """Give back what the query and its rows hold."""
+        """Release the resources of the query and its rows."""
         if self._source is not None:
             self._source.close()
         self._account.close()
         if self._memo.get(self._name) is self:
-            del self._memo[self._name]  # in this cycle, its rows would wait for the garbage collector
+            del self._memo[self._name]  # break the cycle, or the rows would stay until garbage collection
 
 
 async def _next(source: Cursor, goal: int, run: Run, memo: dict[Any, Any]) -> list[Row] | None:
-    """The next batch of a query that has this memo, whichever its reader has."""
+    """Fetch the next batch with `memo` installed, instead of the memo of the reader."""
     outside, run.memo = run.memo, memo
     try:
         return await source.next(goal)
@@ -144,7 +145,7 @@ async def _next(source: Cursor, goal: int, run: Run, memo: dict[Any, Any]) -> li
 
 
 async def with_changes[T](work: Callable[[Run], Awaitable[T]], run: Run) -> T:
-    """Run a statement, and then those changes in its WITH whose rows nobody has asked for, the last one first."""
+    """Run a statement, and then finish its unread data-modifying CTEs in reverse order."""
     changes: list[int] = []
     with ExitStack() as queries:
         run.memo[_CHANGES] = changes, queries
@@ -155,13 +156,13 @@ async def with_changes[T](work: Callable[[Run], Awaitable[T]], run: Run) -> T:
 
 
 async def rows_of(run: Run, name: int) -> Iterable[list[Row]]:
-    """All rows of a WITH query."""
+    """Return all rows of a CTE."""
     rows: CteRows = run.memo[name]
     return await rows.all()
 
 
 class _Recursion(Cursor):
-    """The base, then the step over the rows that were new, until there are none."""
+    """Runs the non-recursive term, and then repeats the recursive term on the new rows until it produces none."""
 
     def __init__(self, cte: CteOperator, step: Operator, run: Run) -> None:
         self._cte = cte
@@ -170,7 +171,7 @@ class _Recursion(Cursor):
         self._key_of = row_key_function(cte.types, cte.orders)
         self._seen = None if cte.union_all else SeenKeys(run.allowance())
         self._accounts = [Account(run)]
-        """The accounts of the working table that is read, and of the one that is made."""
+        """The accounts of the working table being read and of the one being built."""
         self._last: Spool | None = None
         self._working = Spool(self._accounts[0])
         self._source: Cursor | None = None
@@ -180,7 +181,7 @@ class _Recursion(Cursor):
         run, name = self._run, self._cte.name
         while True:
             if self._source is None:
-                self._memo = dict(run.memo)  # what inner queries remember is of this working table
+                self._memo = dict(run.memo)  # cached results are valid only for this working table
                 self._source = (self._cte.plan if self._last is None else self._step).open(run)
             if self._last is not None:
                 run.ctes[name] = self._last.batches()
@@ -215,11 +216,11 @@ class _Recursion(Cursor):
             account.close()
         if self._seen is not None:
             self._seen.close()
-        self._memo = {}  # it refers to the rows that own this cursor
+        self._memo = {}  # break the cycle: the memo references this cursor's owner
 
 
 class CteScan(Operator):
-    """Rows of a CTE."""
+    """Returns the rows of a CTE."""
 
     def __init__(self, columns: tuple[ColumnId, ...], name: int, positions: Sequence[int]) -> None:
         super().__init__(columns)
@@ -231,7 +232,7 @@ class CteScan(Operator):
 
 
 class _CteReader(Staged):
-    """One reader of a WITH query. If it falls behind another reader, it catches up on the rows that are kept."""
+    """One reader of a CTE. If it falls behind another reader, it catches up from the cached rows."""
 
     def __init__(self, name: int, pick: Callable[[Row], Sequence[Any]], run: Run) -> None:
         super().__init__()

@@ -1,6 +1,6 @@
-"""DISTINCT, UNION, INTERSECT and EXCEPT, by hashing.
+"""Implements DISTINCT, UNION, INTERSECT and EXCEPT by hashing.
 
-Beyond the memory that there is, rows are divided by their keys on disk, and each part is done by itself.
+When memory runs out, rows spill to disk, partitioned by key, and each partition is processed separately.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ from shardforge.sql.execute.spilling.sizes import size_of_rows
 
 _NUMBER = itemgetter(0)
 LEVELS_MAX: Final = 8
-"""Keys that are still together after this many divisions have equal hashes."""
+"""The maximum depth of repartitioning. Keys that are still together at this depth have equal hashes."""
 
 
 Keys = Callable[[list[Row]], Sequence[Any]]
-"""Rows to what they are compared by."""
+"""Maps rows to their comparison keys."""
 
 
 def _has_room(account: Account, new_keys: list[Any]) -> bool:
-    """Count the new keys of a table. False: there is no room for more."""
+    """Account for new hash table keys, and return whether there is room for more."""
     if new_keys:
         account.keep_bytes(size_of_rows(new_keys) + ENTRY_BYTES * len(new_keys))
     return not account.is_full
 
 
 class _FirstRows:
-    """Finds the first row of each key. While there is room for keys, it is known at once; other rows wait on disk."""
+    """Finds the first row of each key: immediately while the keys fit in memory, and by spilling rows after that."""
 
     def __init__(self, run: Run, account: Account, keys: Keys, level: int = 0) -> None:
         self._run = run
@@ -51,7 +51,7 @@ class _FirstRows:
         self._level = level
 
     def of(self, rows: list[Any]) -> list[Any]:
-        """The rows that are known to be first."""
+        """Add rows, and return those already known to be the first of their key."""
         seen, keys = self._seen, self._keys(rows)
         fresh: list[Any] = []
         if self._later is not None:
@@ -70,7 +70,7 @@ class _FirstRows:
         return fresh
 
     def others(self) -> Iterator[list[Any]]:
-        """The others, part by part."""
+        """Yield the first rows among the spilled ones, partition by partition."""
         if self._later is None:
             return
         self._seen = {}
@@ -84,7 +84,7 @@ class _FirstRows:
 
 
 class Distinct(Operator):
-    """The first row of each key: of `on`, in the order in which they come, or of all columns."""
+    """Returns the first row of each key. The key is `on`, in which case input order is kept, or else all columns."""
 
     def __init__(self, source: Operator, on: Sequence[Expression], types: Sequence[int]) -> None:
         super().__init__(source.columns)
@@ -101,7 +101,7 @@ class Distinct(Operator):
 
 
 class _Firsts(Staged):
-    """The first row of each key among the rows of a cursor."""
+    """Returns the first row of each key from a cursor."""
 
     def __init__(self, source: Cursor, keys: Keys, run: Run) -> None:
         super().__init__()
@@ -118,7 +118,7 @@ class _Firsts(Staged):
 
 
 class _FirstsInOrder(Staged):
-    """Rows carry their numbers, by which those that waited on disk are put in order again."""
+    """Like `_Firsts`, but numbers the rows so that spilled ones can be restored to input order."""
 
     def __init__(self, source: Cursor, on: Callable[[Row, Any], Any], run: Run) -> None:
         super().__init__()
@@ -151,7 +151,7 @@ def _whole_keys(whole: Callable[[Row], Any] | None) -> Keys:
 
 
 class SetOperation(Operator):
-    """UNION, INTERSECT and EXCEPT over whole rows; NULLs are equal here."""
+    """Implements UNION, INTERSECT and EXCEPT over whole rows. NULLs are treated as equal."""
 
     def __init__(
         self,
@@ -162,7 +162,7 @@ class SetOperation(Operator):
         right: Operator,
         key: Callable[[Row], Any] | None,
     ) -> None:
-        """`key` makes what a row is compared by; None if that is the row itself."""
+        """`key` computes a row's comparison key. It is None if the row itself is the key."""
         super().__init__(columns)
         self._op = op
         self._all = keep_all
@@ -179,7 +179,7 @@ class SetOperation(Operator):
 
 
 class _Compared(Staged):
-    """A row of the left stays by how often it is on the right."""
+    """Runs INTERSECT or EXCEPT: counts the right rows, and then filters the left rows by those counts."""
 
     def __init__(self, lefts: Cursor, rights: Cursor, keys: Keys, counted: _Counted, account: Account) -> None:
         super().__init__()
@@ -205,7 +205,7 @@ class _Compared(Staged):
 
 
 class _Counted:
-    """The right side of INTERSECT or EXCEPT, and what it leaves of the left. Too many keys are divided on disk."""
+    """Counts the right side of INTERSECT or EXCEPT, and filters the left. Spills to partitions if memory runs out."""
 
     def __init__(self, run: Run, account: Account, *, keep_all: bool, intersect: bool, level: int = 0) -> None:
         self._run = run
@@ -214,12 +214,15 @@ class _Counted:
         self._intersect = intersect
         self._level = level
         self._counts: MutableMapping[Any, int] = {}
-        """Without ALL, a key counts once: INTERSECT takes it away when its row has gone out, and EXCEPT adds it."""
+        """Without ALL, each key counts once.
+
+        After its row is returned, INTERSECT removes the key and EXCEPT adds it.
+        """
         self._rights: Parts | None = None
         self._lefts: Parts | None = None
 
     def count(self, keys: Sequence[Any]) -> None:
-        """Take rows of the right."""
+        """Count keys of the right side."""
         if self._rights is not None:
             self._rights.add(keys, keys)
             return
@@ -238,7 +241,7 @@ class _Counted:
             self._divide()
 
     def _divide(self) -> None:
-        """From now on, rows go to disk."""
+        """Spill the counts, and send all further rows to disk."""
         rights = self._rights = Parts(self._account.file(), self._level)
         self._lefts = Parts(self._account.file(), self._level)
         keys = _as_often(self._counts)
@@ -248,7 +251,7 @@ class _Counted:
         self._account.release()
 
     def kept(self, keys: Sequence[Any], rows: Sequence[Row]) -> list[Row]:
-        """Take rows of the left, behind all of the right: those that are known to stay."""
+        """Return the left rows already known to be in the result. All right rows must have been counted."""
         if self._lefts is not None:
             self._lefts.add(keys, list(zip(keys, rows, strict=True)))
             return []
@@ -266,14 +269,14 @@ class _Counted:
         return found
 
     def _takes(self, key: Any) -> bool:
-        """Use up a row of the right, if there is one with this key."""
+        """Consume one right row with this key, and return whether there was one."""
         count = self._counts.get(key, 0)
         if count:
             self._counts[key] = count - 1
         return count > 0
 
     def others(self) -> Iterator[list[Row]]:
-        """The others."""
+        """Yield the result rows among the spilled ones."""
         if self._rights is None or self._lefts is None:
             return
         for rights, lefts in zip(self._rights, self._lefts, strict=True):
@@ -290,7 +293,7 @@ class _Counted:
 
 
 def _as_often(counts: MutableMapping[Any, int]) -> Iterator[Any]:
-    """Each key as often as it counts."""
+    """Yield each key as many times as its count."""
     for key, count in counts.items():
         for _ in range(count):
             yield key

@@ -1,4 +1,4 @@
-"""Set-returning functions: in FROM, and in a select list."""
+"""Implements set-returning functions, both in FROM and in the select list."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ SetFunction = Callable[[Any, Any], Iterable[Any]]
 
 
 def compile_set(call: tree.Call, layout: Layout, *, on_demand: bool = False) -> SetFunction:
-    """A set-returning function as a function from a row to its values; none when it is strict and gets a NULL."""
+    """Compile a set-returning call into a function from a row to its values. A strict one returns none for a NULL."""
     found = implementation_for(call, on_demand=on_demand)
     arguments = [compile_expression(arg, layout) for arg in call.args]
     function, strict, contextual = found.call, call.strict, found.needs_context
@@ -51,7 +51,7 @@ def compile_set(call: tree.Call, layout: Layout, *, on_demand: bool = False) -> 
 
 
 class FunctionScan(Operator):
-    """Functions side by side, padded with NULLs; each has one or more columns."""
+    """Scans functions in lockstep, padding the shorter results with NULLs. Each has one or more columns."""
 
     def __init__(
         self,
@@ -74,13 +74,13 @@ class FunctionScan(Operator):
         self._ordinality = ordinality
         narrow = len(widths) <= WIDE_ROW and max(widths, default=0) == min(widths, default=0) == 1
         self._are_rows = not ordinality and (narrow or any(isinstance(f, tree.ListedRows) for f in functions))
-        """Whether the functions' values side by side are the rows, with nothing to spread out or to number."""
+        """Whether the zipped function values are already the rows, with no records to expand and no ordinality."""
 
     def open(self, run: Run) -> Cursor:
         return _FunctionRows(self, run)
 
     def computed(self, run: Run, goal: int) -> Iterator[list[Row]]:
-        """The batches of one execution, the first of which is as small as the goal."""
+        """Yield the batches of one execution. The first is as small as the goal."""
         sources = [iter(function((), run)) for function in self._functions]
         try:
             yield from self._side_by_side(sources, goal)
@@ -132,8 +132,8 @@ class _FunctionRows(Staged):
 
 
 def _called_once(function: SetFunction, row: Row, run: Run) -> Iterable[Any]:
-    """The values of a function with effects that takes nothing from a row. A statement calls it once at most."""
-    if not (run.outer or run.ctes):  # outside subqueries, lateral joins and recursions, nothing is read again
+    """Return the values of an uncorrelated function with side effects, calling it at most once per statement."""
+    if not (run.outer or run.ctes):  # rescans occur only in subqueries, lateral joins and recursion
         return function(row, run)
     kept: Spool | None = run.subqueries.get(function)
     if kept is None:
@@ -170,7 +170,7 @@ def _values_of(function: Expression) -> SetFunction:
 
 
 def _only_fields(source: SetFunction) -> SetFunction:
-    """Rows of a type with one column as that column's values."""
+    """Unwrap the records of a single-column row type into plain values."""
     return lambda row, ctx: _first_fields(source(row, ctx))
 
 
@@ -180,7 +180,7 @@ def _first_fields(records: Iterable[Any]) -> Iterable[Any]:
 
 
 def _given_rows(index: int) -> SetFunction:
-    """Rows that a routine holds: those of a transition table."""
+    """Return the rows that a routine passes as a parameter, which are those of a transition table."""
 
     def values(row: Any, ctx: Any) -> Iterable[Any]:
         rows = ctx.params[index] or ()
@@ -190,7 +190,7 @@ def _given_rows(index: int) -> SetFunction:
 
 
 def _record_source(call: tree.Call, checks: Sequence[Function]) -> SetFunction:
-    """A built-in function returning record whose columns are declared where it is called."""
+    """Compile a built-in function that returns `record`, whose columns are declared at the call site."""
     columns = [Column(*column) for column in call.columns]
     read = table_reader(call.name, columns) or record_reader(call.name, columns)
     arguments = [compile_expression(arg, {}) for arg in call.args]
@@ -203,7 +203,7 @@ def _record_source(call: tree.Call, checks: Sequence[Function]) -> SetFunction:
     def values(row: Any, ctx: Any) -> Iterable[Any]:
         given = [argument(row, ctx) for argument in arguments]
         records: Iterable[Any] = read(ctx.eval, *given)
-        if checks and not (call.strict and None in given):  # a row of NULLs then stands for no record
+        if checks and not (call.strict and None in given):  # a row of NULLs then represents a missing record
             records = map(partial(checked, ctx), records)
         return records if len(call.columns) > 1 else (record[0] for record in records)
 
@@ -211,7 +211,7 @@ def _record_source(call: tree.Call, checks: Sequence[Function]) -> SetFunction:
 
 
 def _declared_source(function: Expression, types: tuple[int, ...], checks: Sequence[Function]) -> SetFunction:
-    """Records of which only the query says what columns they have. `checks` are those of the columns' domains."""
+    """Compile a source of records whose columns only the query declares. `checks` are the columns' domain checks."""
     if isinstance(function, tree.Call) and function.columns and function.proc < FIRST_USER_OID:
         return _record_source(function, checks)
     source, width = _values_of(function), len(types)
@@ -235,7 +235,7 @@ def _declared_source(function: Expression, types: tuple[int, ...], checks: Seque
 
 
 class ProjectSet(Operator):
-    """A select list with set-returning functions: they run in lockstep, the shorter ones padded with NULLs."""
+    """A select list with set-returning functions. They run in lockstep, and the shorter ones are padded with NULLs."""
 
     def __init__(self, source: Operator, columns: tuple[ColumnId, ...], outputs: Sequence[Expression]) -> None:
         super().__init__(columns)
@@ -251,11 +251,12 @@ class ProjectSet(Operator):
         functions = [compile_expression(output, layout) for output in placed]
         self._row: Function = lambda row, ctx: tuple([function(row, ctx) for function in functions])
         leading = tuple(takewhile(lambda output: not walk.has_set(output), outputs))
-        are_bare = all(any(call is output for output in outputs) for call in sets)  # else PostgreSQL begins with them
+        # Otherwise PostgreSQL runs them first.
+        are_bare = all(any(call is output for output in outputs) for call in sets)
         shows = sees(sets, observable(leading)) or sees(leading, observable(sets))
         count = len(leading) if are_bare and shows else 0
         self._leading, self._following = functions[:count], functions[count:]
-        """The outputs that a row computes before its sets, because the order can show; and the others."""
+        """The outputs evaluated before a row's sets, because the order is observable, and the remaining outputs."""
 
     def first_scan(self) -> Operator | None:
         return self._source.first_scan()
@@ -264,7 +265,7 @@ class ProjectSet(Operator):
         return _Expanded(self, self.as_needed(self._source.open(run), run), run)
 
     def expanded(self, batch: list[Row], run: Run) -> Iterator[list[Row]]:
-        """The rows that some of the source's rows make."""
+        """Expand a batch of source rows into output batches."""
         out: list[Row] = []
         size = 1 if run.stops and self.has_effects else BATCH_ROWS
         for row in batch:
@@ -300,7 +301,7 @@ class _Expanded(Staged):
 
 
 def _as_records(call: tree.Call, values: SetFunction) -> SetFunction:
-    """The rows of one of PostgreSQL's functions with several results, as values that know their fields."""
+    """Wrap the rows of a built-in function with several OUT parameters as records with field names and types."""
     fields = output_fields(pgdata.proc_by_oid(call.proc), call.args) if call.type == oids.RECORD else ()
     if not fields:
         return values
@@ -313,7 +314,7 @@ def _set_column(place: int) -> ColumnId:
 
 
 def _lifted(output: Expression, sets: list[tree.Call]) -> Expression:
-    """The output with its set-returning calls replaced by columns, innermost sets refused."""
+    """Replace the set-returning calls in an output with columns, and add the calls to `sets`. Nesting is rejected."""
 
     def change(node: Any) -> Any:
         if isinstance(node, tree.Call) and node.retset:

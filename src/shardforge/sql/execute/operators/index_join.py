@@ -1,4 +1,4 @@
-"""The join that looks up the partners of its left rows in an index, for a batch of left rows at once."""
+"""Implements the index lookup join, which looks up the matches (partners) of a whole batch of left rows at once."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from shardforge.sql.execute.rows import may_wait
 from shardforge.txn.scan import Scan
 
 SPANS_MAX: Final = 2 * BATCH_ROWS
-"""A batch of left rows ends with the row that brings its spans to this number."""
+"""A batch of left rows is cut off once it needs this many index spans."""
 type Partners = dict[bytes | None, Row | None]
 
 
 class IndexJoin(Operator):
-    """inner, left, semi and anti joins. The rows keep the order of the left side."""
+    """An inner, left, semi or anti join by index lookups. It preserves the order of the left side."""
 
     def __init__(
         self,
@@ -40,9 +40,9 @@ class IndexJoin(Operator):
         self.test = None if condition is None else compile_condition(condition, layout_of(left.columns + right.columns))
         self.right_nulls: Row = (None,) * len(right.columns)
         self.keeps_alone = kind in ("left", "anti")
-        """Whether a left row without a partner is given out."""
+        """Whether a left row without a match is returned."""
         self.only_asks = kind in ("semi", "anti")
-        """Whether it matters only that a left row has a partner."""
+        """Whether only the existence of a match matters."""
         self.has_effects = right.has_effects or has_effects(condition)
         self.ahead = _Ahead(right, None if self.only_asks else self.right_nulls, keeps_alone=self.keeps_alone)
         if right.access.single and right.judges_alike() and _keys_follow_from(left, right):
@@ -52,7 +52,7 @@ class IndexJoin(Operator):
         return self.open_over(self.left.open(run), run)
 
     def open_over(self, lefts: Cursor, run: Run) -> Cursor:
-        """The join of these left rows. It closes their cursor."""
+        """Open the join over these left rows. It takes ownership of their cursor."""
         return _LookUps(self, lefts, run)
 
     def first_scan(self) -> Operator | None:
@@ -63,22 +63,22 @@ class IndexJoin(Operator):
 
 
 class _Ahead:
-    """Looks up the partners for many executions of a join at once. On another node, each would cost a round trip.
+    """Prefetches the matches for many executions of a join. For remote data, each would cost a round trip.
 
-    The left operator refers to this and not to the join, which would make a cycle.
+    The left operator references this object instead of the join, to avoid a reference cycle.
     """
 
     def __init__(self, right: TableScanOperator, right_nulls: Row | None, *, keeps_alone: bool) -> None:
-        """`right_nulls` is None for a join that gives out no right columns."""
+        """`right_nulls` is None for a join that returns no right columns."""
         self._right = right
         self._right_nulls = right_nulls
         self._keeps_alone = keeps_alone
         self.expectant: Expectant | None = None
 
     async def expect(self, lefts: list[Row], run: Run) -> None:
-        """These left rows were read ahead."""
+        """Prefetch the matches of left rows that were themselves prefetched."""
         if run.resumes:
-            return  # those executions may have a newer snapshot
+            return  # those executions can have a newer snapshot
         keys = [self._right.access.key(row, run) for row in lefts]
         found = await _partners_by_key(self._right, keys, run)
         run.subqueries[self] = found
@@ -92,7 +92,7 @@ class _Ahead:
 
 
 async def _partners_by_key(right: TableScanOperator, keys: list[bytes | None], run: Run) -> Partners:
-    """The row under each unique key, or None. Each key is read and decoded once."""
+    """Return the row for each unique key, or None. Each key is read and decoded once."""
     yield_point()
     found: Partners = dict.fromkeys(keys)
     wanted = [key for key in found if key is not None]
@@ -105,14 +105,14 @@ async def _partners_by_key(right: TableScanOperator, keys: list[bytes | None], r
 
 
 def _keys_follow_from(left: Operator, right: TableScanOperator) -> bool:
-    """Whether a left row gives the same key whenever that is computed."""
+    """Whether the lookup key depends only on the left row, so that it can be computed at any time."""
     access = right.node.access
     values = (*[match.expression for match in access.equal], *(access.shard or ()))
     return not may_wait(values) and walk.references(values).issubset(left.columns)
 
 
 class _LookUps(Cursor):
-    """One execution. It holds a batch of left rows and a batch of their partners, however many one of them has."""
+    """One execution. It holds one batch of left rows and one batch of matches, however many matches a row has."""
 
     def __init__(self, join: IndexJoin, lefts: Cursor, run: Run) -> None:
         self._join = join
@@ -121,12 +121,12 @@ class _LookUps(Cursor):
         self._left_pace = Pace()
         self._right_pace = Pace()
         self._lefts: list[Row] = []
-        """The batch whose partners are being read, by `_scan` or by `_partners`."""
+        """The left rows whose matches are being read, by `_scan` or by `_partners`."""
         self._done = 0
-        """The number of `_lefts` that have met a partner or are known to have none."""
+        """The number of leading rows in `_lefts` that have matched or are known to have no match."""
         self._scan: Scan | None = None
         self._owners: list[int] = []
-        """For each span of the scan, the place of its left row."""
+        """The index of the left row that each span of the scan belongs to."""
         self._partners: Cursor | None = None
 
     async def next(self, goal: int) -> list[Row] | None:
@@ -143,7 +143,7 @@ class _LookUps(Cursor):
                 return out
 
     async def _begin(self, lefts: list[Row]) -> list[Row]:
-        """What is known at once of a batch of left rows; the rest is for `_go_on`."""
+        """Start on a batch of left rows, and return any immediate output. `_go_on` produces the rest."""
         join, run = self._join, self._run
         reader = join.right.access
         if reader.single:
@@ -183,7 +183,7 @@ class _LookUps(Cursor):
         return []
 
     async def _points(self, lefts: list[Row]) -> list[Row | None]:
-        """The one partner of each row by a unique key."""
+        """Look up each row's only match by a unique key."""
         join, run = self._join, self._run
         keys = [join.right.access.key(row, run) for row in lefts]
         found: Partners | None = run.subqueries.get(join.ahead)
@@ -209,7 +209,7 @@ class _LookUps(Cursor):
         return out
 
     async def _have_partners(self, lefts: list[Row], spans: list[Bounds], owners: list[int]) -> list[bool]:
-        """Whether each row has a partner. Each round reads on, a little further, for those that have none so far."""
+        """Return whether each row has a match. Each round reads a larger batch for the rows that have none yet."""
         join, run = self._join, self._run
         right, test, remote_filter = join.right, join.test, join.right.remote_filter(run)
         met, most = [False] * len(lefts), 1
@@ -233,7 +233,7 @@ class _LookUps(Cursor):
         return met
 
     async def _go_on(self, goal: int) -> list[Row]:
-        """The next partners of the batch, joined."""
+        """Read the next matches for the current batch, and return the joined rows."""
         join, run, scan, partners = self._join, self._run, self._scan, self._partners
         if scan is not None:
             entries = await scan.next(self._right_pace.size(goal))

@@ -1,8 +1,8 @@
-"""Joins by hash, and by trying every pair.
+"""Implements hash joins and nested loop joins.
 
-The right side of a hash join, and of a nested loop that is not lateral, is kept in memory. When it is too large, both
-sides go to disk, divided by the hash of their keys, and are joined part by part. Rows that find no partner in an outer
-join are extended with NULLs.
+The right side is the build side. A hash join, or a nested loop that is not lateral, keeps it in memory. If it is too
+large, both sides spill to disk, partitioned by the hash of their keys, and are joined partition by partition. In an
+outer join, rows without a match (a partner) are padded with NULLs.
 """
 
 from __future__ import annotations
@@ -31,22 +31,22 @@ from shardforge.sql.execute.spilling.spool import Spool
 from shardforge.sql.plan.comparisons import without_relabel
 
 PROBE_ROWS = limits.declare(__name__, "PROBE_ROWS", 64, small=2)
-"""Left rows that are joined before their results are handed on: each may have many partners."""
+"""The number of left rows that are probed before results are returned. Each can have many matches."""
 
 NARROWING_MAX = limits.declare(__name__, "NARROWING_MAX", 500, small=2)
-"""Rows of one side that tell which rows of a catalog table are needed."""
+"""The maximum number of rows on one side whose keys are used to narrow a catalog scan on the other."""
 PARTNERS_MAX = limits.declare(__name__, "PARTNERS_MAX", 64, small=2)
-"""Where no key has more rows, a portion of left rows is joined in one go."""
+"""If no key has more rows than this, a portion of left rows is joined without yielding."""
 KEY_BYTES = 110
-"""What a table takes for each key: an entry, and a list of rows."""
+"""The hash table's memory per key: one entry and one list of rows."""
 
 type Table = MutableMapping[Any, list[Row]]
-"""The right side by key."""
+"""The hash table: the rows of the right side, by key."""
 Pairing = Callable[[Row, Sequence[Row], Any], list[Row]]
 
 
 def matching(condition: Expression | None, layout: dict[ColumnId, int]) -> Pairing:
-    """(left row, right rows, ctx) -> the right rows that satisfy the condition, each joined to the left row."""
+    """Return a function of (left row, right rows, ctx) that returns the joined rows satisfying the condition."""
     test = None if condition is None else compile_condition(condition, layout)
     if test is None:
         return lambda left, rights, ctx: [left + right for part in parts(rights) for right in part]
@@ -56,14 +56,14 @@ def matching(condition: Expression | None, layout: dict[ColumnId, int]) -> Pairi
 
 
 class _Met:
-    """The rows of the right side of a full join that have met a partner."""
+    """The right rows of a full join that have found a match."""
 
     def __init__(self) -> None:
         self.ids: MutableMapping[int, None] = {}
 
 
 class _Join(Operator):
-    """The base of joins that keep their right side: in memory as a table by key, or else both sides on disk."""
+    """The base class of joins that materialize their right side, in a hash table or else with both sides on disk."""
 
     def __init__(
         self,
@@ -93,14 +93,14 @@ class _Join(Operator):
 
     @abstractmethod
     def _left_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
-        """The join key of each row of the left side; None: the row has none."""
+        """Return the join key of each left row, or None for a row that cannot match."""
 
     @abstractmethod
     def _right_keys(self, rows: list[Row], run: Run) -> Sequence[Any]:
-        """The same of the right side."""
+        """Like `_left_keys`, for right rows."""
 
     def _filled(self, table: Table, rows: list[Row], run: Run, account: Account) -> Table:
-        """Add rows of the right side. Those without a key join nothing, but a full join gives them out."""
+        """Add right rows to the hash table. Rows without a key match nothing, and are kept only for a full join."""
         keys, before = self._right_keys(rows, run), len(table)
         for key, row in zip(keys, rows, strict=True):
             found = table.get(key)
@@ -124,10 +124,10 @@ class _Join(Operator):
 
     @abstractmethod
     def open_over(self, lefts: Cursor, run: Run) -> Cursor:
-        """The join of these left rows, whose cursor may have begun. It closes that cursor."""
+        """Open the join over these left rows. It takes ownership of their cursor, which can be partly consumed."""
 
     def _partners(self, row: Row, rights: Sequence[Row], run: Run, met: _Met) -> list[Row]:
-        """The row joined to its partners among some. A full join notes which rows of the right side have met one."""
+        """Join a row to its matches among `rights`. A full join also records which right rows have matched."""
         if self._kind != "full":
             return self._matching(row, rights, run)
         out: list[Row] = []
@@ -139,7 +139,7 @@ class _Join(Operator):
         return out
 
     def _add(self, row: Row, rights: Sequence[Row], run: Run, met: _Met, out: list[Row]) -> Iterator[list[Row]]:
-        """Add what the join gives for a left row to `out`, which is handed on whenever it is full."""
+        """Append the join's output for one left row to `out`, and yield its contents whenever it is full."""
         kind, alone = self._kind, True
         full = 1 if self.has_effects and run.stops else BATCH_ROWS
         for some in chunks(rights, 1) if self.has_effects else _portions(rights):
@@ -158,7 +158,7 @@ class _Join(Operator):
             yield _taken(out)
 
     def _alone(self, rights: Iterable[Sequence[Row]], met: _Met) -> Iterator[list[Row]]:
-        """The output of a full join for the unmatched rows of the right side."""
+        """Yield the output of a full join for the unmatched right rows."""
         nulls, left = self._left_nulls, chain.from_iterable(rights)
         while some := list(islice(left, BATCH_ROWS)):
             yield_point()
@@ -166,7 +166,7 @@ class _Join(Operator):
                 yield out
 
     def _on_disk(self, lefts: RowFile, rights: Iterable[list[Row]], run: Run) -> Iterator[list[Row]]:
-        """Join two files: all of the left one with as much of the right one as fits into memory, and so on."""
+        """Join two files. The whole left file is scanned once for each memory-sized chunk of the right file."""
         kind, has_met = self._kind, bytearray(lefts.count)
         for table in self._tables(rights, run):
             met, at = _Met(), 0
@@ -212,7 +212,7 @@ class _Join(Operator):
 
 
 class HashJoin(_Join):
-    """inner, left, full, semi and anti joins on equal keys."""
+    """An inner, left, full, semi or anti join on equal keys."""
 
     def __init__(
         self,
@@ -238,9 +238,9 @@ class HashJoin(_Join):
         to_left = [pair for pair in columns_of_keys if left.narrows(pair[0])]
         to_right = [pair for pair in columns_of_keys if right.narrows(pair[1])]
         self._to_left = to_left if kind in ("inner", "semi") and not left_first else []
-        """The columns by which the right side's rows can tell which of the left side are needed."""
+        """The (left, right) key columns through which the right rows can narrow the left side."""
         self._to_right = [] if kind == "full" else to_right
-        """The same the other way round: then the left side is read first."""
+        """The key columns through which the left rows can narrow the right side. The left side is then read first."""
         self._right_narrowed = object()
         grades = [left.selective, right.selective if kind == "inner" else 0]
         self.selective = max([OF_FEW_SCHEMAS if grade == FEW_SCHEMAS else grade for grade in grades])
@@ -251,7 +251,7 @@ class HashJoin(_Join):
         super().narrow(run, column, values)
 
     def _begins_right(self, run: Run) -> bool:
-        """Whether the right side narrows the left one. It is the same for all executions within a run."""
+        """Whether the right side narrows the left side. The answer is the same for all executions in a run."""
         if not self._to_left:
             return False
         is_better = self._right.selective >= max(self._left.selective, OF_FEW_SCHEMAS)
@@ -267,7 +267,7 @@ class HashJoin(_Join):
         return _Hashed(self, lefts, run)
 
     async def _build(self, run: Run, account: Account) -> tuple[Table, Parts | None]:
-        """The right side by key; divided on disk when it is too large."""
+        """Build the hash table from the right side, or partition that side on disk if it is too large."""
         table: Table = {}
         divided: Parts | None = None
         source = self._right.open(run)
@@ -290,7 +290,7 @@ class HashJoin(_Join):
         return table, divided
 
     async def _look_left(self, lefts: Cursor, run: Run) -> Cursor:
-        """Read the left side first, and let the right one know what is needed of it, if the left one is small."""
+        """Read the left side first and, if it is small, narrow the right side to its key values."""
         head: list[Row] = []
         while len(head) <= NARROWING_MAX and (batch := await lefts.next(BATCH_ROWS)) is not None:
             head += batch
@@ -320,7 +320,7 @@ class HashJoin(_Join):
         yield out
 
     def _join_all(self, rows: list[Row], table: Table, run: Run, out: list[Row]) -> Iterator[list[Row]]:
-        """Join without a condition, where no key has many partners."""
+        """Probe a portion of rows at once. Requires that there is no condition and no key has many matches."""
         keyed = zip(rows, self._left_keys(rows, run), strict=True)
         if self._kind == "semi":
             out += [row for row, key in keyed if key in table]
@@ -333,14 +333,14 @@ class HashJoin(_Join):
             yield _taken(out)
 
     def _join_each(self, rows: list[Row], table: Table, run: Run, met: _Met, out: list[Row]) -> Iterator[list[Row]]:
-        """Join row by row."""
+        """Probe one row at a time."""
         for row, key in zip(rows, self._left_keys(rows, run), strict=True):
             yield_point()
             yield from self._add(row, () if key is None else table.get(key, ()), run, met, out)
 
 
 class _Joining(Staged):
-    """One execution of a join that keeps its right side."""
+    """One execution of a join that materializes its right side."""
 
     def __init__(self, lefts: Cursor, run: Run) -> None:
         super().__init__()
@@ -349,7 +349,7 @@ class _Joining(Staged):
         self._met = _Met()
 
     async def _begin_left(self, goal: int) -> bool:
-        """Compute the first left rows before the right side is read. If there are none, end and return False."""
+        """Fetch the first left rows before reading the right side. If there are none, end the join and return False."""
         first = await self._lefts.next(goal_of_left(goal, self._run))
         if first is None:
             self.ended = True
@@ -398,33 +398,33 @@ class _Hashed(_Joining):
 
 
 def _keyed(table: Table) -> Iterator[tuple[Any, Row]]:
-    """Each row with its key. A generator expression would be a list once it is compiled."""
+    """Yield each row with its key. mypyc would compile a generator expression into a list."""
     for key, rows in table.items():
         for row in rows:
             yield key, row
 
 
 def _portions(rows: Sequence[Row]) -> Iterable[Sequence[Row]]:
-    """A batch at a time: one row may have millions of partners."""
+    """Split matches into batches, because one row can have millions of them."""
     if len(rows) > BATCH_ROWS:
         return chunks(rows)
     return (rows,) if rows else ()
 
 
 def _taken(out: list[Row]) -> list[Row]:
-    """The rows of a list, which is emptied."""
+    """Return a copy of the list, and clear the original."""
     rows = out.copy()
     out.clear()
     return rows
 
 
 def _few(table: Table) -> bool:
-    """Whether no key has so many rows that joining them takes long."""
+    """Whether no key has more than PARTNERS_MAX rows."""
     return all(len(rows) <= PARTNERS_MAX for rows in each(table.values()))
 
 
 class NestedLoop(_Join):
-    """Any join on any condition; `lateral` columns are given to the right side, which is run for each left row."""
+    """A join of any kind on any condition. With `lateral` columns, the right side is rerun for each left row."""
 
     def __init__(
         self,
@@ -458,7 +458,7 @@ class NestedLoop(_Join):
 
 
 class _Looped(_Joining):
-    """The right side is read once."""
+    """A nested loop that reads its right side once."""
 
     def __init__(self, join: NestedLoop, lefts: Cursor, run: Run) -> None:
         super().__init__(join.as_needed(lefts, run), run)
@@ -491,7 +491,7 @@ class _Looped(_Joining):
 
 
 class _Lateral(Cursor):
-    """The right side is read for each row of the left side, as far as it is needed."""
+    """A nested loop that reruns its right side for each left row, reading only as far as needed."""
 
     def __init__(self, join: NestedLoop, subquery: Correlated, lefts: Cursor, run: Run) -> None:
         self._join = join

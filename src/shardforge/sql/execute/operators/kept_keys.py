@@ -1,8 +1,8 @@
-"""Whether a source has a row with some key, for an EXISTS that no index serves.
+"""Tests whether a source has a row with a given key, for an EXISTS that no index supports.
 
-The keys that have come are kept for the whole statement. The source is read only until the key that is sought comes,
-so a few outer rows whose partners come early cost no more than they would without the set.
-No cursor stays open between two outer rows. The source begins again instead, and each time gets several times as far.
+The keys read so far are cached in a set for the whole statement. The source is read only until the wanted key appears,
+so a few outer rows with early matches cost no more than they would without the set. No cursor stays open between outer
+rows. Instead the source is restarted, and each pass reads several times as far as the previous one.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from shardforge.sql.execute.spilling.spools import KeySet
 from shardforge.sql.plan import nodes
 
 _GROWTH: Final = 8
-"""Each pass reads at least this many times the rows of the one before it."""
+"""Each pass reads at least this multiple of the previous pass's rows."""
 
 
 class _Known:
@@ -32,7 +32,7 @@ class _Known:
 
 
 class KeptKeys(Operator):
-    """One row without columns if the source has the key that the outer row gives; else none."""
+    """Returns one empty row if the source contains the outer row's key, and otherwise no rows."""
 
     def __init__(self, node: nodes.KeptKeys, source: Operator) -> None:
         super().__init__(node.columns)
@@ -45,13 +45,13 @@ class KeptKeys(Operator):
         return _Found(self, run)
 
     async def has_key(self, run: Run) -> bool:
-        """Whether the current outer row has a partner."""
+        """Whether the current outer row has a match."""
         known: _Known | None = run.memo.get(self)
         if known is None or known.moment != run.moment():
             known = _Known(run)
             await self._read(known, None, run)
-            run.memo[self] = known  # not before, or a failed read would look like an empty source
-        if not known.count:  # without a row to compare it with, the outer row's key is not computed
+            run.memo[self] = known  # only after the read, or a failed one would look like an empty source
+        if not known.count:  # the outer row's key is not evaluated if there is no row to compare it with
             return False
         key = self._sought([()], run)[0]
         if key is None:
@@ -59,7 +59,7 @@ class KeptKeys(Operator):
         return key in known.keys or (not known.is_complete and await self._read(known, key, run))
 
     async def _read(self, known: _Known, key: Any, run: Run) -> bool:
-        """Read further than before, and at least until a key has come; None: until any row has. Whether it has."""
+        """Read further than before, and at least until `key` is found (any row, if None). Return whether it was."""
         least, count, is_found = max(known.count * _GROWTH, self._first), 0, False
         cursor = self._source.open(run)
         try:

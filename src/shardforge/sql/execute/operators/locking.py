@@ -1,10 +1,11 @@
-"""FOR UPDATE and its kin: each row is locked before it is passed on.
+"""Implements FOR UPDATE and the other locking clauses, which lock each row before it is returned.
 
-A row that was changed after the statement's snapshot makes the statement start again with a new one (`Restart`); the
-locks stay, so that this comes to an end. The outermost level collects the rows of such a statement before it
-hands any out. A cursor has handed out rows already, so its scan alone starts again and passes over those.
-Under SKIP LOCKED, rows that another transaction holds are left out. Where reading rows ahead has no effects, the
-leader gets several candidates at once (`txn/first_free.py`).
+If a row was modified after the statement's snapshot, the statement is retried with a new snapshot (`Restart`). It keeps
+its locks, so the retries terminate. The top level collects all rows of such a statement before it returns any. An SQL
+cursor has already returned rows, so only its scan restarts, and skips those rows.
+
+SKIP LOCKED omits the rows that another transaction holds. If reading ahead has no side effects, several candidates are
+sent to the leader at once (`txn/first_free.py`).
 """
 
 from __future__ import annotations
@@ -29,26 +30,26 @@ from shardforge.txn.rows import HeldLock, Isolation, Locked
 POLICIES = {"block": WaitPolicy.FOUND, "error": WaitPolicy.ERROR, "skip": WaitPolicy.SKIP}
 RUNS_AVERAGED: Final = 8
 _NOT_OF_A_ROW: Final = ("40", "53", "55", "57")
-"""The classes of SQLSTATE that come from other transactions, from a lack of resources, or from a cancellation."""
+"""The SQLSTATE classes caused by other transactions, resource exhaustion or cancellation, and not by a row."""
 
 
-class Restart(Exception):  # noqa: N818 - not an error: the statement begins again
-    """A row to be locked or changed has changed since the statement's snapshot."""
+class Restart(Exception):  # noqa: N818 - not an error: the statement is retried
+    """A row to be locked or modified has changed since the statement's snapshot."""
 
 
 class Choices:
-    """The rows that SKIP LOCKED has chosen in the runs of one statement. Only those of the last run stay locked."""
+    """The rows that SKIP LOCKED has chosen across a statement's attempts. Only the last attempt's stay locked."""
 
     def __init__(self) -> None:
         self._before: dict[bytes, HeldLock | None] = {}
-        """How the transaction held each of them before the statement."""
+        """The lock that the transaction held on each of them before the statement."""
         self._wanted: set[bytes] = set()
         self._again = False
         self.reads_ahead = True
-        """Whether the statement may read candidates that it might not take. It stops when one has raised an error."""
+        """Whether the statement can read candidates that it may not use. Cleared if one of them raises an error."""
 
     def note(self, keys: Sequence[bytes], transaction: Transaction, *, skips: bool) -> None:
-        """The current run is about to lock these rows."""
+        """Record that the current attempt is about to lock these rows."""
         if self._again:
             self._wanted.update(keys)
         if skips:
@@ -56,18 +57,18 @@ class Choices:
                 self._before.setdefault(key, transaction.locks.get(key))
 
     def note_new(self, keys: Sequence[bytes]) -> None:
-        """The current run has locked these rows, which the transaction did not hold."""
+        """Record that the current attempt has locked these rows, which the transaction did not hold before."""
         self._wanted.update(keys)
         for key in keys:
             self._before.setdefault(key, None)
 
     def restart(self) -> None:
-        """The statement begins again."""
+        """Prepare for a retry of the statement."""
         self._again = True
         self._wanted.clear()
 
     def release_unwanted(self, transaction: Transaction) -> None:
-        """The last run is over."""
+        """After the last attempt, release the rows that only earlier attempts chose."""
         if self._again and transaction.streamed is None and transaction.row_locks.spans is None:
             for key, before in each(self._before.items()):
                 if key not in self._wanted and key not in transaction.writes.values:
@@ -75,23 +76,23 @@ class Choices:
 
 
 class LockRows(Operator):
-    """The source's rows, locked."""
+    """Locks the rows of its source."""
 
     def __init__(self, node: nodes.LockRows, source: Operator, source_has_effects: bool) -> None:
         super().__init__(source.columns)
         self.has_effects = True
         self.source_changes = source_has_effects and bool(summary(node.input) & CHANGES)
-        """Whether reading the source again would repeat a change."""
+        """Whether rereading the source would repeat a side effect."""
         self._tables = node.tables
         self._source = source
         self._keys = [source.layout[key] for key in node.keys]
         self._strength = LockStrength(node.strength)
         self._policy = POLICIES[node.policy]
-        # KEY SHARE gets a row while another transaction updates it, so a newer version is no reason to skip it.
+        # KEY SHARE can lock a row while another transaction updates it, so a newer version is no reason to skip it.
         skips = self._policy is WaitPolicy.SKIP and self._strength is not LockStrength.KEY_SHARE
         self.sends_candidates = skips and len(self._keys) == 1 and not source_has_effects
         self.skipped = 0.0
-        """How many rows its last runs have skipped, on average. It only chooses the number of candidates."""
+        """The moving average of rows skipped in recent runs. It only affects the number of candidates."""
 
     def first_scan(self) -> Operator | None:
         return self._source.first_scan()
@@ -102,7 +103,7 @@ class LockRows(Operator):
         return _Locked(self, self._source.open(run), run)
 
     async def lock(self, rows: list[Row], run: Run) -> list[Row]:
-        """Those of the rows that it gets. Raises: Restart."""
+        """Lock the rows, and return those that were granted. Can raise Restart."""
         if self._policy is WaitPolicy.ERROR:
             await self._lock_nowait(rows, run)
             return rows
@@ -122,13 +123,13 @@ class LockRows(Operator):
         return [row for row in rows if not any(row[at] in refused for at in self._keys)]
 
     async def lock_first(self, rows: list[Row], count: int, run: Run) -> list[bool]:
-        """Lock the first `count` rows that are free. Return for each of the first rows whether it is locked.
+        """Lock the first `count` free rows. Return, for a prefix of the rows, whether each was locked.
 
-        The result is empty if the first row needs `lock`.
+        The result is empty if the caller must fall back to `lock` for the first row.
         """
         transaction = run.transaction
         keys = candidates_among(transaction, [row[self._keys[0]] for row in rows])
-        if len(keys) < min(count, len(rows)):  # `lock` asks several shards at once
+        if len(keys) < min(count, len(rows)):  # `lock` can contact several shards concurrently
             return []
         decided = await lock_first(transaction, keys, self._strength, count)
         choices: Choices | None = run.memo.get(Choices)
@@ -143,7 +144,7 @@ class LockRows(Operator):
         return held
 
     async def _lock_nowait(self, rows: list[Row], run: Run) -> None:
-        """NOWAIT: table by table, since nothing waits and the error names the relation."""
+        """Lock with NOWAIT, one table at a time, because nothing waits and the error must name the relation."""
         for at, table in zip(self._keys, self._tables, strict=True):
             keys = list(dict.fromkeys([row[at] for row in rows if row[at] is not None]))
             held = await self._take(keys, WaitPolicy.SKIP, run)
@@ -154,7 +155,7 @@ class LockRows(Operator):
 
 
 class _Locked(Cursor):
-    """It locks only as many rows as will be taken: the others must stay free."""
+    """Locks only as many rows as will be fetched, because the others must stay unlocked."""
 
     def __init__(self, operator: LockRows, source: Cursor, run: Run) -> None:
         self._operator = operator
@@ -184,7 +185,7 @@ class _Locked(Cursor):
                 return locked
 
     async def _read(self, goal: int, spare: int) -> list[Row] | None:
-        """Read the next rows, and `spare` more because others may hold that many. Raises: Restart."""
+        """Read the next rows, plus `spare` more in case other transactions hold some. Can raise Restart."""
         choices = self._choices
         if choices is None or not choices.reads_ahead:
             return await self._source.next(goal)
@@ -194,7 +195,7 @@ class _Locked(Cursor):
         except QueryError as error:
             if not self._has_read_ahead or error.sqlstate.startswith(_NOT_OF_A_ROW):
                 raise
-            choices.reads_ahead = False  # the error may be that of a row which the statement never comes to
+            choices.reads_ahead = False  # the error may come from a row that the statement would never reach
             raise Restart from None
 
     def close(self) -> None:
@@ -202,7 +203,7 @@ class _Locked(Cursor):
 
 
 class _Resuming(Cursor):
-    """It locks each row when that is fetched."""
+    """Locks each row when an SQL cursor fetches it."""
 
     def __init__(self, operator: LockRows, source: Operator, places: list[int], run: Run) -> None:
         self._operator = operator
@@ -218,7 +219,7 @@ class _Resuming(Cursor):
             try:
                 return await self._next_locked()
             except Restart:
-                if self._operator.source_changes:  # those of the rows that were fetched cannot be undone
+                if self._operator.source_changes:  # the side effects of fetched rows cannot be undone
                     raise serialization_failure() from None
                 self._cursor.close()
                 self._cursor = Rationed(self._source.open(run))
@@ -233,7 +234,7 @@ class _Resuming(Cursor):
             keys = tuple([batch[0][at] for at in self._places])
             hidden = self._run.transaction.writes.hidden
             if keys in self._passed or (hidden is not None and any(key in hidden for key in keys)):
-                continue  # as in PostgreSQL, a row is gone for it once its own transaction has changed it
+                continue  # as in PostgreSQL, skip a row that the cursor's own transaction has modified
             if await self._operator.lock(batch, self._run):
                 self._passed.add(keys)
                 return batch

@@ -1,4 +1,4 @@
-"""The rows of several sources in one order, where each source has that order already."""
+"""Merges several sorted sources into one sorted stream."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ class _Merging(Cursor):
         self._run = run
         self._cursors: list[Cursor] = []
         self._waiting: list[list[Row]] = [[] for _ in sources]
-        """The rows of each source that have been read and not given out, the next one last."""
+        """The buffered rows of each source, in reverse order, so that the next one is last."""
         self._heap: list[tuple[list[Any], int]] = []
         self._drained = -1
-        """The source that has to be read before the next row is known, if any."""
+        """The source whose buffer must be refilled before the next row can be chosen, or -1."""
 
     async def next(self, goal: int) -> list[Row] | None:
         size, count = min(goal, BATCH_ROWS), len(self._sources)

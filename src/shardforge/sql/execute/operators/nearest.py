@@ -1,8 +1,8 @@
-"""The rows that are nearest to a point, by an index that keeps points from left to right.
+"""Finds the rows nearest to a point, using an index that orders points by x coordinate.
 
-First come some rows next to it in the index. As many of them as are wanted lie within some distance, so no row beyond
-that distance can be among the first: the second step reads what is no farther to the left and to the right. Of a
-hundred thousand rows these are some thousand.
+The first step samples rows that are adjacent to the point in the index. If k rows are wanted, the k-th smallest
+distance in the sample bounds the distance of every result row. The second step reads the strip that extends that far to
+the left and right. For 100,000 rows, that is a few thousand.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ from shardforge.sql.plan.nodes import NearestScan
 from shardforge.sql.types import oids
 
 _ROWS_ASSUMED: Final = 100_000
-"""The assumed row count of a table that was never counted."""
+"""The assumed row count of a table that has no statistics."""
 _LOW, _HIGH = ColumnId(-1), ColumnId(-2)
 
 
 def value_ahead(operand: Function, run: Run) -> Any:
-    """The value from which distances are taken; None if that fails. The sort raises the error if any row passes."""
+    """Evaluate the distance operand early, or return None on an error. The sort raises it if any row qualifies."""
     try:
         return operand((), run)
     except QueryError:
@@ -43,7 +43,7 @@ def value_ahead(operand: Function, run: Run) -> Any:
 
 
 class NearestRows(Operator):
-    """Rows among which are the nearest ones; all rows where the index cannot tell."""
+    """Returns a superset of the nearest rows, or all rows if the index cannot narrow the search."""
 
     def __init__(self, node: NearestScan) -> None:
         super().__init__(node.columns)
@@ -61,12 +61,12 @@ class NearestRows(Operator):
         return _Nearest(self, self._whole, run)
 
     async def candidates(self, run: Run) -> Cursor | None:
-        """The pairs among which the nearest rows are; None: no row can pass."""
+        """Open a cursor over pairs that include the nearest rows, or return None if no row can match."""
         strip = await self._strip_around(run)
         return self._whole.open_pairs(run, ALL_ROWS) if strip is None else pairs(self._strip, run, strip)
 
     async def _strip_around(self, run: Run) -> tuple[float, float] | None:
-        """Between which edges the nearest points are; None: anywhere."""
+        """Return the x range that contains the nearest points, or None if it is unbounded."""
         wanted, around = first_rows(self._top, run), value_ahead(self._around, run)
         if not wanted or around is None or self._whole.may_wait:
             return None
@@ -80,7 +80,7 @@ class NearestRows(Operator):
         return None if math.isinf(farthest) else (least(left - farthest), greatest(right + farthest))
 
     async def _some_distances(self, edge: float, wanted: int, run: Run) -> list[float]:
-        """The distances of rows whose points are next to an edge. Their number makes both steps about as long."""
+        """Return the distances of a sample of rows adjacent to `edge`, sized so that both steps cost about the same."""
         rows = run.exec.eval.catalog.snapshot.statistics.rows_of(self._space.table)
         count = wanted + math.isqrt(int(max(rows, _ROWS_ASSUMED) * wanted))
         spans = [

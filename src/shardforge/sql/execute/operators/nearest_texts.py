@@ -1,7 +1,7 @@
-"""The rows whose texts are most like one text, by an index of trigrams.
+"""Finds the rows whose text is most similar to a given text, using a trigram index.
 
-A row's distance is at least the share of the text's trigrams that the row lacks. So rows are fetched by how many of
-them they have, the most first, until no other row can be as near as the last one that is wanted.
+A row's distance is at least the fraction of the given text's trigrams that the row lacks. Rows are therefore fetched in
+descending order of shared trigrams, until no remaining row can be as near as the last wanted one.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ from shardforge.sql.plan.accesses import Access
 from shardforge.sql.plan.nodes import NearestScan
 
 _ROUNDING: Final = 1e-6
-"""Distances have single precision."""
+"""A tolerance for rounding, because distances have single precision."""
 _COUNT_BYTES: Final = 100
-"""The memory for a row's count, besides the bytes of its key."""
+"""The memory for one row's count, excluding the bytes of its key."""
 
 _Candidates = list[tuple[float, list[bytes]]]
-"""Batches of row keys, each with the least distance that its rows can have. The nearest batch is the last."""
+"""Batches of row keys, each with a lower bound on its rows' distances. The nearest batch is last."""
 
 
 class NearestTexts(Operator):
-    """Rows among which are the nearest ones, with all their ties; all rows where the index cannot tell."""
+    """Returns a superset of the nearest rows and their ties, or all rows if the index cannot narrow the search."""
 
     def __init__(self, node: NearestScan) -> None:
         super().__init__(node.columns)
@@ -57,7 +57,7 @@ class NearestTexts(Operator):
         return _Nearest(self, [Term(term, column=self._place) for term in sorted(self._terms(text))], wanted, run)
 
     async def counts(self, terms: list[Term], account: Account, run: Run) -> dict[bytes, int]:
-        """How many of the terms each row has, by its key. It is empty if the account has no room for all."""
+        """Count how many of the terms each row has, by row key. Returns an empty result if memory runs out."""
         run.exec.usage.of(self.index).scans += 1
         counts: dict[bytes, int] = {}
         for term in terms:
@@ -93,7 +93,7 @@ class _Nearest(Staged):
         self._candidates: _Candidates | None = None
         self._counts: dict[bytes, int] = {}
         self._nearest: list[float] = []
-        """A heap of the least distances so far, negated."""
+        """A heap of the smallest distances so far, negated."""
         self._others: Cursor | None = None
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:

@@ -1,8 +1,8 @@
-"""The rows whose vectors are nearest to a given one, for the sort above.
+"""Selects candidates for the rows whose vectors are nearest to a given one. A sort above orders them.
 
-The exact way reads all rows, computes their distances a batch at a time, and passes on the few that may be among the
-first. With an index the input runs over proposed rows only. If too few of them pass its conditions, it runs again over
-more, until the exact way would be cheaper.
+An exact search reads all rows, computes their distances a batch at a time, and passes on the few that can be among the
+nearest. With an index, the input runs only over the rows that the index proposes. If too few of them satisfy its
+conditions, it runs again over more rows, until an exact search would be cheaper.
 """
 
 from __future__ import annotations
@@ -26,23 +26,23 @@ from shardforge.sql.plan import nodes
 from shardforge.sql.types.contrib.vector_metrics import METRICS, NearestSoFar
 
 SPARE_ROWS: Final = 4
-"""Proposed beyond those that are wanted: the last one only tells how far the search has come."""
+"""Extra rows to request from the index. The last one only shows how far the search has reached."""
 BREADTH_FACTOR: Final = 4
-"""A search keeps this many times `hnsw.ef_search` candidates. They cost little beside the rest of a statement."""
+"""A search keeps this multiple of `hnsw.ef_search` candidates. They are cheap relative to the whole statement."""
 DEFAULT_BREADTH: Final = 40 * BREADTH_FACTOR
 FETCH_COST: Final = 3
-"""A row that is read by its key costs as much as this many of a scan."""
+"""Fetching one row by key costs as much as scanning this many rows."""
 _BATCH_BYTES: Final = 4 << 20
-"""Of vectors whose distances are computed at once."""
+"""The total size of the vectors whose distances are computed in one batch."""
 
 
 def _memo_key(scan: nodes.VectorScan) -> tuple[Any, ...]:
-    """Where a run has the keys that the scan is to read next; None: all of its rows."""
+    """Return the `Run.memo` key for the row keys that the scan must read next. A value of None means all rows."""
     return nodes.VectorScan, scan.columns
 
 
 class VectorRows(Operator):
-    """The rows that `NearestVectors` asks for."""
+    """Reads the rows that `NearestVectors` requests."""
 
     def __init__(self, node: nodes.VectorScan, whole: Operator) -> None:
         super().__init__(node.columns)
@@ -57,7 +57,7 @@ class VectorRows(Operator):
         return self.whole.open(run) if keys is None else _Proposed(self, keys, run)
 
     async def rows(self, keys: list[bytes], run: Run) -> list[Row]:
-        """The rows under some keys that the transaction sees, and that pass."""
+        """Fetch the rows for these keys that are visible to the transaction and satisfy the condition."""
         stored = await run.reader.get_many(keys)
         found = [(key, value) for key, value in zip(keys, stored, strict=True) if value is not None]
         run.exec.usage.of(self._index).rows_read += len(found)
@@ -81,7 +81,7 @@ class _Proposed(Staged):
 
 
 class NearestVectors(Operator):
-    """Rows of the source among which are the nearest ones."""
+    """Returns a superset of the source's nearest rows."""
 
     def __init__(self, node: nodes.NearestVectors, source: Operator) -> None:
         super().__init__(node.columns)
@@ -97,7 +97,7 @@ class NearestVectors(Operator):
         return _Nearest(self, run)
 
     async def begin(self, run: Run, account: Account) -> Cursor:
-        """The cursor over an execution's rows."""
+        """Open the cursor over the rows of one execution."""
         wanted, around, scan = first_rows(self._top, run), self._around((), run), self._indexed
         if scan is not None and wanted and around:
             rows = await self._by_index(scan, around, wanted, run, account)
@@ -116,7 +116,7 @@ class NearestVectors(Operator):
     async def _by_index(
         self, scan: nodes.VectorScan, around: bytes | str, wanted: int, run: Run, account: Account
     ) -> list[Row] | None:
-        """Rows among which are the nearest ones that the index finds; None: it takes the exact way."""
+        """Return a superset of the nearest rows that the index finds, or None to fall back to an exact search."""
         search = run.exec.session.instance.vectors
         if search is None:
             return None
@@ -143,14 +143,14 @@ class NearestVectors(Operator):
             found = nearest.count_below(proposal.reach)
             if found == wanted or not all(bound((proposal.reach,), run) for bound in self._within):
                 return rows
-            share = (found + 0.5) / count  # of the proposed rows that pass
+            share = (found + 0.5) / count  # the fraction of proposed rows that qualify
             count = max(2 * count, int(1.3 * (wanted + 1) / share))
             if count > _exact_cost(scan, proposal.size, share):
                 return None
 
 
 def _breadth(index: Index, run: Run) -> int:
-    """How many candidates a search keeps, by the session's settings."""
+    """Return the number of candidates that a search keeps, according to the session's settings."""
     settings = run.eval.settings
     if index.method == "hnsw":
         return BREADTH_FACTOR * int(settings.show("hnsw.ef_search"))
@@ -159,7 +159,7 @@ def _breadth(index: Index, run: Run) -> int:
 
 
 def _exact_cost(scan: nodes.VectorScan, size: int, share: float) -> float:
-    """The cost of the exact way, in rows that are read by their keys. Another index may narrow it."""
+    """Estimate the cost of an exact search, in rows fetched by key. Another index can reduce it."""
     whole = size / FETCH_COST
     if scan.race is not None:
         return min(whole, share * size)
@@ -185,7 +185,7 @@ class _Nearest(Cursor):
 
 
 class _Admitted(Cursor):
-    """The rows of a source that may be among the nearest, as far as it has been read."""
+    """Returns the source rows that can be among the nearest, given the rows read so far."""
 
     def __init__(self, source: Cursor, vectors: Any, nearest: NearestSoFar, size: int, run: Run) -> None:
         self._source = source

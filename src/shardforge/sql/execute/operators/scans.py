@@ -1,4 +1,4 @@
-"""The scan of a table: the pairs that its access selects, as rows that pass its condition."""
+"""Implements the table scan, which decodes and filters the pairs that its access path selects."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from shardforge.txn.coordinator import RemoteFilter
 
 
 class TableScanOperator(Operator):
-    """Rows of a table."""
+    """Scans a table."""
 
     def __init__(self, node: TableScan, layout: Layout | None = None) -> None:
         super().__init__(node.columns)
@@ -41,9 +41,9 @@ class TableScanOperator(Operator):
         self.filter: RowsFunction | None = None if node.condition is None else self._condition.passing
         self._entries = EntryReader(node.table, node.access.index, node.attnums) if node.index_only else None
         self.fetches = bool(node.attnums) and not node.index_only
-        """Whether it needs anything of a row that the index's entry does not tell."""
+        """Whether it needs columns that the index entry does not contain."""
         self.may_wait = self.reader.reads_versions or may_wait(node.condition)
-        """Whether its rows or its condition may have to wait for something."""
+        """Whether decoding its rows or evaluating its condition can wait."""
         self.has_effects = self.may_wait and has_effects(node.condition)
         self._constant = constant_test(node.condition, self.layout)
         self._in_any_order = not node.ordered and node.access.whole and self.access.primary
@@ -52,7 +52,7 @@ class TableScanOperator(Operator):
         self._expectant: Expectant | None = None
 
     def _without_search(self) -> ScanCondition | None:
-        """The condition for the executions in which an inverted index is exact; None where there can be none."""
+        """Return the residual condition for executions in which an inverted index is exact, or None if it never is."""
         inverted, node = self.access.inverted, self.node
         if inverted is None or inverted.may_settle is None or node.condition is None:
             return None
@@ -60,7 +60,7 @@ class TableScanOperator(Operator):
         return ScanCondition(replace(node, condition=walk.conjunction(rest)))
 
     def _remote_filter_maker(self) -> RemoteFilterMaker | None:
-        """None where a remote filter would leave nothing out, or rows are not what is scanned."""
+        """Return None if a remote filter would exclude nothing, or the scan is not over spans of the primary index."""
         node, access = self.node, self.access
         if not access.primary or node.access.point:
             return None
@@ -72,28 +72,28 @@ class TableScanOperator(Operator):
         return RemoteFilterMaker(node.table, attnum_of, node.condition, owner)
 
     def remote_filter(self, run: Run, rows_wanted: int | None = None) -> RemoteFilter | None:
-        """The filter that a remote shard may apply in this execution; `rows_wanted` passing rows will be taken."""
+        """Return the filter that a remote shard can apply in this execution. `rows_wanted` rows will be fetched."""
         maker, access = self._maker, self.node.access
         if maker is None:
             return None
         if rows_wanted is not None and access.merged and rows_wanted < access.spans:
-            return None  # each span would be read up to its first row that passes
+            return None  # each span would be read up to its first matching row
         sieve = self.access.sieve
         onward = None if sieve is None else sieve.onward
         return RemoteFilter(lambda: maker.make(run), onward, lambda rows: self._count_filtered(rows, run))
 
     def _count_filtered(self, rows: int, run: Run) -> None:
-        """Statistics count these rows as read. They cost this process nothing, so the run's budget does not."""
+        """Count remotely filtered rows in statistics, but not in the run's budget: they cost this process nothing."""
         run.exec.keys_read += rows
         run.exec.usage.of(self.access.used).rows_read += rows
         self.access.read += rows
 
     def passing(self, rows: list[Row], run: Run) -> list[Row]:
-        """The rows that pass the scan's condition."""
+        """Return the rows that satisfy the scan's condition."""
         return self._condition.passing(rows, run)
 
     def rows(self, found: Pairs, run: Run) -> list[Row]:
-        """The rows of those pairs that pass the scan's condition."""
+        """Decode the pairs, and return the rows that satisfy the scan's condition."""
         if not self.fetches:
             return self.passing(self._of_entries(found), run)
         inverted, unsettled = self.access.inverted, self._unsettled
@@ -102,7 +102,7 @@ class TableScanOperator(Operator):
         return self._condition.rows(found, run)
 
     def row_key(self, ctx: Any) -> bytes | None:
-        """The key of a scan by one primary key; None: no row can pass."""
+        """Return the key of a single primary key lookup, or None if no row can match."""
         return self.access.key((), ctx) if self._constant is None or self._constant((), ctx) else None
 
     def rows_of_pair(self, key: bytes, value: bytes, ctx: Any) -> list[Row]:
@@ -110,7 +110,7 @@ class TableScanOperator(Operator):
         return condition.rows(found, ctx) if self.fetches else condition.passing(self._of_entries(found), ctx)
 
     def aligned_rows(self, found: Pairs, run: Run) -> list[Row | None]:
-        """The row of each pair; None where it does not pass."""
+        """Return one element per pair: its row, or None if it fails the condition."""
         if self.fetches:
             return self._condition.aligned_rows(found, run)
         rows = self._of_entries(found)
@@ -120,7 +120,7 @@ class TableScanOperator(Operator):
         return [()] * len(found) if self._entries is None else self._entries.rows(found)
 
     async def rows_of_entries(self, entries: Pairs, run: Run) -> list[Row | None]:
-        """The row of each entry of the index; None where it does not pass. Requires: the table owns all entries."""
+        """Return the row for each index entry, or None if it fails the condition. All entries must be this table's."""
         found = await fetched(self.access, entries, run, self.fetches)
         rows = self.aligned_rows(found, run)
         if len(found) == len(entries):
@@ -132,7 +132,7 @@ class TableScanOperator(Operator):
         return self
 
     def judges_alike(self) -> bool:
-        """Whether its condition has no effect, and passes the same rows in every execution of a statement."""
+        """Whether the condition has no side effects, and selects the same rows in all executions of a statement."""
         return not self.may_wait and walk.references(self.node.condition).issubset(self.columns)
 
     def announce_to(self, expectant: Expectant) -> None:
@@ -140,18 +140,18 @@ class TableScanOperator(Operator):
             self._expectant = expectant
 
     async def announce(self, found: Pairs, run: Run) -> None:
-        """These pairs were read ahead for its next executions."""
+        """Notify the parent operator of pairs that were prefetched for the next executions."""
         if self._expectant is not None:
             try:
                 await self._expectant(self.rows(found, run), run)
-            except QueryError:  # an execution raises it, if it gets so far
+            except QueryError:  # an execution raises the error if it reaches this row
                 return
 
     def open(self, run: Run) -> Cursor:
         return _OneRow(self, run) if self._by_row_key else _TableRows(self, run)
 
     def read_ahead(self, run: Run, goal: int) -> Cursor | None:
-        """The pairs of an execution that begins now, if the operator of its outer row has read them ahead."""
+        """Return the pairs for the execution that starts now, if the outer operator has prefetched them."""
         ahead: ReadAhead | None = run.ahead
         if ahead is None or ahead.access is not self.access:
             return None
@@ -159,7 +159,7 @@ class TableScanOperator(Operator):
         return ahead.take(goal)
 
     def open_pairs(self, run: Run, goal: int) -> Cursor | None:
-        """The pairs of an execution that begins now with this goal; None: no row can pass."""
+        """Open a cursor over the pairs of a new execution, or return None if no row can match."""
         if self._constant is not None and not self._constant((), run):
             return None
         ready = self.read_ahead(run, goal)
@@ -198,7 +198,7 @@ class _TableRows(Cursor):
 
 
 class _OneRow(Cursor):
-    """The row under one primary key. It is the commonest scan, so it goes without the cursors of pairs."""
+    """Looks up one primary key. This is the most common scan, so it bypasses the cursors in `pairs`."""
 
     def __init__(self, scan: TableScanOperator, run: Run) -> None:
         self._scan = scan
@@ -224,11 +224,11 @@ class _OneRow(Cursor):
         return scan.rows([(key, value)], run) or None
 
     def close(self) -> None:
-        """It holds nothing."""
+        """There is nothing to release."""
 
 
 class Correlated:
-    """A subquery that runs for each outer row, of which it takes the columns `given`, each with its place there."""
+    """A subquery that runs once per outer row. `given` lists the outer columns that it uses, with their offsets."""
 
     def __init__(self, plan: Operator, given: list[tuple[ColumnId, int]]) -> None:
         self.plan = plan
@@ -237,18 +237,18 @@ class Correlated:
         self._scan = scan if isinstance(scan, TableScanOperator) and _depends_on(scan, given) else None
 
     def read_ahead(self) -> ReadAhead | None:
-        """The reader for the outer rows of one execution; None where the subquery does not begin with a look-up."""
+        """Return a prefetcher for one execution's outer rows, or None if the subquery does not start with a lookup."""
         scan = self._scan
         return None if scan is None else ReadAhead(scan, self._given)
 
     def enter(self, row: Row, run: Run) -> None:
-        """Make a row the outer one."""
+        """Bind `row` as the current outer row."""
         for column, offset in self._given:
             run.outer[column] = row[offset]
 
 
 def _depends_on(scan: TableScanOperator, given: list[tuple[ColumnId, int]]) -> bool:
-    """Whether the scan reads a key or spans that follow from the given columns, whenever they are computed."""
+    """Whether the scan's key or spans depend on the given columns, and can be computed at any time."""
     access = scan.node.access
     if access.whole or access.searches or (access.point and not scan.access.single):
         return False

@@ -1,4 +1,4 @@
-"""FOR KEY SHARE above READ COMMITTED accepts a row that is newer than the snapshot, if its keys are the same."""
+"""Checks FOR KEY SHARE above READ COMMITTED, which accepts a row newer than the snapshot if its keys are unchanged."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from shardforge.txn.rows import Locked
 
 
 async def check_keys_unchanged(held: Sequence[Locked], tables: Sequence[Table], run: Run) -> None:
-    """Raise 40001 if a locked row of these tables has other unique keys than the snapshot shows."""
+    """Raise 40001 if the unique keys of a locked row of these tables differ from those in the snapshot."""
     transaction, catalog = run.transaction, run.exec.session.catalog
     newer: dict[bytes, bytes] = {}
     for lock in each(held):
@@ -37,7 +37,7 @@ async def check_keys_unchanged(held: Sequence[Locked], tables: Sequence[Table], 
 
 
 def _key_places(table: Table) -> list[int]:
-    """Where a stored row has the columns that a foreign key could refer to. Its own key cannot have changed."""
+    """Return the offsets of the columns that a foreign key can reference. The row key cannot have changed."""
     whole = [index for index in table.indexes[1:] if index.admits_once and index.predicate is None]
     keys = [[part.column_id for part in index.columns] for index in whole]
     columns = {attnum for key in keys if all(key) for attnum in key}

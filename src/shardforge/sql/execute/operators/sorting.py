@@ -1,4 +1,4 @@
-"""ORDER BY and LIMIT."""
+"""Implements ORDER BY and LIMIT."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ from shardforge.sql.types.registry import sort_key
 
 Top = tuple[Function | None, Function | None]
 TOP_ROWS_MAX = limits.declare(__name__, "TOP_ROWS_MAX", 10_000, small=2)
-"""A LIMIT up to this keeps only the best rows so far; beyond it everything is sorted."""
+"""A LIMIT up to this size uses a top-N sort. A larger one sorts all rows."""
 ROWS_OF_A_SAMPLE: Final = 64
-"""The key of one among this many rows is made only to be measured."""
+"""To estimate the memory of sort keys, one key is computed for every this many rows."""
 
 
 class Descending:
-    """A sort key that compares the other way round."""
+    """A sort key with reversed comparison."""
 
     __slots__ = ("key",)
 
@@ -57,13 +57,13 @@ class Descending:
 
 
 def order_key(key: tree.SortKey, layout: Layout) -> Function:
-    """(row, ctx) -> what to sort by, NULLs in their place, ascending whatever the key's direction."""
+    """Return a function from (row, ctx) to an ascending sort key that encodes the direction and NULL ordering."""
     by = _SortKey(key, layout)
     return lambda row, ctx: by.place(row, ctx)
 
 
 class Order:
-    """The keys of an order, compiled."""
+    """A compiled list of sort keys."""
 
     def __init__(self, keys: Sequence[tree.SortKey], layout: Layout) -> None:
         self.keys = [_SortKey(key, layout) for key in keys]
@@ -75,8 +75,8 @@ class Order:
         ]
 
     def sort(self, rows: list[Row], ctx: Any) -> None:
-        """Sort rows in place, stably: one pass for each key, the last key first."""
-        if self._ctid_breaks_ties:  # two ctids may have no order, so only those of equal rows are compared
+        """Sort rows in place with one stable pass per key, starting with the last key."""
+        if self._ctid_breaks_ties:  # two ctids can be incomparable, so compare them only to break ties
             places = Pile([key.place(row, ctx) for key in self.keys] for row in each(rows))
             put_in_order(rows, order_of(places))
             return
@@ -84,25 +84,25 @@ class Order:
             key.sort(rows, ctx)
 
     def merge_sort(self, run: Run, account: Account) -> MergeSort:
-        """An empty sort in this order."""
+        """Return an empty external sorter for this order."""
         keys = self.keys
         return MergeSort(
             lambda rows: self.sort(rows, run), lambda row: [key.place(row, run) for key in keys], account.file
         )
 
     def count_keys(self, rows: list[Row], run: Run, account: Account) -> None:
-        """Count the memory that the keys of these rows will take during their sort."""
+        """Account for the memory that the sort keys of these rows will use."""
         if self._measured and rows:
             samples = len(rows) // ROWS_OF_A_SAMPLE + 1
             size = 0
             for number in range(1, samples + 1):
-                row = rows[number * 40_503 % 65_537 % len(rows)]  # scattered, as data often has a period
+                row = rows[number * 40_503 % 65_537 % len(rows)]  # pseudorandom, because data is often periodic
                 for key in self._measured:
                     size += key.size(row, run)
             account.keep_bytes(size * len(rows) // samples)
 
     async def of_all(self, source: Cursor, run: Run, account: Account) -> MergeSort:
-        """All rows of a cursor, which it closes."""
+        """Read all rows of a cursor into a sorter, and close the cursor."""
         found = self.merge_sort(run, account)
         try:
             while (batch := await source.next(ALL_ROWS)) is not None:
@@ -115,7 +115,7 @@ class Order:
 
 
 class _SortKey:
-    """One key of an order, compiled."""
+    """One compiled sort key."""
 
     def __init__(self, key: tree.SortKey, layout: Layout) -> None:
         self._values = values_function(key.expression, layout)
@@ -125,7 +125,7 @@ class _SortKey:
         self._nulls_first = key.nulls_first
 
     def place(self, row: Any, ctx: Any) -> Any:
-        """Return what to sort the row by: it ascends whatever the key's direction is, with NULLs in their place."""
+        """Return the row's sort key, which is always ascending and encodes the direction and NULL ordering."""
         value = self._value(row, ctx)
         if value is None:
             return (0,) if self._nulls_first else (2,)
@@ -134,7 +134,7 @@ class _SortKey:
         return (1, Descending(value) if self._descending else value)
 
     def size(self, row: Row, ctx: Any) -> int:
-        """The memory of a row's key, with what a value keeps of the work, as jsonb keeps its tree."""
+        """Return the memory of a row's key, including what the value caches to compute it, such as a jsonb tree."""
         value = self._value(row, ctx)
         if value is None or self._transform is None:
             return size_of(value)
@@ -149,7 +149,7 @@ class _SortKey:
         return [None if value is None else transform(value) for part in parts(values) for value in part]
 
     def sort(self, rows: list[Row], ctx: Any) -> None:
-        """Sort rows in place by this key alone, stably."""
+        """Sort rows in place by this key alone. The sort is stable."""
         few = len(rows) <= SLOW_AT_ONCE
         by: list[Any] = [] if few else Pile()
         has_null = False
@@ -171,7 +171,7 @@ class _SortKey:
             put_in_order(rows, order)
 
     def not_behind(self, rows: list[Row], last: Row, ctx: Any) -> list[Row]:
-        """The rows that this key does not put behind `last`."""
+        """Return the rows that do not sort after `last` by this key."""
         bound, values, nulls_first = self._comparable([last], ctx)[0], self._comparable(rows, ctx), self._nulls_first
         if bound is None:
             return [row for at, row in enumerate(rows) if values[at] is None] if nulls_first else rows
@@ -183,12 +183,12 @@ class _SortKey:
 
 
 class _FirstRows:
-    """Finds the first rows of an order. The first key alone rules out most rows, and the others are sorted."""
+    """A top-N sort. The first key alone eliminates most rows, and only the remainder is sorted."""
 
     def __init__(self, source: Operator, keys: Sequence[tree.SortKey]) -> None:
         self._width = len(source.columns)
         self._computed: Callable[[list[Row], Any], list[Row]] | None = None
-        """The keys' values, where they are no columns. They are added to the rows, so that each is computed once."""
+        """Computes the keys if they are not plain columns. They are appended to the rows, so each is evaluated once."""
         layout = dict(source.layout)
         if not all(isinstance(key.expression, tree.ColumnRef) for key in keys):
             self._computed = project_function([key.expression for key in keys], layout)
@@ -200,12 +200,12 @@ class _FirstRows:
         self._order = Order(keys, layout)
 
     async def of(self, source: Cursor, wanted: int, run: Run, account: Account) -> Iterator[list[Row]]:
-        """The first `wanted` rows of a cursor, equal ones as they came. It closes the cursor."""
+        """Return the first `wanted` rows of a cursor, with ties in input order, and close the cursor."""
         order = self._order
         best: list[Row] = []
-        uncounted: list[Row] = []  # until more rows come, so that a small query counts nothing
+        uncounted: list[Row] = []  # accounted for at the next batch, so small queries skip accounting
         last: Row | None = None
-        spilled = order.merge_sort(run, account) if wanted == ALL_ROWS else None  # it hands rows out in batches
+        spilled = order.merge_sort(run, account) if wanted == ALL_ROWS else None  # it returns rows in batches
         try:
             while (batch := await source.next(ALL_ROWS)) is not None:
                 order.count_keys(uncounted, run, account)
@@ -248,12 +248,12 @@ class _FirstRows:
 
 
 def compiled_top(top: tuple[Expression | None, Expression | None]) -> Top:
-    """LIMIT and OFFSET of a sort."""
+    """Compile the LIMIT and OFFSET of a sort."""
     return compile_optional(top[0], {}), compile_optional(top[1], {})
 
 
 def first_rows(top: Top, run: Run) -> int | None:
-    """How many rows of a sort are wanted; None: all, or so many that they are all sorted."""
+    """Return the number of rows that a top-N sort must keep, or None if all rows must be sorted."""
     limit, offset = [None if count is None else count((), run) for count in top]
     if limit is None or limit < 0 or (offset or 0) < 0:
         return None
@@ -262,7 +262,7 @@ def first_rows(top: Top, run: Run) -> int | None:
 
 
 class Sort(Operator):
-    """ORDER BY. With a `top`, only the first rows are kept."""
+    """Implements ORDER BY. With a `top`, only the first rows are kept."""
 
     def __init__(
         self,
@@ -284,9 +284,9 @@ class Sort(Operator):
         return _Sorted(self, run)
 
     async def ordered(self, run: Run, account: Account) -> Iterator[list[Row]]:
-        """The batches of one execution."""
+        """Sort the source, and return the batches of one execution."""
         wanted = None if self._top is None else first_rows(self._top, run)
-        if wanted is None and self._is_volatile:  # a merge of spilled rows would compute their keys again
+        if wanted is None and self._is_volatile:  # merging spilled rows would reevaluate their keys
             wanted = ALL_ROWS
         if wanted is not None and self._first is not None:
             return await self._first.of(self._source.open(run), wanted, run, account)
@@ -306,7 +306,7 @@ class _Sorted(Staged):
 
 
 class Limit(Operator):
-    """LIMIT and OFFSET; with ties, rows equal to the last one in the order of `ties` come too."""
+    """Implements LIMIT and OFFSET. With `ties`, it also returns the rows that sort equal to the last one."""
 
     def __init__(
         self,
@@ -328,12 +328,12 @@ class Limit(Operator):
         return _Limited(self, self._source.open(run), bool(self._ties), run)
 
     def counts(self, run: Run) -> tuple[int, int]:
-        """How many rows are taken, ALL_ROWS without a limit, and how many are skipped before them."""
+        """Return the number of rows to return (ALL_ROWS if unlimited), and the number to skip first."""
         limit = _count(self._limit, run, "LIMIT", "2201W")
         return ALL_ROWS if limit is None else limit, _count(self._offset, run, "OFFSET", "2201X") or 0
 
     def tied(self, rows: list[Row], last: Row, run: Run) -> list[Row]:
-        """The first of the rows, as far as they sort equal to `last`."""
+        """Return the leading rows that sort equal to `last`."""
         key = [order(last, run) for order in self._ties]
         tied = []
         for row in rows:
@@ -352,7 +352,7 @@ class _Limited(Cursor):
         self._left = -1
         self._skip = 0
         self._last: Row | None = None
-        """The last row within the limit, while more of its ties may come."""
+        """The last row within the limit, while more of its ties can follow."""
 
     async def next(self, goal: int) -> list[Row] | None:
         if self._left < 0:

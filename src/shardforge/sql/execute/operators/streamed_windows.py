@@ -1,8 +1,8 @@
-"""Window functions over rows that come in order. A row goes out as soon as no later one can change its values.
+"""Evaluates window functions over presorted input, returning each row as soon as its values are final.
 
-The first rows of a partition are computed as if it ended with them, and those whose values are *settled* go out.
-That is done again whenever the rows have doubled, so a whole partition costs three times as much at most.
-A partition that has overflowed into a file waits for its end.
+The rows read so far are evaluated as if the partition ended there, and those whose values no later row can change
+(*settled* rows) are returned. This is repeated each time the row count doubles, so a whole partition costs at most
+three times as much. A partition that has spilled to a file is evaluated only when it ends.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from shardforge.sql.plan.windows import SHIFTS
 from shardforge.sql.types import oids
 
 Settled = Callable[[Sequence[Row], Peers, Run], int]
-"""(the first rows of a partition, their peers, run) -> how many of them have their final value of a call."""
+"""Maps (a partition's first rows, their peers, run) to the number of rows whose value for a call is final."""
 
 
 class StreamedWindow(Window):
-    """A window whose source gives partition after partition, each in the window's order."""
+    """A window whose source is already grouped by partition, and sorted in window order within each."""
 
     def __init__(self, node: nodes.Window, streaming: nodes.Streaming, source: Operator) -> None:
         super().__init__(node, source)
@@ -41,7 +41,7 @@ class StreamedWindow(Window):
         last = streaming.last
         self.bound = None if last is None else compile_expression(last.bound, {})
         self.rank_at = 0 if last is None else len(source.columns) + last.call
-        """The offset of the rank that ends the rows when it exceeds `bound`."""
+        """The offset of the rank column. The output ends once this rank exceeds `bound`."""
 
     def _settling(self, call: tree.WindowCall) -> Settled:
         if call.aggregate is None and call.name in RANKS:
@@ -55,7 +55,7 @@ class StreamedWindow(Window):
         return _Streamed(self, run)
 
     def of_beginning(self, rows: Sequence[Row], known: Spool, run: Run) -> Iterator[list[Row]]:
-        """Those of a partition's first rows that are settled, with their new values."""
+        """Return the settled rows among a partition's first rows, with their window values."""
         peers = self._peers(rows, run)
         count = min(settled(rows, peers, run) for settled in self._settled)
         return self._with_values(chunks(Section(rows, 0, count)), rows, known, peers, run)
@@ -67,7 +67,7 @@ def _settled_by_shift(distance: Function, direction: int, rows: Sequence[Row], _
 
 
 def _settled_by_frame(frames: FrameFinder, rows: Sequence[Row], peers: Peers, run: Run) -> int:
-    """A frame is complete once a row behind it has come. The ends of frames never go back."""
+    """A frame is complete once a row past its end has arrived. Frame ends never move backwards."""
     return bisect_left(frames.bounds(rows, peers.start, peers.end, run).last, len(rows))
 
 
@@ -79,15 +79,15 @@ class _Streamed(Staged):
         self._source = self.hold(window.source.open(run))
         self._account = self.hold(Account(run))
         self._kept = Spool(self._account)
-        """The rows of the current partition, which has the `_key`."""
+        """The rows of the current partition, whose key is `_key`."""
         self._arguments = self.hold(Account(run))
         self._known = Spool(self._arguments)
-        """Its late arguments so far, which must not be computed again."""
+        """The partition's late arguments so far, which must not be reevaluated."""
         self._key: Row = ()
         self._given = 0
-        """The number of its rows that have gone out."""
+        """The number of the partition's rows that have been returned."""
         self._computed = 0
-        """The number of rows that it had when it was last computed."""
+        """The partition's row count when it was last evaluated."""
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
         bound = None if self._window.bound is None else max(self._window.bound((), self._run) or 0, 0)
@@ -123,7 +123,7 @@ class _Streamed(Staged):
         self._kept, self._given, self._computed = Spool(self._account), 0, 0
 
     def _not_yet_given(self, batches: Iterator[list[Row]]) -> Iterator[list[Row]]:
-        """The rest of a partition's rows, which come from its first one on."""
+        """Skip the rows that were already returned. `batches` starts at the partition's first row."""
         passed = 0
         for rows in batches:
             fresh = rows[max(self._given - passed, 0) :]

@@ -1,4 +1,7 @@
-"""A sort or a grouping of rows that come by some of its keys: it runs once for each stretch of rows equal in these."""
+"""Sorts or groups input that is already ordered by some of the keys.
+
+The inner operator runs once per *stretch*, which is a run of consecutive rows that are equal in those keys.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from shardforge.sql.execute.rows import key_function
 
 
 class Stretch(Operator):
-    """The source of the inner operator: the rows of the current stretch."""
+    """The source of the inner operator, which returns the rows of the current stretch."""
 
     def open(self, run: Run) -> Cursor:
         cursor: Cursor = run.memo[self]
@@ -22,7 +25,7 @@ class Stretch(Operator):
 
 
 class ByTies(Operator):
-    """The rows that `inner`, an operator over `stretch`, gives for one stretch after the other."""
+    """Runs `inner`, an operator over `stretch`, once for each stretch of the source."""
 
     def __init__(self, source: Operator, keys: Sequence[Expression], stretch: Stretch, inner: Operator) -> None:
         super().__init__(inner.columns)
@@ -39,7 +42,7 @@ class ByTies(Operator):
 
 
 class _Stretches(Cursor):
-    """The source's rows. It ends with each stretch, and goes on after `begin`."""
+    """A cursor over the source that ends at each stretch boundary, and continues after `begin`."""
 
     def __init__(self, source: Cursor, key: Callable[[Row, Any], tuple[Any, ...]], run: Run) -> None:
         self.source = source
@@ -58,8 +61,8 @@ class _Stretches(Cursor):
         return not self._ended
 
     async def begin(self, goal: int) -> bool:
-        """Go to the next stretch, if there is one."""
-        self._goal = goal + 1  # only the row behind a stretch tells its end
+        """Advance to the next stretch, and return whether there is one."""
+        self._goal = goal + 1  # the end of a stretch is detected only at the following row
         if not await self._filled():
             return False
         self._current = self._key(self._rows[self._at], self._run)
@@ -74,7 +77,7 @@ class _Stretches(Cursor):
         return rows[start : self._at] or None
 
     def close(self) -> None:
-        """The next stretch needs the source."""
+        """Leave the source open for the next stretch."""
 
 
 class _ByTies(Cursor):
@@ -104,4 +107,4 @@ class _ByTies(Cursor):
         if self._inner is not None:
             self._inner.close()
         self._stretches.source.close()
-        self._run.memo.pop(self._operator.stretch, None)  # it refers to the run
+        self._run.memo.pop(self._operator.stretch, None)  # break the reference cycle with the run

@@ -1,7 +1,8 @@
-"""Arguments of window functions that have side effects. They are computed once, when a frame first reaches their row.
+"""Evaluates window function arguments that have side effects (*late arguments*).
 
-So a LIMIT above the window spares the later rows, as in PostgreSQL. The planner computes all other costly arguments
-below the window (`plan/rules/routines.py`).
+Each is evaluated once, when a frame first reaches its row. As in PostgreSQL, a LIMIT above the window therefore avoids
+evaluating them for later rows. The planner computes all other expensive arguments below the window
+(`plan/rules/routines.py`).
 """
 
 from __future__ import annotations
@@ -19,13 +20,13 @@ from shardforge.sql.plan.lazy import is_delicate
 
 
 class LateArguments:
-    """Takes such arguments out of a window's calls, and makes further columns of them."""
+    """Extracts such arguments from a window's calls, and replaces them with additional columns."""
 
     def __init__(self, calls: Iterable[tree.WindowCall], layout: Layout, width: int) -> None:
         self.layout = dict(layout)
-        """That of the rows with these columns."""
+        """The layout of the rows including these columns."""
         self.functions: list[Function] = []
-        """One for each column. It takes a row with the columns before its own."""
+        """One function per column. Each takes a row that includes the preceding columns."""
         self._width = width
         self.calls = [self._over_columns(call) for call in calls]
 
@@ -49,7 +50,7 @@ class LateArguments:
 
 
 class WithArguments(Sequence[Any]):
-    """The rows of a partition with those columns. `known` has their values for the first rows, and gets the others."""
+    """A partition's rows extended with their late arguments, which are evaluated on demand and cached in `known`."""
 
     def __init__(self, rows: Sequence[Row], functions: list[Function], known: Spool, run: Run) -> None:
         self._rows = rows

@@ -1,7 +1,7 @@
-"""Window functions: rows are sorted by partition and order, each one finds its peers and its frame.
+"""Implements window functions. Rows are sorted by partition and order, and each is given its peers and its frame.
 
-Aggregates over a frame that only grows (it starts at the partition's start) are accumulated; other frames are
-computed afresh for each row.
+Aggregates over a frame that only grows, because it starts at the start of the partition, are accumulated incrementally.
+Other frames are recomputed for each row.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ from shardforge.sql.functions.aggregates.window import GrowingFrame, Partition, 
 from shardforge.sql.plan import nodes
 
 BOUNDS_BYTES: Final = 16
-"""The memory of two row numbers. Each row has them for its peers, and for its frame in each call."""
+"""The memory of two row numbers. Each row needs one pair for its peers, and one for its frame in each call."""
 
 Compute = Callable[[Sequence[Row], Sequence[Row], "Peers", Any], Iterable[Any]]
-"""(a partition's rows, the same with late arguments, their peers, ctx) -> a value for each row, made on demand."""
+"""Maps (partition rows, the same with late arguments, their peers, ctx) to one lazily computed value per row."""
 
 
 class Peers:
-    """For each row of a sorted partition, where the rows that sort equal to it begin and end."""
+    """For each row of a sorted partition, the start and end of the rows that sort equal to it."""
 
     def __init__(self, keys: Iterable[Any]) -> None:
         self.start = array("q")
@@ -60,7 +60,7 @@ class Peers:
 
 
 class Window(Operator):
-    """The source's rows with a value more for each call, in the order of partitions and of the window."""
+    """Appends one value per window call to each source row. The output is in partition and window order."""
 
     def __init__(self, node: nodes.Window, source: Operator) -> None:
         super().__init__(node.columns)
@@ -82,7 +82,7 @@ class Window(Operator):
         function = window_function(call.name)
         if function is None:
             raise unsupported(f"window function {call.name}")
-        arguments, frames = row_function(call.args, layout), self._frames  # to keep `self` would make a cycle
+        arguments, frames = row_function(call.args, layout), self._frames  # capturing `self` would create a cycle
 
         def compute(rows: Sequence[Row], given: Sequence[Row], peers: Peers, run: Any) -> Iterable[Any]:
             frame_of = frames.finder(rows, peers.start, peers.end, run)
@@ -96,7 +96,7 @@ class Window(Operator):
         if call.order_by:
             raise QueryError("aggregate ORDER BY is not implemented for window functions", "0A000")
         compiled, frames = accumulator(call, layout), self._frames
-        # A state that is changed in place cannot be ended and then go on.
+        # Only these qualify, because a state that is mutated in place cannot be finalized and then continued.
         growing = frames.growing and call.name in (
             "count",
             "sum",
@@ -162,20 +162,20 @@ class Window(Operator):
         return _Windowed(self, run)
 
     async def sorted_rows(self, run: Run, account: Account) -> MergeSort:
-        """All rows of the source."""
+        """Read and sort all source rows."""
         return await self._sorted_by.of_all(self.source.open(run), run, account)
 
     def computed(self, found: MergeSort, run: Run, partitions: Account, arguments: Account) -> Iterator[list[Row]]:
-        """The rows with their new values. The two accounts are for one partition at a time."""
+        """Yield the rows with their window values. Both accounts are released after each partition."""
         for kept in self._partitions(found, run, partitions):
             yield_point()
             yield from self.of_partition(kept, Spool(arguments), run, partitions)
-            del kept  # or it would stay while the next one is read
+            del kept  # free it before the next partition is read
             partitions.release()
             arguments.release()
 
     def of_partition(self, kept: Spool, known: Spool, run: Run, account: Account) -> Iterator[list[Row]]:
-        """The rows of one whole partition with their new values. `known` keeps its late arguments."""
+        """Return the rows of one complete partition with their window values. `known` caches its late arguments."""
         if len(kept) > BATCH_ROWS:
             account.keep_bytes(len(kept) * BOUNDS_BYTES * (1 + len(self._calls)))
         rows = kept.for_random_access()
@@ -188,7 +188,7 @@ class Window(Operator):
     def _with_values(
         self, portions: Iterable[Sequence[Row]], rows: Sequence[Row], known: Spool, peers: Peers, run: Run
     ) -> Iterator[list[Row]]:
-        """The `portions`, which are the first of a partition's `rows` or all, with their new values."""
+        """Append the window values to `portions`, which cover a prefix of the partition's `rows` or all of them."""
         given = WithArguments(rows, self._late, known, run) if self._late else rows
         results = [iter(compute(rows, given, peers, run)) for compute in self._calls]
         if self._late and run.stops:
@@ -197,7 +197,7 @@ class Window(Operator):
             yield [(*row, *values) for row, *values in zip(portion, *results, strict=False)]
 
     def _partitions(self, found: MergeSort, run: Run, account: Account) -> Iterator[Spool]:
-        """The rows of one partition after the other, in their order."""
+        """Yield the sorted rows of each partition in turn."""
         where = account if found.on_disk else None
         kept, last = Spool(where), None
         for batch in found.ordered():
@@ -220,7 +220,7 @@ def _one_by_one(portions: Iterable[Sequence[Row]]) -> Iterator[Sequence[Row]]:
 
 
 def _rows_at_once(rows: Sequence[Row]) -> int:
-    """How many rows an aggregate takes in one go. Those that come from a file may be wide, and take new memory."""
+    """Return an aggregate's batch size. Rows read from a file can be wide and need new memory, so it is smaller."""
     return BATCH_ROWS if isinstance(rows, list) else ROWS
 
 
@@ -238,7 +238,7 @@ class _Windowed(Staged):
 
 
 class _Arguments(Sequence[Any]):
-    """The arguments of a function for each row, made when they are asked for."""
+    """A function's arguments for each row, evaluated on demand."""
 
     def __init__(self, rows: Sequence[Row], arguments: Function, run: Run) -> None:
         self._rows = rows

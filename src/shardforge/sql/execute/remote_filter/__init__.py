@@ -1,18 +1,19 @@
-"""Conditions that a remote shard evaluates, so that only rows that pass are sent.
+"""Pushes a scan's condition down to a remote shard, so that only matching rows are sent.
 
-    the reader                                            a node with a replica
-    making.py    condition, values of one execution  ->   reading.py   bytes -> (key, stored row) -> bool
-                 -> bytes (`terms.py`)
+On the reading node, `making.py` encodes the condition and the values of one execution as bytes, in the format of
+`terms.py`. On a node with a replica, `reading.py` compiles those bytes into a predicate over (key, stored row).
 
-A remote filter may leave rows out and never decides alone: the reader of a scan lays its own writes over what comes and
-evaluates the whole condition again. So a row may always be sent, and is where its condition raises an error: the
-reader meets the row itself, if its transaction sees it at all, and the client gets the error as ever.
-A row may be left out where the condition is false or NULL, which is decided by the functions that the reader
-would use (`execute.expressions`), over the same bytes of the row, read by the table's own layouts, which travel along.
-What else a condition takes is a value by then: parameters, columns of enclosing queries, now() and other functions that
-are stable. Which functions of a row's columns are evaluated there is a list (`pushable.py`): immutable, in need of
-nothing but their arguments, and quick.
+A remote filter only reduces traffic, and never has the final word: the reader overlays its own writes on the rows that
+it receives, and reevaluates the whole condition. Sending a row is therefore always safe. A row is sent if the condition
+raises an error on it. The reader then evaluates that row itself, if its transaction sees the row at all, and the client
+gets the usual error.
 
-Of a conjunction the first parts are sifted by, up to the first that cannot be: so no row is left out by a part that is
-evaluated only after another one, which may fail or be volatile.
+A row can be omitted if the condition is false or NULL. The remote node decides this with the same functions as the
+reader (`execute.expressions`), on the same stored bytes, decoded with the table's layouts, which are sent with the
+filter. All other inputs of the condition are sent as values: parameters, columns of enclosing queries, now() and other
+stable functions. `pushable.py` lists the functions that can be applied to a row's columns remotely. They are immutable,
+depend only on their arguments, and are fast.
+
+Only a prefix of a conjunction is pushed down, up to the first predicate that cannot be. So no row is omitted by a
+predicate that would be evaluated only after another one, which might fail or be volatile.
 """

@@ -1,7 +1,8 @@
-"""From a scan's condition to a remote filter: which of it a remote shard evaluates, and with which values.
+"""Builds a remote filter from a scan's condition, by choosing the predicates to push down and binding their values.
 
-What does not depend on the scan's row is evaluated here, once for an execution, and becomes a value. Where that fails
-(an error that only a row may bring up), or something is not on the list, the condition is cut before it.
+Subexpressions that do not depend on the scanned row are evaluated here, once per execution, and sent as values. The
+conjunction is cut off before any predicate that is not pushable, or whose evaluation here fails, because such an error
+may be raised only for an actual row.
 """
 
 from __future__ import annotations
@@ -38,27 +39,27 @@ from shardforge.storage.rows.rowcodec import RowCodec
 from shardforge.storage.rows.valuecodec import fixed, variable
 
 ITEMS_MAX: Final = 4_096
-"""Elements of a list; a longer one is not sent."""
+"""The maximum number of elements in a list that is sent."""
 
 
 class _UnfitError(Exception):
-    """This is not for a remote shard."""
+    """An expression cannot be pushed down to a remote shard."""
 
 
 class RemoteFilterMaker:
-    """Makes the remote filters of one scan of a plan."""
+    """Builds the remote filters for one scan of a plan."""
 
     def __init__(
         self, table: Table, attnum_of: Mapping[ColumnId, int], condition: Expression | None, owner: Owner | None
     ) -> None:
-        """`attnum_of`: the scan's columns; `owner`: whose keys are meant, where the scan meets those of others."""
+        """`attnum_of` maps the scan's columns to attnums. `owner` identifies the table's keys in shared spans."""
         self._table = table
         self._attnum_of = attnum_of
         self._conditions = walk.conjuncts(condition)
         self._owner = owner
 
     def make(self, run: Any) -> bytes:
-        """The remote filter of an execution (`ExecContext` or `Run`); empty when all rows would pass."""
+        """Encode the filter for an execution (`ExecContext` or `Run`). An empty result means no filtering."""
         made = _Terms(self._attnum_of, run)
         made.add_conjunction(self._conditions)
         if len(made.terms) > WEIGHT_MAX or not (made.terms or self._owner):
@@ -81,7 +82,7 @@ class RemoteFilterMaker:
                 )
             )
         except DatabaseError, ValueError, ArithmeticError, struct.error:
-            return b""  # a value that nothing stores, such as a text with half a surrogate pair
+            return b""  # a value that cannot be stored, such as text with a lone surrogate
         return data if len(data) <= REMOTE_FILTER_BYTES_MAX else b""
 
 
@@ -90,12 +91,12 @@ def _as_row(columns: Sequence[tuple[int, int]], values: Sequence[Any]) -> bytes:
 
 
 class _Terms:
-    """The terms of one execution."""
+    """Collects the terms of the filter for one execution."""
 
     def __init__(self, attnum_of: Mapping[ColumnId, int], run: Any) -> None:
         self.terms: list[Term] = []
         self.attnums: list[int] = []
-        """The columns that are read."""
+        """The columns that the filter reads."""
         self.types: list[int] = []
         self.values: list[Any] = []
         self._attnum_of = attnum_of
@@ -103,7 +104,10 @@ class _Terms:
         self._columns: dict[int, Place] = {}
 
     def add_conjunction(self, conditions: Sequence[Expression]) -> None:
-        """Add the first of the conditions that are fit, the conjunction last; nothing when none is."""
+        """Add the longest pushable prefix of the conditions, followed by their conjunction.
+
+        Adds nothing if it is empty.
+        """
         parts: list[Place] = []
         for condition in takewhile(_may_be_prepared, conditions):
             before = len(self.terms), len(self.attnums), len(self.types)
@@ -135,7 +139,7 @@ class _Terms:
     def _all(self, expressions: Sequence[Expression], depth: int) -> list[Place]:
         return [self._term(expression, depth) for expression in expressions]
 
-    # ---- what does not depend on the row ---------------------------------------------------------
+    # ---- row-independent terms -------------------------------------------------------------------
 
     def _evaluated(self, expression: Expression) -> Any:
         if isinstance(expression, tree.Const):
@@ -154,7 +158,7 @@ class _Terms:
         self.values.append(value)
         return self._add(terms.Value(len(self.types) - 1))
 
-    # ---- what does -------------------------------------------------------------------------------
+    # ---- row-dependent terms ---------------------------------------------------------------------
 
     def _column(self, expression: tree.ColumnRef, _depth: int) -> Term:
         attnum = self._attnum_of[expression.column]
@@ -210,7 +214,7 @@ class _Terms:
         return terms.AnyOf(expression.proc, left, array, expression.use_or)
 
     def _list(self, array: Expression, depth: int) -> Place:
-        """A list of single values where there are some: equality with any of them is then one look-up."""
+        """Add an array, as a list of individual values if possible, so that an equality test is one set lookup."""
         if depth < 2:
             raise _UnfitError
         if isinstance(array, tree.ArrayExpr) and not array.nested:
@@ -243,7 +247,7 @@ class _Terms:
 
 
 def _may_be_prepared(condition: Expression) -> bool:
-    """Whether its subqueries may run before any row is read, so that their values can be sent."""
+    """Whether the condition's subqueries can run before any row is read, so that their values can be sent."""
     if not walk.has(condition, LazyColumn):
         return True
     skippable = [leaf for leaf, guards in leaves(condition) if guards]
@@ -262,7 +266,7 @@ def _check_count(elements: Sequence[Any]) -> None:
 
 @cache
 def _is_stored(oid: int) -> bool:
-    """Whether values of the type can be stored, and so be sent."""
+    """Whether values of the type have a storage encoding, which is needed to send them."""
     if fixed(oid) is not None:
         return True
     try:

@@ -1,9 +1,11 @@
-"""Which functions of a row's columns a remote shard evaluates, by PostgreSQL's internal names. PURE.
+"""Lists the functions that a remote shard can apply to a row's columns, by PostgreSQL's internal names. PURE.
 
-All of these are immutable, take nothing but their arguments (no time zone, no setting, no catalog), do not wait, and
-take time in proportion to them. What is left out on purpose: regular expressions and LIKE patterns with a % amid them
-(which may take very long), what makes large values of small ones (repeat, lpad, power), and casts by text (they follow
-DateStyle and its kin).
+All of them are immutable, depend only on their arguments (no time zone, setting or catalog), never wait, and take time
+proportional to their input. These are excluded on purpose:
+
+- regular expressions, and LIKE patterns with an interior %, which can take very long;
+- functions that make large values from small ones (repeat, lpad, power);
+- casts through text, which depend on DateStyle and similar settings.
 """
 
 from __future__ import annotations
@@ -91,12 +93,12 @@ def _names() -> Iterator[str]:
 _ESCAPED: Final = re.compile(r"\\.", re.DOTALL)
 
 PUSHABLE: Final = frozenset(_names())
-"""Internal names; a few of the products name nothing."""
+"""The internal names of pushable functions. A few of the generated combinations do not exist."""
 
 
 @cache
 def is_pushable(proc: int) -> bool:
-    """Whether a remote shard evaluates the function with this pg_proc oid."""
+    """Whether a remote shard can evaluate the function with this pg_proc oid."""
     row = pgdata.proc_by_oid(proc)
     return (
         row is not None
@@ -110,12 +112,12 @@ def is_pushable(proc: int) -> bool:
 
 @cache
 def is_like(proc: int) -> bool:
-    """Whether it is LIKE, NOT LIKE, or one of them without regard to case."""
+    """Whether the function is LIKE, ILIKE or one of their negations."""
     row = pgdata.proc_by_oid(proc)
     return row is not None and row.prosrc in _LIKE
 
 
 def is_quick_pattern(pattern: str | bytes) -> bool:
-    """Whether matching takes time in proportion to the text: no % but at the ends."""
+    """Whether matching takes linear time in the text, because % occurs only at the ends of the pattern."""
     text = pattern.decode("latin-1") if isinstance(pattern, bytes) else pattern
     return "%" not in _ESCAPED.sub("", text).strip("%")

@@ -1,7 +1,8 @@
-"""From the bytes of a remote filter to a function of stored rows, on the node that holds them.
+"""Compiles an encoded remote filter into a predicate over stored rows, on the node that holds them.
 
-The bytes come from another node and are believed in nothing: a term names only earlier ones, functions are on the list,
-depth and work for a row are bounded. The terms become the tree that they were made of, compiled as any condition is.
+The bytes come from another node and are not trusted. A term can reference only earlier terms, every function must be
+pushable, and both the depth and the work per row are bounded. The terms are converted back to an expression tree, which
+is compiled like any other condition.
 """
 
 from __future__ import annotations
@@ -26,16 +27,16 @@ from shardforge.sql.types.collation.values import key_type
 from shardforge.storage.rows.rowcodec import RowCodec
 
 REMOTE_FILTERS_KEPT: Final = 64
-"""A scan asks page by page with the same remote filter."""
+"""The size of the cache of compiled filters. A scan requests page after page with the same filter."""
 
 Passes = Callable[[bytes, bytes], bool]
 
 
 @lru_cache(maxsize=REMOTE_FILTERS_KEPT)
 def read_remote_filter(data: bytes) -> Passes:
-    """Whether a row, by its key and stored value, passes; true where its condition raises an error.
+    """Return a predicate over (key, stored value). It accepts a row on which the condition raises an error.
 
-    Raises: NetworkError 08P01 for bytes that are no remote filter.
+    Raises NetworkError (08P01) if the bytes are not a valid remote filter.
     """
     remote_filter = terms.decode(data)
     try:
@@ -43,8 +44,8 @@ def read_remote_filter(data: bytes) -> Passes:
         return passes if owner is None else Sieve(passes, onward_function(owner.number, owner.index, owner.shard_oids))
     except DatabaseError as error:
         raise NetworkError(f"a remote filter cannot be used: {error}") from error
-    except Exception as error:  # whatever else is wrong with it: types that do not fit, above all
-        raise NetworkError(f"a remote filter is damaged: {error!r}") from error
+    except Exception as error:  # any other defect, most likely mismatched types
+        raise NetworkError(f"a remote filter is malformed: {error!r}") from error
 
 
 def _passes(remote_filter: RemoteFilter) -> Passes:
@@ -69,7 +70,7 @@ def _passes(remote_filter: RemoteFilter) -> Passes:
             return False
         try:
             return bool(test(decode(value), _CONTEXT))
-        except Exception as error:  # noqa: BLE001 - who evaluates it again says what is wrong, if it sees the row
+        except Exception as error:  # noqa: BLE001 - the reader reevaluates the row, and reports the error itself
             fast_paths.failures.note(error)
             return True
 
@@ -81,11 +82,11 @@ def _row(columns: Sequence[tuple[int, int]], data: bytes) -> tuple[Any, ...]:
 
 
 _CONTEXT: Any = SimpleNamespace(eval=None, params=(), outer={})
-"""There is no session here: functions that would ask one are not on the list."""
+"""A stub context. There is no session here, and functions that need one are not pushable."""
 
 
 class _Conditions:
-    """Terms as expressions, from the first to the last."""
+    """Validates terms and converts them to expressions, in order."""
 
     def __init__(self, given: Sequence[Term], columns: Sequence[Expression], constants: Sequence[Expression]) -> None:
         self._given = given
@@ -96,11 +97,11 @@ class _Conditions:
         self._weights: list[int] = []
 
     def last(self) -> Expression:
-        """The last term. Raises NetworkError."""
+        """Return the expression of the last term. Raises NetworkError if a term is invalid."""
         for term in self._given:
             places = _places(term)
             if not all(0 <= place < len(self._made) for place in places):
-                raise NetworkError("a term of a remote filter is made of one that is not before it")
+                raise NetworkError("a term of a remote filter has an operand that does not precede it")
             depth = 1 + max((self._depths[place] for place in places), default=0)
             weight = 1 + sum(self._weights[place] for place in places)
             if depth > DEPTH_MAX or weight > WEIGHT_MAX:
@@ -128,7 +129,7 @@ class _Conditions:
                 return tree.CollationKey(made[arg], order, key_type(made[arg].type))
             case terms.Logic(op=op, args=args):
                 if op not in ("and", "or", "not") or not args or (op == "not" and len(args) != 1):
-                    raise NetworkError("a remote filter has logic that there is not")
+                    raise NetworkError("a remote filter has an invalid Boolean operation")
                 return tree.BoolOp(op, self._all(args))
             case terms.IsNull(arg=arg, negated=negated):
                 return tree.NullTest(made[arg], negated)
@@ -148,7 +149,7 @@ class _Conditions:
 
 
 def _places(term: Term) -> Sequence[Place]:
-    """The terms that one is made of."""
+    """Return the positions of a term's operands."""
     match term:
         case terms.Call(args=args) | terms.Logic(args=args) | terms.Coalesce(args=args):
             return args
@@ -165,13 +166,13 @@ def _places(term: Term) -> Sequence[Place]:
 
 def _at(found: Sequence[Expression], number: int) -> Expression:
     if not 0 <= number < len(found):
-        raise NetworkError("a remote filter names a value or a column that it does not have")
+        raise NetworkError("a remote filter references a value or column that does not exist")
     return found[number]
 
 
 def _allowed(proc: int) -> int:
     if not is_pushable(proc):
-        raise NetworkError(f"a remote filter asks for a function that it may not have: {proc}")
+        raise NetworkError(f"a remote filter calls a function that is not allowed: {proc}")
     return proc
 
 
@@ -179,5 +180,5 @@ def _call(proc: int, args: tuple[Expression, ...], oid: int) -> Expression:
     row = proc_by_oid(_allowed(proc))
     assert row is not None, "it is on the list"
     if len(args) != len(row.proargtypes):
-        raise NetworkError(f"a remote filter gives {row.proname} {len(args)} arguments")
+        raise NetworkError(f"a remote filter calls {row.proname} with {len(args)} arguments")
     return tree.Call(proc, args, oid, strict=row.proisstrict, name=row.proname)

@@ -1,8 +1,8 @@
-"""A remote filter as bytes: a table's layouts, values, and a condition as a list of terms. PURE.
+"""Defines the wire format of a remote filter: a table's layouts, values, and a condition as a list of terms. PURE.
 
-A term names those that it is made of by their places in the list, which come before its own; the last one is the
-condition. So nothing here is nested, and a reader can bound what it will do before it does it.
-Values of all types travel as a row of the codec that stores them, which keeps each exactly.
+A term references its operands by their positions in the list, and they must precede it. The last term is the condition.
+Nothing is nested, so the receiver can bound the work before doing it. Values of all types are sent as a row in the
+storage codec, which preserves each exactly.
 """
 
 from __future__ import annotations
@@ -16,26 +16,26 @@ from shardforge.errors import NetworkError
 REMOTE_FILTER_BYTES_MAX = 64 << 10
 DEPTH_MAX = 64
 WEIGHT_MAX = 16_384
-"""Terms in all, each counted as often as it is evaluated for a row."""
+"""The maximum total number of terms, counting each as many times as it is evaluated per row."""
 
 type Place = int
 """The position of another term."""
 
 
 class Value(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """One of the values."""
+    """A reference to one of the filter's values."""
 
     number: int
 
 
 class Column(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """One of the columns that are read."""
+    """A reference to one of the columns that the filter reads."""
 
     number: int
 
 
 class Call(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """A function or operator by its pg_proc oid."""
+    """A call of a function or operator, identified by its pg_proc oid."""
 
     proc: int
     args: Sequence[Place]
@@ -43,14 +43,14 @@ class Call(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Relabel(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """The same value under another type."""
+    """A value reinterpreted as another type."""
 
     arg: Place
     oid: int
 
 
 class Logic(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """ "and", "or", "not"."""
+    """A Boolean operation: "and", "or" or "not"."""
 
     op: str
     args: Sequence[Place]
@@ -97,14 +97,14 @@ class Items(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class Coalesce(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """The first that is not NULL."""
+    """The first argument that is not NULL."""
 
     args: Sequence[Place]
     oid: int
 
 
 class Rows(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """(a, b) < (c, d); each pair with the functions of less and of equal."""
+    """A row comparison such as (a, b) < (c, d), with the less-than and equality functions of each pair."""
 
     op: str
     left: Sequence[Place]
@@ -113,7 +113,7 @@ class Rows(msgspec.Struct, frozen=True, array_like=True, tag=11):
 
 
 class Key(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """The sort key of a value in a recorded order."""
+    """The sort key of a value under a recorded collation order."""
 
     arg: Place
     order: str
@@ -123,7 +123,7 @@ Term = Value | Column | Call | Relabel | Logic | IsNull | IsTruth | Distinct | A
 
 
 class Owner(msgspec.Struct, frozen=True, array_like=True):
-    """Whose keys are meant where tables share a span: the number of table and index, and the shard key's types."""
+    """Identifies one table's keys in a span that tables share: the table and index numbers, and the shard key types."""
 
     number: int
     index: int
@@ -131,11 +131,11 @@ class Owner(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RemoteFilter(msgspec.Struct, frozen=True, array_like=True):
-    """Which rows pass: those that are the owner's, if one is named, and for which the last term, if any, is true.
+    """A filter that passes the rows which belong to `owner`, if given, and satisfy the last term, if there is one.
 
-    `layouts` are the table's, (column id, type) each; `missing` holds, as a row of `missing_columns`, what columns that
-    were added later are in older rows; `picks` are the positions in the newest layout of the columns that are read;
-    `values` is a row of `value_types`.
+    `layouts` are the table's row layouts, as lists of (column id, type). `missing` is an encoded row of
+    `missing_columns`, with the values that columns added later have in older rows. `picks` are the positions, in the
+    newest layout, of the columns that are read. `values` is an encoded row of `value_types`.
     """
 
     layouts: Sequence[Sequence[tuple[int, int]]]
@@ -153,12 +153,12 @@ _decoder = msgspec.msgpack.Decoder(RemoteFilter)
 
 
 def encode(remote_filter: RemoteFilter) -> bytes:
-    """The bytes."""
+    """Serialize a remote filter."""
     return _encoder.encode(remote_filter)
 
 
 def decode(data: bytes) -> RemoteFilter:
-    """The remote filter of some bytes; what it says is not looked at. Raises NetworkError 08P01."""
+    """Deserialize a remote filter without validating its terms. Raises NetworkError (08P01)."""
     if len(data) > REMOTE_FILTER_BYTES_MAX:
         raise NetworkError(f"a remote filter of {len(data)} bytes is too large")
     try:

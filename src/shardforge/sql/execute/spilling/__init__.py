@@ -1,1 +1,1 @@
-"""Rows that do not fit into the memory of a statement: their sizes and accounts, rows in files, and merges."""
+"""Handles rows that exceed a statement's memory: size estimates, accounting, spill files and external sorts."""

@@ -1,6 +1,6 @@
-"""Counts the memory of statements against `sql.work_memory`, and against the budget of their process.
+"""Accounts for the memory of statements against `sql.work_memory` and against the budget of their process.
 
-Where the budget is short, operators spill sooner. Rows that cannot be spilled wait for memory, and then fail.
+If the budget is low, operators spill earlier. Rows that cannot be spilled wait for memory, and fail if none is freed.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.storage.spill import Spill, SpillFile
 
 KEPT_BYTES_MAX: Final = limits.declare(__name__, "KEPT_BYTES_MAX", 1 << 50, small=300)
-"""An operator spills beyond this. A tiny `sql.work_memory` would also refuse the rows that cannot be spilled."""
+"""An operator always spills above this size. Unlike a tiny `sql.work_memory`, it rejects no unspillable rows."""
 
 
 class Allowance:
-    """The memory of one statement, or of one cursor."""
+    """The memory allowance of one statement or one cursor."""
 
     def __init__(self, limit: int, budget: Budget, spill: Spill) -> None:
         self.limit = limit
@@ -31,17 +31,17 @@ class Allowance:
         self._drawn = 0
 
     def __del__(self) -> None:
-        if self._drawn:  # the collector may run on another thread, so nobody is woken
+        if self._drawn:  # the garbage collector can run on another thread, so do not wake waiters
             self.budget.statements -= self._drawn
-            self._drawn = 0  # a spool's finalizer may come after this one
+            self._drawn = 0  # a spool's finalizer can run after this one
 
     def add(self, size: int) -> None:
-        """Count `size` bytes more, or less."""
+        """Add `size` bytes to the usage. `size` can be negative."""
         self.used += size
         self._draw(self.used - self.used % STEP_BYTES)
 
     def abandon(self, size: int) -> None:
-        """Count `size` bytes less, for a finalizer: nobody is woken."""
+        """Release `size` bytes from a finalizer, without waking waiters."""
         self.used -= size
         drawn = self.used - self.used % STEP_BYTES
         if drawn < self._drawn:
@@ -49,7 +49,7 @@ class Allowance:
             self._drawn = drawn
 
     def end(self) -> None:
-        """The statement is over. The budget must not wait until the collector finds what it has left."""
+        """Return the statement's memory to the budget now, without waiting for garbage collection."""
         self._draw(0)
 
     def _draw(self, size: int) -> None:
@@ -60,7 +60,7 @@ class Allowance:
             self.budget.given_back.send()
 
     def insist(self) -> None:
-        """Return when there is memory for all that is counted. Raises QueryError 53200."""
+        """Wait until there is memory for everything that is accounted for, or raise QueryError 53200."""
         if self.used > self.limit:
             detail = f"The statement needs more than the {self.limit} bytes of sql.work_memory."
             raise QueryError("out of memory", "53200", detail=detail)
@@ -82,13 +82,13 @@ class Allowance:
 
 
 class Spender(Protocol):
-    """A statement's execution."""
+    """A statement execution that has a memory allowance."""
 
     def allowance(self) -> Allowance: ...
 
 
 class Account:
-    """The memory and disk space that one operator holds in one execution: released however the execution ends."""
+    """The memory and disk space that one operator holds in one execution. It is released however the execution ends."""
 
     def __init__(self, spender: Spender | Allowance) -> None:
         self._allowance = spender if isinstance(spender, Allowance) else spender.allowance()
@@ -102,44 +102,44 @@ class Account:
         self.close()
 
     def close(self) -> None:
-        """Give everything back."""
+        """Release the memory and close the spill file."""
         self.release()
         if self._file is not None:
             self._file.close()
 
     def abandon(self) -> None:
-        """As `release`, for a finalizer, which may run on another thread and so must wake nobody."""
+        """Like `release`, for a finalizer, which can run on another thread and so must not wake waiters."""
         self._allowance.abandon(self._size)
         self._size = 0
 
     def hold(self, rows: Sequence[Any]) -> None:
-        """Keep rows that cannot go to disk. It may wait. Raises: 53200."""
-        if len(rows) == 1 and not self._size:  # one value of any size has to be possible, and it is here already
+        """Account for rows that cannot be spilled. This can wait for memory, and can raise 53200."""
+        if len(rows) == 1 and not self._size:  # a single value of any size is allowed: it is already in memory
             self.keep_bytes(size_of_rows(rows))
         elif rows:
             self.hold_bytes(size_of_rows(rows))
 
     def hold_bytes(self, size: int) -> None:
-        """As `hold`, for some bytes."""
+        """Like `hold`, for a number of bytes."""
         self.keep_bytes(size)
         self._allowance.insist()
 
     def keep(self, rows: Sequence[Any]) -> bool:
-        """Keep rows in memory for now. False: there is no room for more, and what can go to disk has to."""
+        """Account for rows that can be spilled. Returns False if the account is full, and the caller must spill."""
         if rows:
             self.keep_bytes(size_of_rows(rows))
         return not self.is_full
 
     def keep_bytes(self, size: int) -> None:
-        """Keep some bytes in memory for now."""
+        """Account for bytes without enforcing any limit."""
         self._size += size
         self._allowance.add(size)
 
     @property
     def is_full(self) -> bool:
-        """Whether what can go to disk has to. Each operator may keep a little, whatever the others have.
+        """Whether the operator must spill. Each operator can keep a small amount, regardless of the others.
 
-        It may keep only as much as the budget still has room for, so those who come later find some too.
+        It can keep no more than the budget's remaining room, so that later operators also find memory.
         """
         if self._size > KEPT_BYTES_MAX:
             return True
@@ -149,11 +149,11 @@ class Account:
         return self._size > STEP_BYTES and self._size > allowance.budget.room_before_spilling
 
     def release(self) -> None:
-        """Release the account's memory: its rows are on disk now, or no longer needed."""
+        """Release the account's memory, once its rows are on disk or no longer needed."""
         self.keep_bytes(-self._size)
 
     def file(self) -> SpillFile:
-        """This operator's file for what does not fit into memory. Raises StorageError."""
+        """Return this operator's spill file, creating it if necessary. Can raise StorageError."""
         if self._file is None:
             self._file = self._allowance.spill.file()
         return self._file

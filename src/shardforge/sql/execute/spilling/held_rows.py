@@ -1,7 +1,7 @@
-"""Rows that outlast the execution that made them: those of a cursor, of a loop, and of a function that returns a set.
+"""Holds rows that outlive the execution that produced them, for cursors, loops and set-returning functions.
 
-Few rows are a plain list. More are a `Spool` with an account of its own, and may be in a file. So whoever gets such
-rows as a `Sequence` reads them with `batches_of`, and ends with `let_go`.
+A few rows are kept in a plain list. More are kept in a `Spool` with its own account, and can spill to a file. Code that
+receives such rows as a `Sequence` must therefore read them with `batches_of`, and release them with `let_go`.
 """
 
 from __future__ import annotations
@@ -17,37 +17,37 @@ from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.execute.spilling.spool import Spool
 
 FEW_ROWS: Final = limits.declare(__name__, "FEW_ROWS", 16, small=1)
-"""Up to this number of rows are not counted, so that a small result needs no account."""
+"""Up to this many rows are not accounted for, so that a small result needs no account."""
 
 
 class HeldRows(Spool):
-    """A spool that opens an account of its own once it needs one. It has to be closed, and an iteration ends with that.
+    """A spool of rows or single values that opens its own account on demand.
 
-    The items are rows or single values.
+    It must be closed. Iterating over it closes it at the end.
     """
 
     def __init__(self, open_account: Callable[[], Account]) -> None:
         super().__init__(None)
         self.open_account = open_account
         self._lent = 0
-        """The number of stretches that may still be read."""
+        """The number of `Stretch` views that can still be read."""
         self._closed = False
         self._freed = False
 
     def append(self, row: Any) -> None:
-        """Add one row at the end. Raises as `extend`."""
+        """Append one row. Raises the same errors as `extend`."""
         self._last.append(row)
         if len(self._last) > FEW_ROWS:
             self.add([])
 
     def extend(self, items: Iterable[Any]) -> None:
-        """Add a batch of rows at the end. Raises 53100, 53400 and StorageError, after which all rows are lost."""
+        """Append rows. Can raise 53100, 53400 or StorageError, after which all rows are lost."""
         self._last += items
         if len(self._last) > FEW_ROWS:
             self.add([])
 
     def add(self, batch: list[Any]) -> None:
-        """Add a batch and count it, however short it is. Raises as `extend`."""
+        """Append a batch and account for it, however short it is. Raises the same errors as `extend`."""
         self._check_intact()
         if self._account is None:
             self._account = self.open_account()
@@ -58,11 +58,11 @@ class HeldRows(Spool):
             raise
 
     def _check_intact(self) -> None:
-        if self._freed:  # a savepoint or a handler has let the session go on after the error
+        if self._freed:  # a savepoint or an exception handler let the session continue after the error
             raise QueryError("rows were lost when a temporary file could not be written", "58030")
 
     def completed(self) -> Sequence[Any]:
-        """Return the rows once all have been added: as a plain list if they are few, and as this object otherwise."""
+        """Return the rows once all have been added: a plain list if there are few, and otherwise this object."""
         if self._account is None:
             return self._last
         self._check_intact()
@@ -81,19 +81,19 @@ class HeldRows(Spool):
         return super()._block_at(number)
 
     def stretch(self, numbers: range, width: int | None) -> Sequence[Any]:
-        """The rows with these numbers, cut to `width` columns: a list, unless that could take much memory."""
+        """Return the rows with these numbers, cut to `width` columns: a list if small, and otherwise a lazy view."""
         if len(numbers) > (FEW_ROWS if self.on_disk else BATCH_ROWS):
             return Stretch(self, numbers, width)
         return [row[:width] for rows in self.batches_at(numbers) for row in rows]
 
     def lend(self, readers: int) -> None:
-        """Add to the number of readers that go on after `close`, or subtract from it."""
+        """Adjust the number of readers that keep the rows alive after `close`."""
         self._lent += readers
         if self._closed and not self._lent:
             self._free()
 
     def close(self) -> None:
-        """Give the memory and the file back, once no stretch needs them. The length stays."""
+        """Release the memory and the file once no `Stretch` needs them. The length stays valid."""
         self._closed = True
         if not self._lent:
             self._free()
@@ -104,7 +104,7 @@ class HeldRows(Spool):
 
 
 class Stretch(Sequence[Any]):
-    """Many of the rows of a cursor, which may be closed before they are sent. It has to be closed too."""
+    """A view of many rows of a cursor, which stays readable if the cursor is closed first. It must be closed too."""
 
     def __init__(self, rows: HeldRows, numbers: range, width: int | None) -> None:
         self._rows = rows
@@ -120,7 +120,7 @@ class Stretch(Sequence[Any]):
         return self._rows[self._numbers[number]][: self._width]
 
     def batches(self) -> Iterator[list[Any]]:
-        """Its rows. It is closed after the last."""
+        """Yield its rows in batches, and then close it."""
         try:
             for rows in self._rows.batches_at(self._numbers):
                 yield [row[: self._width] for row in rows]
@@ -128,28 +128,28 @@ class Stretch(Sequence[Any]):
             self.close()
 
     def close(self) -> None:
-        """No more of its rows will be read."""
+        """Release its reference to the rows."""
         if not self._closed:
             self._closed = True
             self._rows.lend(-1)
 
 
 def batches_of(rows: Sequence[Any]) -> Iterable[Sequence[Any]]:
-    """Rows that may be held, some at a time."""
+    """Iterate in batches over rows that are a plain sequence, `HeldRows` or a `Stretch`."""
     if type(rows) is HeldRows:
         return rows.batches_at(range(len(rows)))
     return rows.batches() if type(rows) is Stretch else (rows,)
 
 
 def let_go(rows: Iterable[Any]) -> None:
-    """Close rows that may be held, or an iteration over them."""
+    """Close rows, or an iterator over them, if they hold resources."""
     close = getattr(rows, "close", None)
     if close is not None:
         close()
 
 
 async def gathered(batches: AsyncIterator[list[Any]], open_account: Callable[[], Account]) -> Sequence[Any]:
-    """All rows of the batches."""
+    """Collect all batches into held rows."""
     rows = HeldRows(open_account)
     try:
         async for batch in batches:
@@ -161,7 +161,7 @@ async def gathered(batches: AsyncIterator[list[Any]], open_account: Callable[[],
 
 
 def mapped(change: Callable[[Any], Any], rows: Sequence[Any]) -> Sequence[Any]:
-    """What becomes of each row. The rows themselves are let go."""
+    """Apply `change` to each row, and release the original rows."""
     if type(rows) is not HeldRows:
         return list(map(change, each(rows)))
     made = HeldRows(rows.open_account)

@@ -1,4 +1,4 @@
-"""Sorting of any number of rows: portions that fit into memory are sorted and written, and then merged."""
+"""Implements an external merge sort: runs that fit in memory are sorted and written to disk, and then merged."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.storage.spill import SpillFile
 
 RUNS_MAX: Final = limits.declare(__name__, "RUNS_MAX", 64, small=3)
-"""The most runs that are merged at once: a block of each is in memory."""
+"""The maximum number of runs merged at once. One block of each is held in memory."""
 MERGE_BYTES_MIN: Final = 1024 * 1024
-"""A merge takes as much memory as the largest run has taken, or else so much."""
+"""A merge uses as much memory as the largest run did, but at least this much."""
 SAMPLE_ROWS: Final = 256
-"""About this many rows of a run tell its size."""
+"""The approximate number of rows sampled to estimate a run's size."""
 
 
 class MergeSort:
-    """Rows on their way into an order.
+    """An external sorter.
 
-    `sort` sorts a list in place, stably; `key` gives a row's place in the same order, for single comparisons. Whoever
-    adds rows says when they have to leave the memory.
+    `sort` stably sorts a list in place. `key` returns a row's sort key in the same order, for individual comparisons.
+    The caller that adds rows decides when they are spilled.
     """
 
     __slots__ = ("_file", "_key", "_room", "_row_bytes", "_runs", "_sort", "rows")
@@ -43,27 +43,27 @@ class MergeSort:
         self._runs: list[RowFile] = []
         self._room = MERGE_BYTES_MIN
         self._row_bytes = 0
-        """The mean size of a row, in the run with the widest ones."""
+        """The mean row size of the run with the widest rows."""
 
     @property
     def on_disk(self) -> bool:
-        """Whether rows have left the memory."""
+        """Whether any rows have been spilled."""
         return bool(self._runs)
 
     @property
     def count(self) -> int:
-        """How many rows it has."""
+        """The total number of rows."""
         return len(self.rows) + sum([run.count for run in self._runs])
 
     def add(self, rows: list[Any], account: Account) -> None:
-        """Take rows. What does not fit into the account's memory goes to disk."""
+        """Add rows, and spill if the account is full."""
         self.rows.extend(rows)
         if not account.keep(rows):
             self.spill()
             account.release()
 
     def finish(self, account: Account) -> None:
-        """No more rows will come. If some are on disk, the account has only the memory of the merge from now on."""
+        """End the input. If any rows were spilled, the account is charged only for the merge from now on."""
         if self._runs:
             self.spill()
             account.release()
@@ -76,7 +76,7 @@ class MergeSort:
         return max(min(self._room // max(self._block_bytes(), self._row_bytes), RUNS_MAX), 2)
 
     def spill(self) -> None:
-        """Write what is in memory."""
+        """Sort the in-memory rows, and write them as a run."""
         rows, self.rows = self.rows, Pile()
         if rows:
             self._sort(rows)
@@ -90,7 +90,7 @@ class MergeSort:
             self._runs.append(run)
 
     def ordered(self) -> Iterator[list[Any]]:
-        """All rows in order, equal ones as they came."""
+        """Yield all rows in sorted batches. Equal rows keep their input order."""
         if not self._runs:
             rows, self.rows = self.rows, Pile()
             self._sort(rows)
@@ -111,9 +111,10 @@ class MergeSort:
         return merged
 
     def _merge(self, runs: Sequence[RowFile]) -> Iterator[list[Any]]:
-        """A block of each run is in memory. What is not behind the block that ends first is sorted together.
+        """Merge runs, holding one block of each in memory.
 
-        Sorting finds that it consists of sorted parts, and so merges them.
+        Each step takes the block with the smallest last row, and all rows of the other blocks that do not sort after
+        it, and sorts them together. The sort detects the presorted parts, so it only merges them.
         """
         key, sources = self._key, [_blocks_of(run) for run in runs]
         blocks = [next(source) for source in sources]
@@ -129,7 +130,8 @@ class MergeSort:
                 is_behind = end < heads[number] if number < first else not heads[number] < end
                 if is_behind:
                     continue
-                # Rows of later runs come behind equal ones of the first, of which there may be more.
+                # For stability, later runs' rows must follow equal rows of the first run, whose next block can have
+                # more.
                 cut = (bisect_right if number < first else bisect_left)(block, end, key=key)
                 due += block[:cut]
                 del block[:cut]
@@ -145,7 +147,7 @@ class MergeSort:
 
 
 def _blocks_of(run: RowFile) -> Iterator[list[Any]]:
-    """One block at a time. The file's own iterator reads ahead, which would add up over the runs."""
+    """Yield one block at a time. The file's own iterator reads ahead, which would add up over many runs."""
     number, left = 0, run.count
     while left:
         rows = run.block(number)

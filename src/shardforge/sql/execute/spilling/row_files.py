@@ -1,6 +1,6 @@
-"""Rows that do not fit into memory: in the order in which they came, or divided by a key.
+"""Stores spilled rows in files, either in input order or partitioned by key.
 
-They are pickled a block at a time. All of this is for one session of one process; nothing else ever reads it.
+Rows are pickled a block at a time. The files are private to one session of one process, and nothing else reads them.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from shardforge.storage.spill import Piece, SpillFile
 
 BLOCK_ROWS: Final = limits.declare(__name__, "BLOCK_ROWS", 1024, small=3)
 BLOCK_BYTES: Final = 256 * 1024
-"""The memory that the rows of a block take, roughly, unless one row alone takes more."""
+"""The approximate memory of one block's rows, unless a single row is larger."""
 PART_BYTES: Final = 32 * 1024
-"""The size of a block where many files are written at once."""
+"""The block size when many files are written concurrently."""
 READ_BYTES: Final = 512 * 1024
 """The size of one read from the disk."""
 PARTS: Final = 64
-"""Parts into which rows are divided: each has to fit into memory, or is divided again."""
+"""The number of partitions. One that does not fit in memory is partitioned again."""
 
 
 class RowFile:
@@ -36,14 +36,14 @@ class RowFile:
         self._block_bytes = block_bytes
         self._pieces: list[Piece] = []
         self._starts = [0]
-        """The number of the first row of each block. The rows that wait are the last block."""
+        """The number of the first row of each block. The buffered rows count as the last block."""
         self._waiting: list[Any] = []
         self._size = 0
-        """The memory of the rows that wait."""
+        """The memory of the buffered rows."""
         self.count = 0
 
     def add(self, rows: Sequence[Any], size: int | None = None) -> None:
-        """Add rows at the end. `size` is their memory, if the caller has measured it already."""
+        """Append rows. `size` is their memory, if the caller has already measured it."""
         self._waiting += rows
         self._size += size_of_rows(rows) if size is None else size
         self.count += len(rows)
@@ -51,14 +51,14 @@ class RowFile:
             self.finish()
 
     def finish(self) -> None:
-        """Write the rows that wait for more."""
+        """Write the buffered rows."""
         rows, size = self._waiting, self._size
         if rows:
             self._waiting, self._size = [], 0
             self._write(rows, max(round(size / self._block_bytes), -(-len(rows) // BLOCK_ROWS)))
 
     def _write(self, rows: list[Any], blocks: int) -> None:
-        """Write rows as the given number of blocks. A block in which the wide rows have met is divided again."""
+        """Write rows as the given number of blocks. A block that is too large because of wide rows is split again."""
         room = -(-len(rows) // blocks)
         for start in range(0, len(rows), room):
             block = rows[start : start + room]
@@ -71,19 +71,19 @@ class RowFile:
             yield_point()
 
     def truncate(self, count: int) -> None:
-        """Keep only the first `count` rows, all of which must have been written. The disk space is not given back."""
+        """Keep only the first `count` rows, all of which must have been written. Disk space is not reclaimed."""
         blocks = bisect_left(self._starts, count)
         del self._pieces[blocks:]
         self._starts[blocks:] = [count]
         self._waiting, self._size, self.count = [], 0, count
 
     def locate(self, number: int) -> tuple[int, int]:
-        """The block that has the row with this number, and the number of its first row."""
+        """Return the block that contains the row with this number, and the number of that block's first row."""
         block = bisect_right(self._starts, number) - 1
         return block, self._starts[block]
 
     def block(self, number: int) -> list[Any]:
-        """The rows of one block."""
+        """Read the rows of one block."""
         if number == len(self._pieces):
             return list(self._waiting)
         (data,) = self._file.read((self._pieces[number],))
@@ -108,9 +108,9 @@ class RowFile:
 
 
 class Parts:
-    """Rows divided by the hash of a key: equal keys are in the same part.
+    """Rows partitioned by the hash of a key, so that equal keys are in the same partition.
 
-    `level` grows when a part is divided again.
+    `level` salts the hash, and increases each time a partition is partitioned again.
     """
 
     def __init__(self, file: SpillFile, level: int = 0) -> None:

@@ -1,7 +1,7 @@
-"""A set of any number of keys, which tells at once whether a key is new.
+"""Implements a set of keys that can spill to disk, and still answers membership queries immediately.
 
-The newest keys are in memory. The others lie in files, in the order of their hashes, so one block of a file tells
-whether it has a key. A Bloom filter spares most new keys that read. Only equal keys count as seen, never equal hashes.
+The newest keys are in memory. The others are in files sorted by hash, so a lookup reads one block per file. A Bloom
+filter avoids that read for most new keys. Membership is exact: it compares keys, not just hashes.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from shardforge.sql.execute.spilling.sizes import size_of, size_of_rows
 from shardforge.storage.spill import Piece, SpillFile
 
 type Key = Any
-"""A row or a single value, which can be hashed and pickled."""
+"""A row or a single value. It must be hashable and picklable."""
 
 BLOCK_BYTES: Final = 16 * 1024
-"""The keys of a block take about so much memory. It is little, because a block is read for a single key."""
+"""The approximate memory of a block's keys. It is small, because a whole block is read to look up one key."""
 BLOCKS_READ: Final = 16
-"""This many blocks are read at once."""
+"""The number of blocks in one read."""
 KEYS_COUNTED: Final = 16
-"""This many new keys are counted together, because each step of a recursion may bring only one."""
+"""New keys are accounted for in groups of this size, because a recursion can add just one per step."""
 FILTER_BYTES_MAX: Final = 8 * 1024 * 1024
 
 
 class _KeyFile:
-    """Keys in the order of their hashes. Those with equal hashes are in one block."""
+    """A file of keys sorted by hash. Keys with equal hashes are always in the same block."""
 
     def __init__(self, file: SpillFile) -> None:
         self.file = file
@@ -43,7 +43,7 @@ class _KeyFile:
         self._offsets = array("q", [0])
 
     def fill(self, keys: Iterable[Key]) -> None:
-        """Write keys that come in order."""
+        """Write keys that are already sorted by hash."""
         block: list[Key] = []
         size = 0
         for key in keys:
@@ -75,13 +75,13 @@ class _KeyFile:
             yield from block
 
     def among(self, keys: set[Key]) -> set[Key]:
-        """Those of the keys that it has."""
+        """Return those of the keys that the file contains."""
         numbers = {bisect_right(self._firsts, hash(key)) - 1 for key in each(keys)} - {-1}
         return {key for block in self._blocks(sorted(numbers)) for key in block if key in keys}
 
 
 class SeenKeys:
-    """The keys that one execution has met. It has to be closed."""
+    """The keys that one execution has seen. It must be closed."""
 
     def __init__(self, allowance: Allowance) -> None:
         self._allowance = allowance
@@ -89,12 +89,12 @@ class SeenKeys:
         self._uncounted: list[Key] = []
         self._account = Account(allowance)
         self._files: list[_KeyFile] = []
-        """Each has over twice as many keys as the next one, so they are few."""
+        """Each file has more than twice as many keys as the next, so there are few files."""
         self._filter = bytearray()
         self._filter_account = Account(allowance)
 
     def fresh[T](self, keys: Sequence[Key], rows: Sequence[T]) -> list[T]:
-        """The rows whose keys are new. These are seen from now on."""
+        """Return the rows whose keys are new, and add those keys to the set."""
         newest, new_keys = self._newest, self._uncounted
         stored = self._stored(keys) if self._files else ()
         found = []
@@ -107,13 +107,13 @@ class SeenKeys:
         return found
 
     def add(self, keys: Sequence[Key]) -> None:
-        """See these keys from now on. No file is read, so one that was seen before may be kept twice."""
+        """Add keys without reading any file. A key that was seen before can therefore be stored twice."""
         self._newest.update(dict.fromkeys(keys))
         self._uncounted += keys
         self._count()
 
     def among(self, keys: Sequence[Key]) -> set[Key]:
-        """Those of the keys that were seen."""
+        """Return those of the keys that are in the set."""
         found = {key for key in keys if key in self._newest}
         return found | self._stored(keys) if self._files else found
 
@@ -127,7 +127,7 @@ class SeenKeys:
                 self._spill()
 
     def _stored(self, keys: Sequence[Key]) -> set[Key]:
-        """Those of the keys that are in files."""
+        """Return those of the keys that are in files."""
         bits, newest = self._filter, self._newest
         doubtful: set[Key] = set()
         for key in each(keys):
@@ -142,12 +142,12 @@ class SeenKeys:
         return stored
 
     def _bits_of(self, key: Key) -> tuple[int, int]:
-        """A byte of the filter, and the bits that a key sets in it."""
+        """Return the index of the key's byte in the Bloom filter, and its bit mask."""
         rest, place = divmod(hash(key), len(self._filter))
         return place, 1 << (rest & 7) | 1 << (rest >> 3 & 7) | 1 << (rest >> 6 & 7)
 
     def _spill(self) -> None:
-        """Write the newest keys into one file with those of the small files."""
+        """Merge the in-memory keys and the small files into one new file."""
         if not self._filter:
             self._filter = bytearray(min(self._allowance.limit // 16 + 1, FILTER_BYTES_MAX))
             self._filter_account.keep_bytes(len(self._filter))
@@ -169,7 +169,7 @@ class SeenKeys:
         self._account.release()
 
     def close(self) -> None:
-        """Give the memory and the files back."""
+        """Release the memory and the files."""
         self._newest = {}
         self._account.close()
         self._filter_account.close()

@@ -1,4 +1,4 @@
-"""The memory that rows and values take, with all that is inside them. A value that rows share counts for each."""
+"""Estimates the memory of rows and values, including their contents. A shared value is counted for each row."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from shardforge.sql.types.values import Array
 
 NUMBER_BYTES: Final = 32
 HEADER_BYTES: Final = 56
-"""Of a text, or of a container."""
+"""The fixed overhead of a string or a container."""
 POINTER_BYTES: Final = 8
 MEMBER_BYTES: Final = 40
-"""The place of a key in a dictionary."""
+"""The overhead of one dictionary entry."""
 SHORT: Final = 64
-"""A text up to this length counts as if it were ASCII, which spares it a call."""
+"""A string up to this length is counted as ASCII, which saves a call."""
 SAMPLE: Final = 256
-"""Of a longer array or object, about this many items are looked at."""
+"""The approximate number of items sampled from a longer array or object."""
 VALUES_A_TURN: Final = 4096
 
 
 def size_of_rows(rows: Sequence[Any]) -> int:
-    """The bytes of a batch. Each row is looked at, because one may be a thousand times as large as the next."""
+    """Return the size of a batch in bytes. Every row is measured, because sizes can differ a thousandfold."""
     size = values = 0
     for row in rows:
         size += POINTER_BYTES + size_of(row)
@@ -39,7 +39,7 @@ def size_of_rows(rows: Sequence[Any]) -> int:
 
 
 def size_of(value: Any) -> int:
-    """The bytes of a row or of a value."""
+    """Return the size of a row or a value in bytes."""
     if not isinstance(value, tuple):
         return _size_of_value(value)
     size = HEADER_BYTES
@@ -54,7 +54,7 @@ def _size_of_value(value: Any) -> int:
 
 
 def _size_of_scalar(value: Any) -> int:
-    """-1: the value may have others inside it."""
+    """Return the size of a scalar, or -1 if the value can contain other values."""
     if value is None:
         return 0
     if isinstance(value, str):
@@ -67,9 +67,9 @@ def _size_of_scalar(value: Any) -> int:
 
 
 def _size_of_nested(outermost: Any) -> int:
-    """It does without recursion, since documents may be nested more deeply than calls."""
+    """Measure a nested value iteratively, because documents can be nested deeper than the recursion limit."""
     size = looked = 0
-    left: list[tuple[Any, int]] = [(outermost, 1)]  # each value with the number of those that it stands for
+    left: list[tuple[Any, int]] = [(outermost, 1)]  # (value, number of values that this sample represents)
     while left:
         value, weight = left.pop()
         own, inside, step = _opened(value)
@@ -88,12 +88,12 @@ def _size_of_nested(outermost: Any) -> int:
 
 
 def _opened(value: Any) -> tuple[int, list[Any], int]:
-    """A value's own bytes, a sample of the values inside it, and for how many each of these stands."""
+    """Return a value's own size, a sample of the values inside it, and how many values each sample represents."""
     if isinstance(value, Jsonb):
         return 2 * HEADER_BYTES, value.forms(), 1
     if isinstance(value, Array):
         return 3 * HEADER_BYTES, [value.elements], 1
-    kind = type(value)  # long lists and objects override methods, which compiled code would pass by after `isinstance`
+    kind = type(value)  # long lists and objects override methods, which compiled code would bypass after `isinstance`
     if issubclass(kind, dict):
         count = len(value)
         step = count // SAMPLE + 1
@@ -101,6 +101,6 @@ def _opened(value: Any) -> tuple[int, list[Any], int]:
         return 3 * HEADER_BYTES + MEMBER_BYTES * count, members, step
     if issubclass(kind, (tuple, list, Chunks)):
         count = len(value)
-        step = count // SAMPLE | 1  # odd, or it could meet only the NULLs of a regular pattern
+        step = count // SAMPLE | 1  # odd, so as not to sample only the NULLs of a regular pattern
         return HEADER_BYTES + POINTER_BYTES * count, [value[place] for place in range(0, count, step)], step
     return getsizeof(value), [value.key] if hasattr(kind, "key") else [], 1  # a sort key that wraps another

@@ -1,11 +1,12 @@
-"""The one list that overflows into a file. Operators, changes, cursors and functions all keep their rows in it.
+"""Defines `Spool`, a list that spills to a file. Operators, DML, cursors and functions all keep their rows in one.
 
-    [ the file ] [ batches in memory ] [ the last few items, which are not counted yet ]
+    [ the file ] [ batches in memory ] [ the last few items, which are not accounted for yet ]
 
-The batches stay in memory as long as the spool's account has room. Then all of them go to the file, and the account is
-free for others. From then on, new batches follow them whenever half a megabyte has gathered.
-Invariant: items leave the memory only after they are written. So a full disk or a cancellation loses none, and a
-transaction that goes on from a savepoint still has its deferred checks.
+Batches stay in memory while the spool's account has room. Then they all move to the file, and the account's memory is
+released for other uses. After that, new batches are written whenever half a megabyte has accumulated.
+
+Invariant: items are removed from memory only after they are written. A full disk or a cancellation therefore loses
+none, and a transaction that continues from a savepoint still has its deferred checks.
 """
 
 from __future__ import annotations
@@ -24,16 +25,16 @@ from shardforge.sql.execute.spilling.sizes import size_of_rows
 from shardforge.storage.spill import WRITE_BYTES
 
 FEW_ITEMS: Final = limits.declare(__name__, "FEW_ITEMS", 250, small=2)
-"""A list of up to this length is not counted, so that a short statement needs no account."""
+"""A list of up to this length is not accounted for, so that a short statement needs no account."""
 BLOCKS_KEPT: Final = limits.declare(__name__, "BLOCKS_KEPT", 16, small=2)
-"""The number of blocks of the file that stay in memory for a reader who jumps back and forth."""
+"""The number of file blocks that are cached for a random access reader."""
 
 
 class Spool(Sequence[Any]):
-    """A list of items that can be pickled. It is best read in its order, or near the place of the last read.
+    """A spillable list of picklable items. Reads are fastest if they are sequential or close to the previous read.
 
-    The account belongs to the caller. Without one the spool never overflows, which suits rows that somebody else has
-    counted already.
+    The caller owns the account. Without one the spool never spills, which is appropriate for rows that are accounted
+    for elsewhere.
     """
 
     def __init__(self, account: Account | None) -> None:
@@ -48,7 +49,7 @@ class Spool(Sequence[Any]):
         """The number of items in the file and in the batches."""
         self._last: list[Any] = []
         self._blocks: dict[int, list[Any]] = {}
-        """The blocks of the file that were read last, by their numbers."""
+        """A cache of the most recently read file blocks, by block number."""
         self._blocks_max = 1
 
     def __del__(self) -> None:
@@ -60,16 +61,16 @@ class Spool(Sequence[Any]):
 
     @property
     def on_disk(self) -> bool:
-        """Whether the spool has overflowed."""
+        """Whether the spool has spilled to a file."""
         return self._file is not None
 
     # ---- changing --------------------------------------------------------------------------------
 
     def add(self, batch: list[Any]) -> None:
-        """Add a batch at the end, and count it. The list is kept, not copied. Raises 53100, 53400 and StorageError."""
+        """Append a batch and account for it. The list is not copied. Can raise 53100, 53400 or StorageError."""
         if self._last:
             batch = self._last + batch
-        size = 0 if self._account is None else size_of_rows(batch)  # it may yield, so nothing has changed yet
+        size = 0 if self._account is None else size_of_rows(batch)  # this can yield, so it precedes any mutation
         self._batches.append(batch)
         self._starts.append(self._count)
         self._sizes.append(size)
@@ -84,7 +85,7 @@ class Spool(Sequence[Any]):
                 self._account.release()
 
     def extend(self, items: Iterable[Any]) -> None:
-        """Add any number of items at the end. They are counted whenever `ROWS` have gathered. Raises as `add`."""
+        """Append any number of items, accounting for them every `ROWS` items. Raises the same errors as `add`."""
         left = iter(items)
         while some := list(islice(left, ROWS)):
             self._last += some
@@ -93,7 +94,7 @@ class Spool(Sequence[Any]):
                 yield_point()
 
     def _spill(self) -> RowFile:
-        """Move all batches to the file. If that fails, the spool stays as it was."""
+        """Move all batches to the file. If that fails, the spool is unchanged."""
         assert self._account is not None, "only a spool with an account overflows"
         file = self._file or RowFile(self._account.file())
         written = file.count
@@ -110,15 +111,15 @@ class Spool(Sequence[Any]):
         return file
 
     def _drop_batches(self, kept: int) -> None:
-        """Keep only the first `kept` batches. The others are freed little by little."""
+        """Keep only the first `kept` batches. The others are freed incrementally."""
         if kept < len(self._batches):
             gone = self._batches[kept:]
             free_later(gone, weight=(self._count - self._starts[kept]) // len(gone))
-            self._batches = self._batches[:kept]  # a new list, because a reader may still go over the old one
+            self._batches = self._batches[:kept]  # a new list, because a reader may be iterating over the old one
             del self._starts[kept:], self._sizes[kept:]
 
     def truncate(self, length: int) -> None:
-        """Keep only the first `length` items. The others stay on the account until the spool overflows."""
+        """Keep only the first `length` items. The others stay charged to the account until the spool spills."""
         del self._last[max(length - self._count, 0) :]
         if length < self._count:
             self._drop_batches(bisect_left(self._starts, length))
@@ -130,7 +131,7 @@ class Spool(Sequence[Any]):
                 self._blocks.clear()
 
     def close(self) -> None:
-        """Give the memory back and close the account. Only the length may be asked for afterwards."""
+        """Release the memory and close the account. Only the length is valid afterwards."""
         self._drop_batches(0)
         self._count, self._file, self._last, self._blocks = len(self), None, [], {}
         if self._account is not None:
@@ -139,13 +140,13 @@ class Spool(Sequence[Any]):
     # ---- reading ---------------------------------------------------------------------------------
 
     def batches(self) -> Iterable[list[Any]]:
-        """All items of a complete spool, some at a time. The result can be read again and again. Raises as `add`."""
+        """Return all items of a complete spool as batches, which can be iterated repeatedly. Can raise like `add`."""
         if self._last:
             self.add([])
         return self._batches if self._file is None else self._spill()
 
     def batches_at(self, numbers: range) -> Iterator[Sequence[Any]]:
-        """The items with these numbers, which go up or down by one."""
+        """Yield the items with these numbers in batches. The range's step must be 1 or -1."""
         while numbers:
             first, items = self._block_at(numbers[0])
             at = numbers[0] - first
@@ -158,7 +159,7 @@ class Spool(Sequence[Any]):
                 yield_point()
 
     def for_random_access(self) -> Sequence[Any]:
-        """The items of a complete spool, for a reader who jumps around: a plain list, unless they are on disk."""
+        """Prepare a complete spool for random access. Returns a plain list, unless the items are on disk."""
         if self._file is not None:
             self._blocks_max = BLOCKS_KEPT
             return self
@@ -176,7 +177,7 @@ class Spool(Sequence[Any]):
         return items[at - first]
 
     def _block_at(self, number: int) -> tuple[int, list[Any]]:
-        """Return the batch or block that has the item with this number, behind the number of its first item."""
+        """Return (number of its first item, items) for the batch or block that contains this item."""
         if number >= self._count:
             return self._count, self._last
         if self._file is None or number >= self._file.count:
@@ -191,7 +192,7 @@ class Spool(Sequence[Any]):
 
 
 class Section(Sequence[Any]):
-    """The items of a spool from one number to another, without a copy."""
+    """A view of a range of a spool's items."""
 
     def __init__(self, items: Sequence[Any], start: int, end: int) -> None:
         self._items = items

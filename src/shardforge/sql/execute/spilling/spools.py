@@ -1,9 +1,9 @@
-"""The lists and sets that grow with the rows of a change. Short ones are plain, and long ones can go to files.
+"""Provides the lists and sets that grow with the rows of a DML statement. Short ones are plain, long ones can spill.
 
     rows = spools.of(items)
     rows = spools.extended(rows, more)
 
-So one piece of code changes three rows and three million, in the same order of steps.
+The same code therefore modifies three rows or three million, with the same order of steps.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from shardforge.sql.execute.spilling.spool import FEW_ITEMS, Spool
 from shardforge.storage.spill import Spill
 
 LOOKUP_PART: Final = 4
-"""A set of keys, or a group, has a quarter of the limit to itself: it gets slow where lists have left it no room."""
+"""A key set or a group gets its own quarter of the limit, because it would be slow if lists left it no room."""
 
 
 class Spools:
-    """Makes the lists of one statement, or of a transaction's deferred work. They share `limit` bytes."""
+    """Creates the lists of one statement, or of a transaction's deferred work. They share `limit` bytes."""
 
     __slots__ = ("_accounts", "_allowance", "_budget", "_limit", "_open", "_spill")
 
@@ -40,11 +40,11 @@ class Spools:
         self._open: WeakSet[Any] | None = None
 
     def of[T](self, items: Iterable[T]) -> Sequence[T]:
-        """`list(items)`. Raises 53100, 53400 and StorageError."""
+        """Like `list(items)`, but the result can spill. Can raise 53100, 53400 or StorageError."""
         return self.extended([], items)
 
     def extended[T](self, items: Sequence[T], more: Iterable[T]) -> Sequence[T]:
-        """`items += more`, where `items` is a list or comes from here. Raises as `of`."""
+        """Like `items += more`. `items` must be a list or an earlier result. Raises the same errors as `of`."""
         if not isinstance(items, list):
             assert isinstance(items, Spool), "it comes from here"
             items.extend(more)
@@ -60,14 +60,14 @@ class Spools:
             self._allowance = Allowance(self._limit, self._budget, self._spill)
         account = Account(self._allowance)
         spool = Spool(account)
-        finalize(spool, account.abandon)  # a list that is dropped gives its memory back before the statement ends
+        finalize(spool, account.abandon)  # a dropped list releases its memory before the statement ends
         self._note(spool)
         spool.extend(items)
         spool.extend(left)
         return spool
 
     def groups[T](self, items: Sequence[T], most: int) -> Iterable[Sequence[T]]:
-        """The items, as many at a time as fit into memory, up to about `most`."""
+        """Split the items into groups that fit in memory, each with up to about `most` items."""
         return [items] if len(items) <= FEW_ITEMS else self._groups(items, most)
 
     def _groups[T](self, items: Sequence[T], most: int) -> Iterator[Sequence[T]]:
@@ -83,13 +83,13 @@ class Spools:
             yield_point()
 
     def seen_keys(self) -> SeenKeys:
-        """An empty set for many keys."""
+        """Return an empty key set that can spill."""
         seen = SeenKeys(self._for_lookups())
         self._note(seen)
         return seen
 
     def account(self) -> Account:
-        """An account for rows that cannot go to a file. Only the node's budget limits it."""
+        """Return an account for rows that cannot be spilled. Only the node's budget limits it."""
         self._accounts.append(Account(Allowance(sys.maxsize, self._budget, self._spill)))
         return self._accounts[-1]
 
@@ -102,7 +102,7 @@ class Spools:
         self._open.add(made)
 
     def close(self) -> None:
-        """Nothing will be read any more. An error's traceback would keep the files until the collector finds it."""
+        """Close everything now. Otherwise an error's traceback would keep the files open until garbage collection."""
         for account in self._accounts:
             account.close()
         if self._open is not None:
@@ -111,7 +111,7 @@ class Spools:
 
 
 class KeySet:
-    """A set of any number of keys."""
+    """A set of keys that spills to disk if it grows large."""
 
     __slots__ = ("_earlier", "_newest", "_spools")
 
@@ -127,7 +127,7 @@ class KeySet:
         return key in self._newest or (self._earlier is not None and bool(self._earlier.among([key])))
 
     def add(self, key: object) -> None:
-        """Add a key. Raises as `Spools.of`."""
+        """Add a key. Raises the same errors as `Spools.of`."""
         self._newest[key] = None
         if len(self._newest) > FEW_ITEMS:
             if self._earlier is None:
@@ -142,7 +142,7 @@ class KeySet:
             self.add(key)
 
     def absent[T](self, keys: Sequence[T]) -> list[T]:
-        """Those of a batch of keys that it does not have. Its files are read once for all of them."""
+        """Return those of the keys that are not in the set. Its files are read once for the whole batch."""
         found = [key for key in keys if key not in self._newest]
         if self._earlier is None:
             return found
@@ -150,7 +150,7 @@ class KeySet:
         return [key for key in found if key not in known]
 
     def fresh[T](self, keys: Iterable[T]) -> list[T]:
-        """Add a batch of keys, and return the new ones, each once."""
+        """Add a batch of keys, and return the new ones without duplicates."""
         found = self.absent(list(dict.fromkeys(keys)))
         self.update(found)
         return found
