@@ -128,7 +128,7 @@ def verify(
     found = compare_replicas(remote, quiet=json_)
     equal = all(shard["equal"] for shard in found)
     complete = all(shard["complete"] for shard in found)
-    cut = {at: key for shard in found for at, key in shard.get("cut", {}).items()}  # release 0.6.0 reports none
+    cut = {at: key for shard in found for at, key in shard.get("cut", {}).items()}  # COMPAT 0.6: no "cut"
     document: dict[str, Any] = {"equal": equal, "complete": complete, "shards": found}
     if not json_:
         Console().print(tables.replicas(found))

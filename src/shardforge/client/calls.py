@@ -181,7 +181,7 @@ class _Route:
         except grpc.RpcError as error:
             if error.code() is not grpc.StatusCode.UNIMPLEMENTED or DETAILS in dict(error.trailing_metadata() or ()):
                 raise
-            return _for_release_0_6(target, method)
+            return _for_release_0_6(target, method)  # COMPAT 0.6
         if not answer.token:
             login.client_final, login.nonce = (yield partial(exchange.final, answer.server_first)), answer.nonce
             answer = yield from _answer(self._stub.LogIn, login, deadline)

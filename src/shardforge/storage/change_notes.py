@@ -207,7 +207,7 @@ def _next_slot(pages: list[int], engine_bytes: int) -> int:
 
 
 def _with_page(head: _Head, at: int, newest: int) -> _Head:
-    """The head after one more page. Release 0.5.0 can go on with it: it reads all slots, and writes the first 64."""
+    """The head after one more page."""
     floor, count, pages = head
     return max([floor, *pages[at : at + 1]]), count + 1, [*pages[:at], newest, *pages[at + 1 :]]
 

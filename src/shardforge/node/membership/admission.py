@@ -34,7 +34,7 @@ from shardforge.server.sessions import Sessions
 from shardforge.sql.session.process import Origin
 from shardforge.storage.layout import NodeIdentity
 
-IS_OPEN: Final = Method("join.open", NOTHING, bool)
+IS_OPEN: Final = Method("join.open", NOTHING, bool)  # COMPAT 0.6
 """Nodes of release 0.6 ask the controller whether any machine may join, in order to warn of it."""
 LOOPBACK: Final = Origin("127.0.0.1", 0)
 

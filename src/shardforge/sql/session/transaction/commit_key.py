@@ -99,7 +99,7 @@ def check_nothing_shown(session: SessionState) -> None:
 def record(session: SessionState, transaction: Transaction) -> None:
     """Let the key be committed with the transaction; one that has written nothing needs no record."""
     if session.settings.commit_key and transaction.has_written:
-        # A node of 0.5.0, at which the client may try again, takes the tables that foreign keys check for written.
+        # Tables whose rows were only locked are recorded too, so a retry may write to them.
         remember(transaction, _place(session), KeyRecord(_tables_locked(session, TableLockMode.ROW_SHARE)))
 
 
