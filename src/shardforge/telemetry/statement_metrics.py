@@ -22,7 +22,7 @@ class StatementMetrics(NamedTuple):
 
     identity: Identity
     text: str
-    search_path: str  # COMPAT 0.6
+    search_path: str
     """Only the console of release 0.6.0 reads this."""
     calls: int
     rows: int

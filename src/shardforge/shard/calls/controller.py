@@ -20,7 +20,7 @@ class Allocate(Call["News"], frozen=True, tag=30):
     after: Timestamp = Timestamp(0)
     segment: Timestamp = INFINITY
     """The newest segment of the caller's timeline."""
-    unused_node: int = 0  # COMPAT 0.6
+    unused_node: int = 0
     unused_shards: Sequence[tuple[int, int]] = ()
     """Release 0.6.0 still sends these two fields, so no others can take their places."""
 

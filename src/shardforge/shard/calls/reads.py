@@ -23,7 +23,7 @@ class Found(Answer, frozen=True, tag=103):
     """The versions of the first keys, at least of one."""
 
     versions: Sequence[Entry]
-    unused: int = 0  # COMPAT 0.6
+    unused: int = 0
     """Release 0.6.0 still sends this field, so no other one can take its place."""
 
 
