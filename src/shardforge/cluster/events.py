@@ -23,9 +23,7 @@ EVENTS_MAX: Final = 200
 
 
 class Event(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """One event. Its text is readable without authentication, so it must not contain row values or backup
-    destinations.
-    """
+    """One event. Unprivileged callers can read it, so it must not contain row values or backup destinations."""
 
     position: int
     """The sort key: the event's time, raised above the log's last event so that a slow clock cannot make it

@@ -251,7 +251,7 @@ def _shard(shard: ShardStatus, alive: Collection[NodeId], wanted: int) -> dict[s
 
 
 def for_anybody(status: dict[str, Any]) -> dict[str, Any]:
-    """Redact the document for unauthenticated callers: no row values, job errors or backup locations."""
+    """Redact the document for unprivileged callers: no row values, job errors or backup locations."""
     backups = status.get("backups")
     if backups is not None:
         error = backups["last_error"]

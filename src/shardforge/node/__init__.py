@@ -1,20 +1,22 @@
-"""This package assembles a running node from the other packages, and manages the cluster.
+"""Assembles a running node from the other packages, and manages the cluster.
 
-`Node` is the entry point: it is started from a configuration, and stopped again. Start reading at `node.py`. The
-*controller* is the process that leads the meta shard. An *incarnation* is one stay of a node on the roster.
+`Node` is the entry point: it is started from a configuration, and later stopped. Start reading at `node.py`. The
+*controller* is the process that leads the meta shard. An *incarnation* is one period of a node's membership on the
+roster.
 
-    the assembly             node  parts  environment (what differs in the simulator)  memory_disk
-    joining and belonging    membership/  keyring
-    every node's duties      agent  reports  shard_leaders  admin  public  metrics  space
-    serving clients          lifecycle (when incarnations begin and end)  incarnation (what one has)  stale_reads
-    stopping                 leadership
+    assembly                 node  parts  environment (what the simulator replaces)  memory_disk
+    joining and membership   membership/  keyring
+    duties of every node     agent  reports  shard_leaders  admin  public  metrics  space
+    serving clients          lifecycle (starts and ends incarnations)  incarnation (their components)  stale_reads
+    shutdown                 leadership
     the cluster controller   controller/
-    after a loss             recovery  unreadable
+    after data loss          recovery  unreadable
 
-The decisions about the cluster are plain functions in `cluster/`; this package collects their input and acts on them.
+Decisions about the cluster are plain functions in `cluster/`. This package collects their inputs and acts on the
+results.
 
-Invariants: no lock, cache or plan of an incarnation outlives it. A stop needs no clean-up to be safe, because every
-start is a recovery.
+Invariants: no lock, cache or plan outlives its incarnation. Stopping is safe without any cleanup, because every start
+performs crash recovery.
 """
 
 from shardforge.node.environment import Environment

@@ -1,6 +1,7 @@
-"""The administrative requests that any node accepts: cluster status, removing a node, and giving one up.
+"""Handles administrative requests: cluster status, removing nodes, and splitting, merging and moving shards.
 
-The controller answers; any other passes the question on. Where nobody leads, a node tells what it knows itself.
+Any node accepts them and forwards them to the controller. If there is no controller, a node answers a status request
+from its own knowledge.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ ALIVE_SECONDS = 3 * ROUND_SECONDS
 
 
 class Operations:
-    """The operations of one node."""
+    """The administrative operations that one node offers."""
 
     def __init__(
         self,
@@ -93,10 +94,10 @@ class Operations:
         calls.serve(ACCEPT_LOSS, self._on_accept_loss)
         calls.answer(END_QUARANTINE, self._on_end_quarantine)
 
-    # ---- asked here ------------------------------------------------------------------------------
+    # ---- entry points on this node ---------------------------------------------------------------
 
     async def status(self) -> dict[str, Any]:
-        """The status document, by the controller where there is one."""
+        """Return the status document, from the controller if there is one."""
         controller_node = self._peering.controller_node()
         if controller_node is not None and controller_node != self._host.node:
             try:
@@ -113,7 +114,10 @@ class Operations:
         return self._own_status(controller_node, problems, dict(zip(nodes, jobs, strict=True)))
 
     async def _jobs_of(self, node: NodeId) -> list[JobStatus] | None:
-        """A node's jobs, or None if it cannot say. In its regular reports they would cost an idle cluster much."""
+        """Fetch a node's jobs, or None on failure.
+
+        They are left out of regular reports to keep an idle cluster cheap.
+        """
         try:
             jobs = await self._calls.to(node, JOBS, None)
         except DatabaseError:
@@ -124,7 +128,7 @@ class Operations:
         return self._host.jobs.statuses()
 
     async def status_for_stranger(self, standing: Standing, _body: bytes) -> bytes:
-        """The status document for a command. Only an operator sees keys of rows, and where the backups are."""
+        """Return the status document for the command line. Only an operator sees row keys and backup locations."""
         status = await self.status()
         return json.dumps(for_anybody(status) if standing is Standing.UNKNOWN else status).encode()
 
@@ -134,27 +138,30 @@ class Operations:
         return cast("dict[str, Any]", json.loads(answer))
 
     async def leave(self, node: NodeId) -> None:
-        """Have a node drained; it has left when `status` has it no more. Raises DatabaseError."""
+        """Start draining a node. It has left once `status` no longer lists it. Raises DatabaseError."""
         await self._calls.to_controller(LEAVE, node)
 
     async def decommission(self, node: NodeId) -> None:
-        """Do without a node that will not come back. Raises DatabaseError."""
+        """Remove a node that is permanently lost. Raises DatabaseError."""
         await self._calls.to_controller(DECOMMISSION, node)
 
     async def split(self, shard: ShardId, at: bytes) -> ShardId:
-        """Split a shard at a key, or where it balances (no key); the new shard. Raises DatabaseError."""
+        """Split a shard at a key, or in the middle if `at` is empty. Returns the new shard. Raises DatabaseError."""
         return await self._calls.to_controller(SPLIT, (shard, at))
 
     async def merge(self, shard: ShardId) -> ShardId:
-        """Make the next shard a part of one; which that was. Raises DatabaseError."""
+        """Merge the following shard into this one, and return the absorbed shard's id. Raises DatabaseError."""
         return await self._calls.to_controller(MERGE, shard)
 
     async def move(self, shard: ShardId, source: NodeId, target: NodeId) -> None:
-        """Give one replica of a shard another home; return when it has. Raises DatabaseError."""
+        """Move one replica of a shard, and wait until the move has finished. Raises DatabaseError."""
         await self._calls.to_controller(MOVE, (shard, source, target))
 
     async def scatter(self, database: str, schema: str, table: str) -> tuple[int, int]:
-        """Have all shards, or those of a table ("" is all), made even: moves, transfers. Raises DatabaseError."""
+        """Spread a table's shards evenly, or all shards if `table` is "".
+
+        Returns the numbers of moves and leader transfers. Raises DatabaseError.
+        """
         return await self._calls.to_controller(SCATTER, (database, schema, table))
 
     def leader_of(self, shard: ShardId) -> NodeId | None:
@@ -165,9 +172,9 @@ class Operations:
         return self._require().sight_of(shard).leader
 
     def known(self) -> Known:
-        """This node's knowledge of the shards.
+        """Count the unhealthy shards that this node knows about.
 
-        Unless it is the controller, it knows only whether they have leaders and voters.
+        A node other than the controller knows only whether its own shards have a leader and enough voters.
         """
         controller_node = self._peering.controller_node()
         if self._lifecycle.controller is not None or controller_node is None:
@@ -181,7 +188,7 @@ class Operations:
             sum(g.lead is None for g in groups),
         )
 
-    # ---- the controller's part -------------------------------------------------------------------
+    # ---- handlers on the controller --------------------------------------------------------------
 
     async def _on_status(self, _body: bytes) -> bytes:
         return json.dumps(await self.status()).encode()
@@ -251,7 +258,7 @@ class Operations:
         problems: Problems | None = None,
         jobs: dict[NodeId, list[JobStatus] | None] | None = None,
     ) -> dict[str, Any]:
-        """`problems` of replicas and `jobs` of nodes, as they were found just now."""
+        """Build the status from this node's knowledge, with freshly collected replica `problems` and node `jobs`."""
         controller = self._lifecycle.controller
         host = self._host
         members = self._peering.book.members if controller is None else present(controller.members)
@@ -337,7 +344,7 @@ class Operations:
 
 
 def _unreported(shard: ShardDescriptor) -> ShardStatus:
-    """A shard whose nodes have all been silent since the controller began."""
+    """The status of a shard whose nodes have all been silent since the controller started."""
     return ShardStatus(shard.id, shard.span, None, 0, 0, 0, ConfState(), {}, 0)
 
 

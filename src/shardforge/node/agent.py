@@ -1,7 +1,8 @@
-"""A member's side of the cluster's controller: it reports, makes and removes replicas, and learns of the others.
+"""Implements each member's side of the controller protocol: reporting, and creating and removing replicas.
 
-The controller asks; nothing here decides. The address book is kept in the data directory, so that a node that starts
-finds the others before any of them has spoken to it. The cluster's version comes with the book, and is kept there too.
+The controller makes all decisions, and the agent only responds. The controller also distributes the *address book*,
+which lists the members, their addresses and the cluster version. The agent persists it in the data directory, so that a
+restarted node can find the others before any of them contacts it.
 """
 
 from __future__ import annotations
@@ -41,12 +42,12 @@ from shardforge.txn.shards.shardmap import NOBODY
 from shardforge.versions import Age, VersionState
 
 BELIEF_SECONDS = 3.0
-"""How long a node without the meta shard believes that whoever asked it last is still the controller."""
+"""How long a node without the meta shard assumes that the node that last polled it is still the controller."""
 
 REPORT = Method("poll", Poll, NodeReport, 1.0)
-"""Asks a node how it is, and tells it who the others are unless it knows."""
+"""Requests a node's report, and sends it the address book if its copy is outdated."""
 CREATE = Method("create", list[ShardDescriptor], NOTHING, 10.0)
-"""Asks a node to make room for replicas of shards, given without voters."""
+"""Asks a node to create empty replicas. The descriptors list no voters."""
 DROP = Method("drop", list[Drop], NOTHING, 10.0)
 """Asks a node to remove replicas."""
 
@@ -54,7 +55,7 @@ log = logging.getLogger("shardforge.cluster")
 
 
 class NodeAgent:
-    """One node among others."""
+    """One node's interface to the controller and to the other members."""
 
     release = __version__
 
@@ -69,13 +70,13 @@ class NodeAgent:
         live: LiveConfig,
     ) -> None:
         self.version = version = directory.version
-        """It changes only when the change is durable."""
+        """The version state, which changes only after the change is durable."""
         self.gate = services.host.gate
         self.timekeeper = services.timekeeper
         self._live = live
         self._is_exposed = is_exposed(live.now.cluster)
         self._written: VersionState | None = version
-        """None after a write that has failed, and may have happened."""
+        """The version state on disk. None after a failed write, whose outcome is unknown."""
         self._keeping_version = asyncio.Lock()
         self.book = AddressBook(0, NodeId(0), [])
         self._host = host = services.host
@@ -86,25 +87,25 @@ class NodeAgent:
         self._blocking = blocking
         self._clock = clock
         self.address = address
-        """Where others reach this node."""
+        """Returns the address at which other nodes reach this one."""
         self.locality = live.now.cluster.locality
-        """Where this node stands, as it is configured."""
+        """This node's configured locality."""
         self.on_book: Callable[[], None] = lambda: None
-        """Told when a controller has sent a newer book. A node without a vote learns so who leads."""
+        """Called when a controller sends a newer book. This is how a non-voting node learns of a new controller."""
         self._asked_at = 0.0
         self._made_at = clock.monotonic_ns() / 1e9
         known = directory.identity
         nodes = [(NodeId(node), address) for node, address in zip(known.members, known.addresses, strict=False)]
         self.learn(AddressBook(0, NodeId(0), nodes, [NodeId(node) for node in known.observers]))
         self.calls = Calls(host.node, host.detours, self.controller_node)
-        """How this node asks others, and itself."""
+        """Makes calls to other nodes, and to this one."""
         self.link_watch = LinkWatch(services, lambda: self.book)
         self.calls.answer(REPORT, self._on_report)
         self.calls.answer(CREATE, self._on_create)
         self.calls.answer(DROP, self._on_drop)
 
     def report(self) -> NodeReport:
-        """This node's present report."""
+        """Build this node's current report."""
         report = self._reporter.report(self.address(), self.release, self.locality)
         holds = self._live.now.cluster.hold_version
         pinned_at, room = self.version.pinned_at, self._host.shard_room
@@ -122,16 +123,16 @@ class NodeAgent:
         )
 
     async def report_from(self, node: NodeId, last: NodeReport | None) -> NodeReport:
-        """Ask a node for its report, as the controller. It has this node's book afterwards, unless that is outdated.
+        """Poll a node as the controller. Afterwards the node has this node's book, unless it had a newer one.
 
-        `last` is its last report, which tells what need not be sent again. Raises DatabaseError.
+        `last` is its previous report, which shows what need not be sent again. Raises DatabaseError.
         """
         book = self.book
         if last is not None and last.book == book.age:
             report = await self._poll(node, book.age, None, last.edition)
             if last.edition and report.edition == last.edition:
                 report = replace(report, shards=report.meta_shard + last.data_shards)
-            if report.book >= book.age:  # else it has restarted
+            if report.book >= book.age:  # otherwise it has restarted
                 return report
         return await self._poll(node, book.age, book, 0)
 
@@ -142,14 +143,14 @@ class NodeAgent:
         return report
 
     def record_event(self, text: str) -> Event:
-        """Log what has happened to the cluster, and add it to the events."""
+        """Log a cluster event, and add it to the event log."""
         log.info("%s", text)
         return self.events.record(self._clock.wall_us(), text)
 
-    # ---- who the others are ----------------------------------------------------------------------
+    # ---- the address book ------------------------------------------------------------------------
 
     def learn(self, book: AddressBook) -> None:
-        """Take over an address book."""
+        """Adopt an address book."""
         here = self._host.node
         before = dict(self.book.nodes)
         self.book = book
@@ -164,7 +165,7 @@ class NodeAgent:
         ]
 
     async def keep(self) -> None:
-        """Write the address book down, where a start finds it."""
+        """Persist the address book for the next start."""
         await self.keep_version()
         directory = self._directory
         known = directory.identity
@@ -182,10 +183,10 @@ class NodeAgent:
             await self._blocking.run(lambda: directory.write_identity(identity))
 
     async def keep_version(self) -> None:
-        """Write down what the book says of the cluster's version, and then act on it. Raises StorageError."""
+        """Persist the book's cluster version, and only then activate it. Raises StorageError."""
         async with self._keeping_version:
             book, directory = self.book, self._directory
-            if not book.term:  # no controller has made it
+            if not book.term:  # the book did not come from a controller
                 return
             state = self.version.after_hearing(book.cluster_version, book.proposed_version, book.age)
             if isinstance(directory, MemoryDisk):
@@ -197,7 +198,7 @@ class NodeAgent:
             self.version, self.gate.version = state, state.version
 
     def controller_node(self) -> NodeId | None:
-        """The controller, as far as this node knows: the meta shard's leader, or the node that asked last."""
+        """The presumed controller: the meta shard's leader, or else the node that last polled this one."""
         meta = self._host.find_meta()
         if meta is not None and self._host.node in meta.group.members.voters:
             return meta.group.lead
@@ -207,10 +208,10 @@ class NodeAgent:
 
     @property
     def unasked_seconds(self) -> float:
-        """How long no controller has asked this one anything, since it started at the most."""
+        """The seconds since a controller last polled this node, or since it started if none has."""
         return self._clock.monotonic_ns() / 1e9 - max(self._asked_at, self._made_at)
 
-    # ---- what the controller asks --------------------------------------------------------------
+    # ---- requests from the controller ------------------------------------------------------------
 
     async def _on_report(self, poll: Poll) -> NodeReport:
         events = None if poll.events is None else self.events.answer(poll.events)
@@ -221,27 +222,27 @@ class NodeAgent:
         book = self.book if poll.book is None and poll.age == self.book.age else poll.book
         if book is None:
             return self.report()
-        if book.term >= self.book.term:  # the question of a former controller may come late
+        if book.term >= self.book.term:  # a former controller's poll may arrive late
             self._asked_at = self._clock.monotonic_ns() / 1e9
         if book.age > self.book.age:
             self.learn(book)
             self.on_book()
             await self.keep()
         else:
-            with suppress(StorageError):  # the disk failed when the book came, and the next question tries again
+            with suppress(StorageError):  # retry a write that failed when the book arrived
                 await self.keep_version()
         report = self.report()
         return replace(report, shards=report.meta_shard) if poll.edition and poll.edition == report.edition else report
 
     async def _on_create(self, wanted: list[ShardDescriptor]) -> None:
-        """Make room for replicas that are not here. Raises StorageError."""
+        """Create empty replicas of the shards that this node lacks. Raises StorageError."""
         here = {replica.id for replica in self._host.replicas}
         if left := [shard.id for shard in wanted if shard.id in self._host.lost]:
             raise StorageError(f"damaged replicas of shards {left} are still here", "55000")
         missing = [shard for shard in wanted if shard.id not in here and not shard.voters]
         for shard in missing:
             if any(replica.descriptor.span.overlaps(*_bounds(shard)) for replica in self._host.live):
-                # Another replica here has yet to be split, and makes this one when it is.
+                # A local replica has yet to apply the split, which will create this one.
                 raise StorageError(f"the keys of shard {shard.id} are in another shard here", "55000")
         if (room := self._host.shard_room) is not None and len(missing) > room:
             raise no_room([self._host.node])
@@ -252,11 +253,11 @@ class NodeAgent:
             self._host.adopt(missing)
         except OSError as error:
             raise failure(error, "make room for a replica") from error
-        if missing:  # who asks may not know yet that a split made one
+        if missing:  # the caller may not know yet that a split created one
             log.info("this node was given replicas of shards %s", [shard.id for shard in missing])
 
     async def _on_drop(self, drops: list[Drop]) -> None:
-        """Remove replicas that their groups removed, or whose shards have ended. Raises StorageError."""
+        """Delete replicas that were removed from their groups, or whose shards were merged. Raises StorageError."""
         kept: StorageError | None = None
         for drop in drops:
             replica = self._host.find(drop.shard)
@@ -277,7 +278,7 @@ class NodeAgent:
             raise kept
 
     def _absorbed(self, drop: Drop) -> bool:
-        """Whether nothing here needs a shard that has ended: its keys are in another durably, or are not here."""
+        """Whether a merged shard can be deleted: a local replica has durably absorbed it, or none needs to."""
         having = [one for one in self._host.replicas if drop.shard in one.descriptor.absorbed]
         if having:
             return all(replica.recorded for replica in having)
@@ -288,7 +289,7 @@ class NodeAgent:
         await self._host.drop(shard)
         try:
             await self._remove_files(shard, damage, ended=ended)
-        except OSError as error:  # the group asks for it again, until the disk is well
+        except OSError as error:  # the request is repeated until the disk works again
             kept = failure(error, f"remove the replica of shard {shard}")
             self._host.lost[shard] = damage or DamageError(kept.message)
             raise kept from error
@@ -300,7 +301,7 @@ class NodeAgent:
             directory.shards.pop(shard, None)
             return
         if not ended:
-            # First: a founder that lost its shards to others would found the cluster again, empty, when it starts.
+            # Do this first, or a founder without shards would found the cluster again, empty, at its next start.
             await self._blocking.run(directory.found_no_more)
         if damage is None:
             await self._blocking.run(lambda: directory.remove_shard(shard))

@@ -1,7 +1,7 @@
-"""All that a node takes from the world around it.
+"""Defines the external dependencies of a node: clocks, randomness, threads, network and storage.
 
-A server, the simulator, the benchmark of virtual cores and the cluster of a test run the same `Node`. They differ only
-in this value, whose defaults are the real machine.
+A server, the simulator, the virtual-core benchmark and test clusters all run the same `Node`, and differ only in its
+`Environment`. The defaults use the real machine.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from shardforge.txn.hosts import report_failure
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Environment:
-    """The world of one node. The node closes what it opens here."""
+    """The injected dependencies of one node. The node closes whatever it opens through them."""
 
     # ---- the process -----------------------------------------------------------------------------
 
@@ -49,48 +49,54 @@ class Environment:
     clock: Clock = field(default_factory=SystemClock)
     random: Random = field(default_factory=Random)
     token: Callable[[int], str] = secrets.token_hex
-    """Gives a number of bytes that nobody can guess, as hexadecimal digits."""
+    """Returns the given number of unpredictable bytes, as hexadecimal digits."""
     open_threads: Callable[[], Threads] = ThreadBlocking
     workers: Launcher | None = None
-    """Starts the workers for bulk work. None: they are processes, or work in place under the memory engine."""
+    """Starts the workers for bulk work. With None they are subprocesses, or run in-process under the memory engine."""
     read_config: Callable[[], Awaitable[Config]] | None = None
-    """Reads the configuration again. None: a program has given it, and it stays."""
+    """Rereads the configuration. None if a program supplied the configuration, which then never changes."""
     read_key: Callable[[SecurityConfig], Awaitable[ClusterKey]] = read_configured_key
     """Reads the cluster key of a node whose disk has none."""
     siblings: Siblings | None = None
-    """The processes of this machine, if a parent runs them all."""
+    """The processes of this machine, if one parent process runs them all."""
 
     # ---- the network -----------------------------------------------------------------------------
 
     open_network: Callable[[NodeId, str, Random], Endpoint] = PeerNetwork
     listen: Callable[[Server], Awaitable[tuple[str, int]]] = Server.listen
-    """Lets clients and other nodes reach a server, and returns its address."""
+    """Makes a server accept clients and other nodes, and returns its address."""
     listening_since: float | None = None
-    """When the address was opened, by the monotonic clock, if members may have dialled it before the node's start."""
+    """The monotonic time at which the address was opened, if members may have dialled it before the node started."""
     secret: str = field(default="", repr=False)
-    """Makes the node private: it trusts no address, and accepts this in place of any role's password."""
+    """If set, the node is private: it trusts no address, and accepts this secret instead of any role's password."""
     upstreams: Upstreams = field(default_factory=LibpqUpstreams)
 
     # ---- storage ---------------------------------------------------------------------------------
 
     files: Files = OS_FILES
     engines: Engines | None = None
-    """They lie in the data directory, whichever engine is configured. None: RocksDB does, and memory has none."""
+    """Storage engines in the data directory that override the configured one.
+
+    With None, RocksDB uses the data directory, and the memory engine has none.
+    """
     writes_logs: bool = True
-    """Whether the messages of this process go to files in the data directory."""
+    """Whether this process writes its log messages to files in the data directory."""
     disk: MemoryDisk = field(default_factory=MemoryDisk)
-    """It takes the place of the data directory under the memory engine."""
+    """Replaces the data directory under the memory engine."""
     open_mirrors: Callable[[Host], Mirroring] | None = None
-    """Opens the replicas of the machine's other processes. None: from their files, if there are `siblings`."""
+    """Opens the replicas of the machine's other processes.
+
+    With None they are read from their files, if there are `siblings`.
+    """
     open_archive: OpenArchive = open_stored
     open_followed: OpenFollowed = open_source
 
     # ---- what the simulator varies beyond the configuration --------------------------------------
 
     release: type[NodeAgent] = NodeAgent
-    """The agent, which says what release this is and which versions it knows."""
+    """The agent class, which determines the release and the cluster versions that this node supports."""
     placement: Settings | None = None
-    """The bounds of the controller's moves. None: those of the configuration."""
+    """The limits for the controller's moves. With None they come from the configuration."""
     replica_options: ReplicaOptions | None = None
     on_failure: Callable[[Replica, Exception], None] = report_failure
-    """Is called when a replica had to stop."""
+    """Called when a replica has stopped because of an error."""

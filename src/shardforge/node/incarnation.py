@@ -1,7 +1,7 @@
-"""The parts of one membership of a node: the store, the catalog and the instance that sessions belong to.
+"""Builds the components of one incarnation: the store, the catalog and the instance that runs sessions.
 
-All of it is built when the node joins the others, and dropped when it stops or was declared dead. So nothing that the
-others have given up on (locks, caches, reserved numbers, plans) can outlive it.
+They are built when the node joins the roster, and discarded when it stops or is declared dead. State that the other
+nodes have written off (locks, caches, reserved numbers, plans) therefore cannot outlive the incarnation.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ def _statements(instance: Instance) -> int:
 def _columnar(
     instance: Instance, config: ColumnsConfig, store: Store, workers: Workers, renewer: Renewer, machine: NodeId | None
 ) -> ColumnarQueries:
-    """The service that answers large queries. Nothing is loaded or copied before there is a large table."""
+    """Build the service for large queries. It loads and copies nothing until there is a large table."""
     catalog, clock, spill = instance.catalog, instance.clock, instance.spill
     if machine is not None:
         return ColumnarQueries(SharedCopy(machine, catalog, store.membership, clock, config, spill), instance.telemetry)
@@ -74,7 +74,7 @@ def _columnar(
 
 
 class Incarnation:
-    """One membership. Made by `begin`."""
+    """One period of membership on the roster. Create it with `begin`."""
 
     def __init__(self, store: Store, instance: Instance) -> None:
         self.store = store
@@ -95,12 +95,12 @@ class Incarnation:
     ) -> Incarnation:
         """Wait until a controller admits this node, and load the catalog.
 
-        `started` has the machine's wall and monotonic clocks at the node's start.
-        `machine`: see `Member`. `further` gives the processes whose machine this node is.
+        `started` holds the machine's wall and monotonic clocks at the node's start. For `machine`, see `Member`.
+        `further` returns the other processes of this machine, if this node is its first.
         """
         config, blocking = apportioned(live.now), services.blocking
         host, store = services.host, await join_store(services, config)
-        host.damaged()  # what was met just now counts from the first statement on
+        host.damaged()  # so that corruption found just now applies from the first statement
         try:
             clock = await services.timekeeper.checked_clock()
             catalog = await CatalogStore.open(
@@ -161,7 +161,7 @@ class Incarnation:
         return incarnation
 
     async def _prepare_logins(self) -> None:
-        """No client may come in before the rules and the first password hold."""
+        """Load the access rules and set the initial password, which must happen before any client connects."""
         await read_settings(self.instance)
         role, security = self.instance.catalog.role_named(SUPERUSER), self.instance.config.security
         if role is not None and role.verifier is None and (password := await read_first_password(security)):
@@ -173,7 +173,7 @@ class Incarnation:
                 await session.close()
 
     async def end(self) -> None:
-        """Stop what works in the background. Sessions have been ended before."""
+        """Stop all background work. The sessions must already have ended."""
         await self.instance.end()
         await self.instance.catalog.close()
         await self.store.end()

@@ -1,7 +1,7 @@
-"""Runs `cluster verify --constraints` at the node that was asked, while the command polls for its findings.
+"""Runs `cluster verify --constraints` on the node that received it, while the command polls for findings.
 
-A check may take hours, and keeps a snapshot. So it ends by itself when nobody polls it any more.
-It sends other nodes only ordinary reads, which the previous release answers too.
+A check may take hours and holds a snapshot, so it cancels itself when it is no longer polled. It sends only ordinary
+reads to other nodes, which the previous release also supports.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ FINDINGS_A_POLL: Final = 200
 
 
 class CheckProgress(msgspec.Struct, frozen=True):
-    """How many tables are checked, and the next findings."""
+    """The number of tables checked so far, and the next batch of findings."""
 
     tables: int
     checked: int
@@ -37,9 +37,9 @@ class CheckProgress(msgspec.Struct, frozen=True):
 
 
 BEGIN_CHECK = Method("constraints.begin", NOTHING, tuple[NodeId, int])
-"""It returns the node and the number of a new check."""
+"""Starts a check, and returns its node and its number."""
 POLL_CHECK = Method("constraints.poll", tuple[NodeId, int, int], CheckProgress, 20.0)
-"""It takes those two, and the number of findings that the caller has."""
+"""Takes the check's node and number, and the count of findings that the caller already has."""
 
 
 class IntegrityChecks:
@@ -49,7 +49,7 @@ class IntegrityChecks:
         self._node = node
         self._calls = calls
         self._instance = instance
-        self._last = clock.wall_us()  # so a number from before a restart names no new check
+        self._last = clock.wall_us()  # so that a number from before a restart never matches a new check
         self._running: dict[int, tuple[IntegrityCheck, asyncio.Task[None], Signal]] = {}
         calls.answer(BEGIN_CHECK, self._on_begin)
         calls.answer(POLL_CHECK, self._on_poll)
@@ -75,7 +75,7 @@ class IntegrityChecks:
 
     async def _on_poll(self, asked: tuple[NodeId, int, int]) -> CheckProgress:
         node, number, known = asked
-        if node != self._node:  # a load balancer has chosen another node for this call
+        if node != self._node:  # a load balancer routed this call to a different node
             return await self._calls.to(node, POLL_CHECK, asked)
         if number not in self._running:
             raise self._interrupted()

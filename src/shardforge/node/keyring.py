@@ -1,4 +1,4 @@
-"""A node's copy of the cluster key, and the controller's work of giving it to all members (`cluster.key`)."""
+"""Holds a node's copy of the cluster key, and distributes it from the controller (see `cluster.key`)."""
 
 from __future__ import annotations
 
@@ -26,14 +26,17 @@ KEY_STATE: Final = Method("key.state", NOTHING, KeyState, seconds=2.0)
 GIVE_KEY: Final = Method("key.give", ClusterKey, NOTHING, seconds=5.0)
 ROUND_SECONDS: Final = 0.5
 SILENT_ATTEMPTS: Final = 3
-"""One failure means nothing: a node that drops the old secret ends the connection before it answers."""
+"""The failed attempts after which a member is reported.
+
+One failure is normal, because a node that drops the old secret closes the connection before it responds.
+"""
 SECRET_LETTERS_MIN: Final = 16
 
 log = logging.getLogger("shardforge.cluster")
 
 
 async def read_configured_key(security: SecurityConfig) -> ClusterKey:
-    """`configured_key`, with its file read on a thread. Raises StorageError."""
+    """Run `configured_key`, reading the file on a thread. Raises StorageError."""
     if not security.cluster_key_file:
         return ClusterKey()
     return await read_side_file("security.cluster_key_file", lambda: configured_key(security))
@@ -58,7 +61,7 @@ def configured_key(security: SecurityConfig) -> ClusterKey:
 
 
 class Keyring:
-    """Holds this node's key, and answers the controller's calls about it."""
+    """Holds this node's key, and handles the controller's calls about it."""
 
     def __init__(
         self,
@@ -67,14 +70,14 @@ class Keyring:
         keep: Callable[[ClusterKey], Awaitable[None]],
         new_secret: Callable[[], str],
     ) -> None:
-        """`keep` makes a key durable, and then lets the network use it."""
+        """`keep` persists a key, and then activates it in the network."""
         self.key = key
         self.distributed_step = -1
-        """The last step that this node, as the controller, has given to all members."""
+        """The last step that this node, as the controller, has distributed to all members."""
         self.awaited: list[NodeId] = []
-        """The members that it keeps failing to give the key to."""
+        """The members to which distributing the key keeps failing."""
         self.changed = asyncio.Event()
-        """Makes the controller's job run again."""
+        """Set this to trigger the controller's job."""
         self._calls = calls
         self._keep = keep
         self.new_secret = new_secret
@@ -84,7 +87,7 @@ class Keyring:
         calls.answer(GIVE_KEY, self._on_give)
 
     async def held(self) -> ClusterKey:
-        """This node's key, as soon as it has one."""
+        """Return this node's key, waiting until it has one."""
         if not self.key.secret:
             await self._held.wait()
         return self.key
@@ -106,7 +109,7 @@ class Keyring:
         return Job("cluster key", Lifetime.CONTROLLER, distribute, self.changed.wait, at_once=True, backoff=backoff)
 
     async def distribute(self, coordinator: Coordinator, members: Callable[[], Sequence[Member]], clock: Clock) -> None:
-        """Return when every member requires the key, and no rotation is in progress. Only the controller calls this."""
+        """Distribute the key until every member requires it and no rotation is in progress. Runs on the controller."""
         self.changed.clear()
         key = await self.update(coordinator, lambda stored: stored)
         while True:
@@ -121,7 +124,7 @@ class Keyring:
                 )
 
     async def update(self, coordinator: Coordinator, change: Callable[[ClusterKey], ClusterKey]) -> ClusterKey:
-        """Change the key in the meta shard, and take it. The first controller stores its own, or a new one."""
+        """Change the key in the meta shard, and adopt it. The first controller stores its own key, or a new one."""
 
         async def write(transaction: Transaction) -> ClusterKey:
             await transaction.lock([KEY_ROW], LockStrength.UPDATE, WaitPolicy.BLOCK)
@@ -145,7 +148,7 @@ class Keyring:
             try:
                 if not holds(await self._calls.to(node, KEY_STATE, None), key):
                     await self._calls.to(node, GIVE_KEY, key)
-            except DatabaseError as error:  # it is down
+            except DatabaseError as error:  # the node is down
                 log.debug("node %d does not get the cluster key now: %s", node, error)
             else:
                 holders.add(node)
@@ -160,5 +163,5 @@ class Keyring:
 
 
 def _advanced_from(distributed: ClusterKey, stored: ClusterKey) -> ClusterKey:
-    """Another controller may have taken the step already."""
+    """Advance the key, unless another controller has already done so."""
     return advanced(stored) if stored == distributed else stored

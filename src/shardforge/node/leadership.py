@@ -1,4 +1,4 @@
-"""How a node that stops gives away the shards that it leads, so that none of them waits for an election."""
+"""Transfers a stopping node's leaderships, so that none of its shards has to wait for an election."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from shardforge.shard.replica.replica import Replica
 
 ROUNDS: Final = 6
 ROUND_SECONDS: Final = 0.5
-"""How long a voter has to take over, before another one is asked."""
+"""How long a voter has to take over before another one is tried."""
 
 log = logging.getLogger("shardforge.node")
 
 
 async def hand_over(host: Host, alive: Collection[NodeId]) -> None:
-    """Share this node's leaderships among the voters that are `alive`. Return when they lead, or after a while."""
+    """Spread this node's leaderships over the `alive` voters. Returns when they lead, or after `ROUNDS` attempts."""
     asked: Counter[tuple[ShardId, NodeId]] = Counter()
     given: Counter[NodeId] = Counter()
 
     def heirs(replica: Replica) -> list[NodeId]:
         others = [NodeId(node) for node in replica.group.members.voters if node != host.node and node in alive]
-        # Without a majority beside this node, the shard stands still whoever leads it.
+        # If the other live voters are not a majority, the shard is unavailable whichever node leads it.
         return others if 2 * len(others) > len(replica.group.members.voters) else []
 
     def heir(replica: Replica) -> NodeId:

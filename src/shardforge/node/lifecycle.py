@@ -1,9 +1,10 @@
-"""The life of a node among the others: it joins, serves its clients, and joins again when it was declared dead.
+"""Runs a node's lifecycle: it joins the roster, serves clients, and rejoins after being declared dead.
 
-While it leads the meta shard, it also looks after the cluster. Sessions do not notice who does that.
-While it is excluded because of a cut link, it has no incarnation.
+While the node leads the meta shard, it also runs the controller, which is transparent to sessions. While it is excluded
+because of a cut link, it has no incarnation.
 
-Invariant: every incarnation that was begun is ended, once, whoever is cancelled meanwhile. Its sessions end with it.
+Invariant: every incarnation that was started is ended exactly once, regardless of cancellations. Its sessions end with
+it.
 """
 
 from __future__ import annotations
@@ -47,13 +48,13 @@ from shardforge.txn.store import Store
 
 BACKOFF: Final = (1.0, 1.0)
 TICK_SECONDS: Final = 0.5
-"""How often the lease is looked at. Ticks are counted rather than seconds, so a pause of this process counts once."""
+"""The interval between checks of the roster lease. Timeouts count ticks, so a pause of this process counts once."""
 STANDBY_TICKS: Final = 2
 """After this many ticks without a lease, new clients get stale reads."""
 CUT_OFF_TICKS: Final = 14
-"""After this many ticks, the sessions end, so that their clients turn to another node."""
+"""After this many ticks without a lease, the sessions are ended so that their clients move to another node."""
 FAILOVER_ROUND_TRIPS: Final = 50
-"""Far nodes wait this many round trips longer. Their votes often split, and each further election takes longer."""
+"""The extra round trips for which distant nodes wait. Their votes often split, and each further election is slower."""
 
 log = logging.getLogger("shardforge.node")
 
@@ -73,13 +74,13 @@ class Lifecycle:
         machine: NodeId | None,
         directory: DataDirectory | None,
     ) -> None:
-        """It starts and stops the `services`."""
+        """The lifecycle starts and stops the `services`."""
         live, telemetry, blocking = sessions.live, sessions.telemetry, services.blocking
         clock, randomness = environment.clock, environment.random
         started = clock.wall_us(), clock.monotonic_ns()
         self.services = services
         self.incarnation: Incarnation | None = None
-        """The present incarnation; None while this node joins."""
+        """The current incarnation, or None while this node is joining."""
         self.budget = sessions.budget
         self.budget.users["mirrors"] = lambda: services.copies.memory
         self.stale_reads = StaleReads(
@@ -130,7 +131,7 @@ class Lifecycle:
         self._tasks = Tasks()
         self._closing: asyncio.Task[None] | None = None
         self._first: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-        """The outcome of the first attempt to begin an incarnation."""
+        """The outcome of the first attempt to start an incarnation."""
 
     @property
     def controller(self) -> ClusterController | None:
@@ -138,7 +139,7 @@ class Lifecycle:
         return None if self._supervisor is None else self._supervisor.controller
 
     def follower_activity(self, record: Record) -> Activity:
-        """What the follower of a standby cluster is doing."""
+        """The current activity of a standby cluster's follower."""
         return Activity() if self._follower is None else self._follower.activity(record)
 
     def backup_status(self) -> dict[str, Any] | None:
@@ -155,7 +156,7 @@ class Lifecycle:
             await self.controller.splitting.announce(marks)
 
     def start(self) -> None:
-        """Begin to lead shards, and to join. The host has been started."""
+        """Start leading shards and joining the roster. The host must already be running."""
         self.services.start()
         self._links.start()
         self.stale_reads.start()
@@ -163,13 +164,13 @@ class Lifecycle:
         _ = self._host.jobs.start(job, self._tasks)
 
     async def first_incarnation(self) -> None:
-        """Return when this node serves for the first time. Raises DatabaseError when it cannot."""
+        """Wait until this node serves for the first time. Raises DatabaseError if the first attempt fails."""
         failure = await shielded(self._first)
         if failure is not None:
             raise failure
 
     def _refusal(self) -> str:
-        """Why new clients should not wait for this node. Empty if it can serve them, if only with stale reads."""
+        """Why new clients should not wait for this node. Empty if it can serve them, even if only with stale reads."""
         has_lease = self.incarnation is not None and self.incarnation.store.membership.held()
         stands_by = self.stale_reads.standby is not None and self.stale_reads.cut_off
         return self._links.refusal() or ("" if has_lease or stands_by else self._links.isolation())
@@ -190,11 +191,11 @@ class Lifecycle:
             await self._end(await self._watch(self.incarnation.store))
 
     async def _begin_serving(self) -> None:
-        await self._end("this node has met an internal error")  # only an error leaves an incarnation behind
+        await self._end("this node hit an internal error")  # only an error leaves an incarnation running here
         await self._wait_while_excluded()
         incarnation = await self._begin_unless_excluded()
         if incarnation is not None:
-            log.info("this node has joined the others, and serves")
+            log.info("this node has joined the cluster, and is serving")
             self._note_majority(is_lost=False)
             self._supervise(incarnation.store)
             backups = LocalCluster(incarnation.instance)
@@ -216,7 +217,10 @@ class Lifecycle:
         self._links.note_end(0)
 
     async def _begin_unless_excluded(self) -> Incarnation | None:
-        """A new process calls all others, so behind a cut it would never be ready."""
+        """Start an incarnation, aborting on exclusion.
+
+        A new process calls all others, so a cut would block it forever.
+        """
 
         async def begin() -> None:
             self.incarnation = await self._begin()
@@ -228,7 +232,7 @@ class Lifecycle:
             while not (beginning.done() or self._links.excluded):
                 await self._links.changed.wait()
         finally:
-            beginning.cancel()  # only once: it must undo what it has begun
+            beginning.cancel()  # cancel only once, so that it can undo its partial work
             await outlast(beginning)
         if not beginning.cancelled():
             beginning.result()
@@ -239,7 +243,7 @@ class Lifecycle:
             self._first.set_result(failure)
 
     async def _watch(self, store: Store) -> str:
-        """Return why the incarnation is over. Meanwhile this node stands by whenever it has no lease."""
+        """Wait until the incarnation must end, and return the reason. Without a lease, serve stale reads meanwhile."""
         membership, ticks = store.membership, 0
         while not membership.ended.done():
             if self._links.excluded:
@@ -255,22 +259,25 @@ class Lifecycle:
             elif ticks >= STANDBY_TICKS:
                 self.stale_reads.stand_by()
             await asyncio.wait([membership.ended], timeout=TICK_SECONDS)
-        return "the other nodes took this one for lost"
+        return "the other nodes declared this node dead"
 
     def _note_majority(self, *, is_lost: bool) -> None:
-        """An outage may leave no controller to record it, so each node records its own."""
+        """Record losing or regaining a majority. Each node does so itself, since there may be no controller."""
         if is_lost != self._lacks_majority:
             self._lacks_majority = is_lost
             reach = "no majority" if is_lost else "a majority again"
             self._peering.record_event(f"node {self._host.node} reaches {reach}")
 
     def _cut_off_ticks(self) -> float:
-        """Only nodes that still answer count for the round trip, so an isolated node does not wait longer."""
+        """The ticks without a lease after which sessions end.
+
+        Only responsive nodes add latency, so isolation adds none.
+        """
         round_trip_ms = self._host.surroundings.round_trip_ticks * self._host.timing.tick_ms
         return CUT_OFF_TICKS + FAILOVER_ROUND_TRIPS * round_trip_ms / 1000 / TICK_SECONDS
 
     async def _end(self, why: str) -> None:
-        """Return when the incarnation has ended, which it does though the caller be cancelled."""
+        """End the incarnation and wait for that. It completes even if the caller is cancelled."""
         incarnation, self.incarnation = self.incarnation, None
         self._backups = self._follower = None
         if incarnation is not None:
@@ -289,7 +296,7 @@ class Lifecycle:
     # ---- while it leads the meta shard -----------------------------------------------------------
 
     def _supervise(self, store: Store) -> None:
-        """Look after the cluster whenever this node is the controller."""
+        """Run the controller's jobs whenever this node leads the meta shard."""
         self._supervisor = Supervisor(
             self._live,
             self._peering,
@@ -309,11 +316,11 @@ class Lifecycle:
     # ---- stopping --------------------------------------------------------------------------------
 
     async def hand_over(self) -> None:
-        """Let other nodes lead this one's shards, and leave the roster. Its clients have gone."""
+        """Transfer this node's leaderships and leave the roster. Its clients must already be gone."""
         alive = self._alive()
         await hand_over(self._host, alive)
         await self._leave()
-        await hand_over(self._host, alive)  # the controller may have given some back meanwhile
+        await hand_over(self._host, alive)  # the controller may have transferred some back meanwhile
 
     def _alive(self) -> set[NodeId]:
         if self.incarnation is None:
@@ -325,7 +332,7 @@ class Lifecycle:
         await self._end("this node stops")
 
     async def stop(self) -> None:
-        """End the incarnation for good, and lead no more."""
+        """End the incarnation permanently, and stop leading shards."""
         await self._leave()
         await self._links.stop()
         await self.stale_reads.stop()

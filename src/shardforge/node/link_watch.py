@@ -1,9 +1,11 @@
-"""Probes the links to all other nodes, and acts on cuts (docs/internals/links.md).
+"""Probes the links to all other nodes, and reacts to cut links (docs/internals/links.md).
 
-Each node finds its own detours. The meta shard's leader decides which nodes are excluded, and its verdict travels with
-the probes. An excluded node hands over its shards, the meta shard too, and ends its incarnation.
-The probes also carry the nodes' vitals (`sick_watch`), and a sick node hands over in the same way.
-None of this needs the roster, a timestamp or a commit, because a cut may hold up each of these.
+Each node computes its own detours. The meta shard's leader decides which nodes are excluded, and its verdict is
+piggybacked on the probes. An excluded node transfers its leaderships, including the meta shard's, and ends its
+incarnation. The probes also carry the nodes' vitals (`sick_watch`), and a sick node transfers its leaderships in the
+same way.
+
+None of this depends on the roster, a timestamp or a commit, because a cut can block any of them.
 """
 
 from __future__ import annotations
@@ -28,10 +30,10 @@ from shardforge.shard.services import ShardServices
 
 SHORTEST_ROUND_SECONDS: Final = 0.8 * ROUND_SECONDS
 TIMER_SECONDS: Final = 0.01
-"""A timer may ring so much too soon."""
+"""The tolerance for a timer that fires early."""
 FURTHER_PROBES: Final = 2
 FURTHER_SECONDS: Final = 0.1
-"""This many probes go so often while a link is slow. One a round would take too long to show a loss of packets."""
+"""While a link is slow, `FURTHER_PROBES` extra probes are sent at this interval, to detect packet loss sooner."""
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -40,12 +42,12 @@ class Verdict(msgspec.Struct, frozen=True, array_like=True):
     """The nodes that a controller has excluded."""
 
     age: tuple[int, int] = (0, 0)
-    """The meta shard's term, and a number that grows. The larger, the newer."""
+    """The meta shard's term and an increasing counter. A larger value is newer."""
     excluded: frozenset[NodeId] = frozenset()
 
 
 class Probe(msgspec.Struct, frozen=True, array_like=True):
-    """All that a node knows of links. The answer is of the same kind."""
+    """A node's knowledge of the links. Both the request and the response have this type."""
 
     verdict: Verdict
     reports: list[LinkReport]
@@ -61,7 +63,7 @@ class LinkWatch:
         self.health = SickWatch(services, book)
         self.verdict = Verdict()
         self.changed = Signal()
-        """Sent when this node is excluded, or may serve again."""
+        """Sent when this node becomes excluded, or may serve again."""
         self._services = services
         self._host = services.host
         self._calls = Calls(self._host.node, services.network, lambda: services.controller)
@@ -77,7 +79,7 @@ class LinkWatch:
 
     @property
     def links(self) -> Connectivity:
-        """All links, as far as this node has heard."""
+        """The state of all links, as known to this node."""
         return self._table.connectivity()
 
     @property
@@ -87,22 +89,25 @@ class LinkWatch:
 
     @property
     def set_aside(self) -> frozenset[NodeId]:
-        """The nodes that must lead nothing, because they are excluded or sick."""
+        """The nodes that must not lead any shard, because they are excluded or sick."""
         return self.verdict.excluded.union(self.health.sick)
 
     @property
     def unreached(self) -> set[NodeId]:
-        """The nodes that run although this one does not reach them."""
+        """The nodes that are running but that this node cannot reach."""
         return {node for node, against in self._table.own.unanswered.items() if against >= DOUBT_ROUNDS}
 
     def refusal(self) -> str:
-        """Why this node takes no clients. Empty if it is not excluded, or if it hears nobody and cannot know."""
+        """Why this node rejects clients.
+
+        Empty if it is not excluded, or if it hears from no node and so cannot know.
+        """
         if not self.excluded or not self._table.reports:
             return ""
         return f"this node is excluded from the cluster while {self._own_faults()}"
 
     def isolation(self) -> str:
-        """Why this node cannot join the nodes that it hears. They take it for lost, so no verdict tells it."""
+        """Why this node cannot join the nodes that it hears from. They consider it dead, so no verdict excludes it."""
         return f"this node reaches no majority while {self._own_faults()}" if self._table.is_isolated() else ""
 
     def _own_faults(self) -> str:
@@ -110,18 +115,19 @@ class LinkWatch:
         return ", and ".join(in_words(own)) or "a link is cut"
 
     def start(self) -> None:
-        """Begin to probe."""
+        """Start probing."""
         job = Job("link probes", Lifetime.PROCESS, self._round, 0, backoff=(0.1, ROUND_SECONDS))
         _ = self._host.jobs.start(job, self._tasks)
 
     async def stop(self) -> None:
-        """Probe no more."""
+        """Stop probing."""
         await self._tasks.stop()
 
     def note_end(self, incarnation: int) -> None:
-        """Have the controller take this node's process off the roster; 0 withdraws that. Requires: it serves no more.
+        """Ask the controller, via the probes, to remove an incarnation from the roster. 0 withdraws the request.
 
-        A call might not reach the controller, which would then wait for the lease to run out.
+        Requires: the incarnation has stopped serving. A direct call might not reach the controller, which would then
+        wait for the lease to expire.
         """
         if incarnation != self._table.own.ended:
             self._table.note_end(incarnation)
@@ -148,7 +154,7 @@ class LinkWatch:
             await self.health.nap(left)
 
     def _pause(self) -> float:
-        """A round that gets into step with the other nodes still leaves time for answers."""
+        """The length of this round. It is aligned with the other nodes, but always leaves time for responses."""
         return max(self._host.pause(ROUND_SECONDS), SHORTEST_ROUND_SECONDS)
 
     def _others(self) -> list[NodeId]:
@@ -191,7 +197,7 @@ class LinkWatch:
     # ---- verdicts --------------------------------------------------------------------------------
 
     def _decide(self) -> None:
-        """The controller's part."""
+        """On the controller, decide which nodes are excluded."""
         authority, table = self._services.authority, self._table
         state = authority.state
         if state is None:
@@ -220,7 +226,10 @@ class LinkWatch:
             self.changed.send()
 
     def _hand_over(self) -> None:
-        """An excluded or sick node still votes, and may win an election. So it looks in every round."""
+        """Transfer leaderships if this node is excluded or sick.
+
+        This runs every round, since it can still win elections.
+        """
         set_aside = self.set_aside
         if self._host.node not in set_aside:
             return
@@ -235,6 +244,6 @@ class LinkWatch:
 
 
 def _least_behind(replica: Replica, heirs: list[NodeId]) -> NodeId:
-    """Among equals each shard takes another one, so that no node gets them all."""
+    """Pick the most up-to-date voter. Ties rotate by shard, so that no single node gets all leaderships."""
     first, match = replica.id % len(heirs), replica.group.followers()
     return max(heirs[first:] + heirs[:first], key=lambda node: min(match.get(node, 0), replica.group.commit_index))

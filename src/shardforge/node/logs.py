@@ -1,4 +1,4 @@
-"""The log files of a node: their opening and closing, their metrics, and the job that reports a failing audit log."""
+"""Manages a node's log files, their metrics, and the job that reports a failing audit log."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class NodeLogs:
         self._is_audit_used = False
 
     def open(self, folder: Path, prefix: str) -> None:
-        """Write the logs into `folder`. `prefix` stands before each line on standard error."""
+        """Write the logs into `folder`. `prefix` is prepended to each line on standard error."""
         monitoring = self._live.now.monitoring
         self._files = LogFiles(folder, monitoring.log_level, prefix, monitoring.log_max_size)
         self._audit.file = self._audit_file = ThreadAuditFile(folder / "audit.log", self._audit_max_bytes)
@@ -50,12 +50,15 @@ class NodeLogs:
         return self._live.now.monitoring.audit_max_size
 
     async def _audit_due(self) -> None:
-        if not self._is_audit_used:  # a node that audits nothing does not wake for it
+        if not self._is_audit_used:  # avoid wakeups on a node that audits nothing
             self._is_audit_used = await self._audit.used.wait()
         await self._clock.sleep(POLL_SECONDS)
 
     async def _check_audit(self) -> None:
-        """As a failing job, the problem reaches system.log and the cluster's health, also at an older controller."""
+        """Fail the job if the audit log fails.
+
+        That reaches system.log and the health, even with an older controller.
+        """
         if self._audit_file is not None and (problem := self._audit_file.problem):
             raise unwritable(problem)
         self._audit.record_gap(self._clock.wall_us())
@@ -73,11 +76,11 @@ class NodeLogs:
         }
 
     async def stop(self) -> None:
-        """End the job."""
+        """Stop the job."""
         await self._tasks.stop()
 
     def close(self) -> None:
-        """Write the last lines, unless that takes long, and close the files."""
+        """Flush the remaining lines, with a timeout, and close the files."""
         self._audit.record_gap(self._clock.wall_us(), is_last=True)
         if self._audit_file is not None and not self._audit_file.writer.close():
             log.error("the last lines of the audit log are lost: %s", self._audit_file.problem or "it is too slow")

@@ -1,4 +1,4 @@
-"""Makes a node's budget of memory, and tells who has how much of it."""
+"""Creates a node's memory budget, and reports its usage as metrics."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from shardforge.telemetry.counters import Labelled
 
 
 def budget_of(config: Config) -> Budget:
-    """The budget of a process. Each incarnation adds the users that belong to it."""
+    """Create the budget of a process. Each incarnation registers its own consumers."""
     config = apportioned(config)
     limit, storage = config.cluster.memory, config.storage
     budget = Budget(limit)
@@ -20,7 +20,7 @@ def budget_of(config: Config) -> Budget:
 
 
 def is_busy(budget: Budget) -> bool:
-    """Whether large statements or transactions are under way."""
+    """Whether large statements or transactions are running."""
     usage = budget.usage()
     return usage["statements"] + usage.get("transactions", 0) > 0
 

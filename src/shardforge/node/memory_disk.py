@@ -1,4 +1,4 @@
-"""What a node of the memory engine keeps in place of a data directory."""
+"""Defines the in-memory replacement for a data directory that the memory engine uses."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from shardforge.versions import OLDEST, VersionState
 
 @dataclass(slots=True)
 class MemoryDisk:
-    """It is empty at first. Whoever keeps it can start the node again."""
+    """A node's persistent state, initially empty. A caller that holds on to it can restart the node from it."""
 
     node: NodeIdentity | None = None
     identity: ClusterIdentity = field(default=ClusterIdentity("", "", ()))
@@ -23,7 +23,7 @@ class MemoryDisk:
     shards: Shelf = field(default_factory=dict)
 
     def after_crash(self) -> MemoryDisk:
-        """A copy with what is durable."""
+        """Return a copy that contains only the durable state."""
         shards: Shelf = {}
         for shard, files in self.shards.values():
             shards[shard.id] = shard, MemoryFiles(files.engine.crash(), files.log.crash(), shards)

@@ -1,4 +1,4 @@
-"""Measures how busy this process is and how many requests its shards get, for the node's reports."""
+"""Measures this process's utilization and its shards' request rates, for the node's reports."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ UNUSED = ShardUse()
 
 
 class Meter:
-    """The metrics of the last window of time. A window ends with the first report after its length."""
+    """The measurements of the last time window. A window ends at the first report after `WINDOW_NS` has elapsed."""
 
     def __init__(self, node: NodeId, clock: Clock) -> None:
         self.process = ProcessUse()
         self.shards: dict[ShardId, ShardUse] = {}
-        """The shards whose present tenure lasted through the window."""
+        """The load of each shard whose current tenure covered the whole window."""
         self._node = node
         self._clock = clock
         self._since, self._busy = clock.monotonic_ns(), clock.busy_ns()
         self._loads: Mapping[ShardId, RequestRate] = {}
 
     def read(self, loads: Mapping[ShardId, RequestRate]) -> None:
-        """Bring the metrics up to date with the loads of the shards that are led here."""
+        """Update the measurements from the request counters of the shards that this node leads."""
         lasting = {shard: load for shard, load in loads.items() if self._loads.get(shard) is load}
         passed = self._clock.monotonic_ns() - self._since
         if passed < WINDOW_NS:
@@ -39,7 +39,7 @@ class Meter:
             load.restart()
 
     def read_one(self, shard: ShardId) -> None:
-        """As `read`, where the tenures are the same as then, and no other shard has had a request."""
+        """Like `read`, for when no tenure has changed and no other shard has had a request."""
         passed = self._clock.monotonic_ns() - self._since
         if passed >= WINDOW_NS:
             self._end_window(passed)
@@ -57,7 +57,7 @@ class Meter:
         if not load.requests and not load.callers:
             return UNUSED
         remote = sum(load.callers.values())
-        total = max(load.requests, remote)  # requests are counted by a sample, and not all calls have a key
+        total = max(load.requests, remote)  # requests are sampled, and not all calls have a key
         senders = {**load.callers, self._node: total - remote}
         most = next((node for node, count in senders.items() if 2 * count > total), None)
         return ShardUse(total / seconds, (total - remote) / max(1, total), most)

@@ -1,6 +1,8 @@
-"""A node's metrics: its groups, its peers, its store, and the cluster as it knows it.
+"""Collects a node's metrics about its Raft groups, its peers, its storage and its view of the cluster.
 
-Invariant: names in `_total` only grow while the node runs. Read on the event loop; other threads ask it (`asked_of`).
+Metrics are read on the event loop. Other threads go through `asked_of`.
+
+Invariant: metrics whose names end in `_total` never decrease while the node runs.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ log = logging.getLogger("shardforge.node")
 
 
 def asked_of(loop: asyncio.AbstractEventLoop, read: Callable[[], MetricValues]) -> Callable[[], MetricValues]:
-    """`read` for other threads than the loop's; nothing where the loop does not answer soon."""
+    """Wrap `read` so that other threads can call it. The result is empty if the event loop does not respond in time."""
 
     async def read_there() -> MetricValues:
         return read()
@@ -42,27 +44,27 @@ def asked_of(loop: asyncio.AbstractEventLoop, read: Callable[[], MetricValues]) 
             return asked.result(PATIENCE_SECONDS)
         except TookTooLong:
             asked.cancel()
-            log.warning("the metrics for monitoring were not had in %.0f s", PATIENCE_SECONDS)
+            log.warning("collecting the metrics timed out after %.0f s", PATIENCE_SECONDS)
             return {}
 
     return ask
 
 
 class Elections:
-    """Counts what the replicas of a node go through, as its host tells of it."""
+    """Counts the elections and leader changes of a node's replicas, from the host's notifications."""
 
     def __init__(self, host: Host) -> None:
         self.started = 0
-        """A replica here ceased to follow and stood for election."""
+        """How often a local replica stopped following and started a campaign."""
         self.won = 0
         self.leader_changes = 0
-        """A replica here learned of another leader than the last one that it knew."""
+        """How often a local replica learned of a different leader."""
         self._roles: dict[ShardId, Role] = {}
         self._leaders: dict[ShardId, NodeId] = {}
         host.listen(self.look)
 
     def look(self, replica: Replica) -> None:
-        """A replica's role, leader, members or state of service changed."""
+        """Handle a change in a replica's role, leader, membership or serving state."""
         shard, role, lead = replica.id, replica.group.role, replica.group.lead
         before = self._roles.get(shard, Role.FOLLOWER)
         self._roles[shard] = role
@@ -171,14 +173,14 @@ class NodeMetrics:
         }
 
     def _jobs(self) -> MetricValues:
-        jobs = self._host.jobs.statuses()  # Prometheus keeps the label `job` for itself
+        jobs = self._host.jobs.statuses()  # Prometheus reserves the label `job`
         return {
             "job_failing": Labelled(("name",), {(job.name,): job.failing for job in jobs}),
             "job_failures_total": Labelled(("name",), {(job.name,): job.failures for job in jobs}),
         }
 
     def _cluster(self) -> MetricValues:
-        """The counts of `cluster status`: the controller has them of all shards, another node of its own."""
+        """The counts of `cluster status`. The controller counts all shards, and other nodes only their own."""
         known, offset_us = self._operations.known(), self._peering.timekeeper.offset_us
         return {
             "clock_offset_seconds": offset_us / 1e6,

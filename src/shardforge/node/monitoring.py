@@ -1,4 +1,4 @@
-"""What a node offers to those who watch it: the HTTP port, the readings of the last hour, and traces."""
+"""Provides a node's observability: the HTTP port, the metric samples of the last hour, and tracing."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ if TYPE_CHECKING:
 
 _MINUTE_NS: Final = 60 * 10**9
 _COLLECT_AFTER_SECONDS: Final = 0.5
-"""By then the other processes have read their counters too."""
+"""The delay before collecting samples, by which time the other processes have read their counters too."""
 AUTO_OFFSET: Final = 3000
 PORT_MAX: Final = 65535
 
 
 class Monitoring:
-    """It listens before the node has joined, so that a probe can tell a node that waits from one that has died."""
+    """A node's monitoring. It listens before the node joins, so a probe can distinguish waiting from dead."""
 
     def __init__(self, node: Node, siblings: Siblings | None) -> None:
         self.site: Site | None = None
@@ -41,12 +41,12 @@ class Monitoring:
         self._stop_tracing: Callable[[], None] = lambda: None
 
     async def listen(self, gateway: Gateway, tls: ssl.SSLContext | None) -> None:
-        """Open the HTTP port, if there is to be one. Raises NetworkError."""
+        """Open the HTTP port, if one is configured. Raises NetworkError."""
         node, siblings = self._node, self._siblings
         (host, sql_port), port = node.address, node.config.monitoring.metrics_port
         if not port:
             return
-        from shardforge.adapters.metrics import Exposition  # 40 MB that not all nodes need
+        from shardforge.adapters.metrics import Exposition  # costs 40 MB, so import lazily
         from shardforge.server.web.site import Site
         from shardforge.server.web.views import Members
 
@@ -72,26 +72,26 @@ class Monitoring:
         )
 
     def start(self) -> None:
-        """The node has its id."""
+        """Start sampling and tracing. The node must have its id."""
         node, monitoring = self._node, self._node.config.monitoring
         if self.site is not None and self._siblings is not None and node.machine:
             self._siblings.note_metrics_port(node.id, self.site.port)
         _ = node.jobs.start(Job("metric samples", Lifetime.PROCESS, self._sample, 0), self._tasks)
         if monitoring.enable_tracing:
-            from shardforge.adapters.tracing import start_tracing  # 30 MB that few nodes need
+            from shardforge.adapters.tracing import start_tracing  # costs 30 MB, so import lazily
 
             name = node.config.cluster.node_name or str(node.id)
             record, self._stop_tracing = start_tracing(name, monitoring.otlp_endpoint)
             node.sessions.log.tracing = Tracing(record, monitoring.trace_sample_ratio, node.environment.random)
 
     async def _sample(self) -> None:
-        """All processes read their counters at the same moments of the wall clock."""
+        """Take one sample. All processes read their counters at the same wall-clock times."""
         now = self._node.clock.wall_us() / 1e6
         moment = int(now // SAMPLE_SECONDS) + 1
         await self._node.clock.sleep(moment * SAMPLE_SECONDS - now + 0.01)
         self._node.telemetry.sample(moment)
         await begin_minute(self._node.telemetry.statements, self._node.clock.monotonic_ns() // _MINUTE_NS)
-        if self.site is not None and not self._node.machine:  # a copy in each further process would cost too much
+        if self.site is not None and not self._node.machine:  # a copy in every process would cost too much
             await self._node.clock.sleep(_COLLECT_AFTER_SECONDS)
             if (instance := self._node.instance) is not None:
                 await self.site.views.collect_readings(instance)

@@ -1,7 +1,8 @@
-"""One node: a configuration and an environment become a running process of a cluster, and stop again.
+"""Defines `Node`, which starts and stops one process of a cluster from a configuration and an environment.
 
-A start has three steps. The node locks its disk and listens, and clients wait. It finds out who it is, which may take
-for ever. Then it makes its `Parts`, and starts them. A stop needs no clean-up to be safe: each start is a recovery.
+Startup has three steps. First the node locks its data directory and listens, while clients wait. Then it determines its
+identity, which may take indefinitely. Finally it builds its `Parts` and starts them. Stopping is safe without any
+cleanup, because every start performs crash recovery.
 """
 
 from __future__ import annotations
@@ -48,13 +49,13 @@ from shardforge.telemetry.counters import Telemetry
 from shardforge.txn.store import Store
 
 DRAIN_SECONDS = 8.0
-"""How long running statements may go on when a node stops. Where other nodes can take its clients, it waits less."""
+"""The grace period for running statements at shutdown. It is shorter if other nodes can take over the clients."""
 
 log = logging.getLogger("shardforge.node")
 
 
 class Node:
-    """One node. The properties that name its parts raise ConsensusError 57P03 while it has none."""
+    """One node. The properties that return its parts raise ConsensusError 57P03 while it has none."""
 
     def __init__(
         self,
@@ -65,12 +66,12 @@ class Node:
         founding: Founding | None = None,
         machine: NodeId | None = None,
     ) -> None:
-        """`seeds` take the place of `cluster.join`. Without any, a new node founds a cluster.
+        """`seeds` override `cluster.join`. Without any, a new node founds a cluster.
 
-        `machine`: the first process of this machine, if it is not this one.
+        `machine` is the first process of this machine, or None if this node is the first.
         """
         self.config = config
-        """As it was at the start."""
+        """The configuration at startup. `live` has the current one."""
         self.live = LiveConfig(config)
         self.environment = environment = environment or Environment()
         self.clock = CorrectedClock(environment.clock)
@@ -92,23 +93,23 @@ class Node:
     # ---- starting --------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Bring the node up. Raises DatabaseError, with everything released, when it cannot."""
+        """Start the node. On failure, releases everything and raises DatabaseError."""
         await self._open()
         try:
             await self._start()
         except BaseException:
-            await self.server.drain(0)  # it may listen already
+            await self.server.drain(0)  # it may already be listening
             await self._release()
             raise
 
     async def _open(self) -> None:
-        """Check the configuration, and make what the node needs before it has an id."""
+        """Validate the configuration, and create what the node needs before it has an id."""
         config, environment = self.config, self.environment
         allow_nested_routines()
-        await read_first_password(config.security)  # a file that cannot be read is reported at once
+        await read_first_password(config.security)  # fail early if the file is unreadable
         if libc_order(config.sql.initial_locale or "C") is None:
             raise ConfigError(f"sql.initial_locale {config.sql.initial_locale}: expected a locale such as en_US.UTF-8")
-        machine = environment.clock  # OpenSSL checks certificates by this one
+        machine = environment.clock  # OpenSSL validates certificates against this clock
         self._reloader = reloader = Reloader(self.live, environment.read_config, self._address, machine, self.jobs)
         await reloader.open()
         self._threads = environment.open_threads()
@@ -148,7 +149,8 @@ class Node:
     def _trusts(self, transport: asyncio.BaseTransport) -> bool:
         """Whether a command without a key or a certificate may operate the cluster.
 
-        One on this machine may while no role has a password. Afterwards it could be a proxy for anybody.
+        A command from this machine may do so while no role has a password. After that, it could be a proxy for any
+        client.
         """
         origin, instances = origin_of(transport, tls=False), self.sessions.instances
         if origin is None:
@@ -161,7 +163,7 @@ class Node:
 
     @property
     def id(self) -> NodeId:
-        """This node's id: in a cluster that it joins, not before it is admitted."""
+        """This node's id. For a joining node, it is valid only after admission."""
         return self._local.id
 
     @property
@@ -171,58 +173,58 @@ class Node:
 
     @property
     def address(self) -> tuple[str, int]:
-        """Where it listens."""
+        """The address on which it listens."""
         return self._address.listening
 
     @property
     def advertised(self) -> str:
-        """Where other nodes reach this one."""
+        """The address at which other nodes reach this one."""
         return self._address()
 
     @property
     def http_port(self) -> int:
-        """The port of the console and the metrics; 0: there is none."""
+        """The port of the console and the metrics, or 0 if there is none."""
         return 0 if self._monitoring.site is None else self._monitoring.site.port
 
     def require_parts(self) -> Parts:
-        """The parts. Raises ConsensusError 57P03."""
+        """Return the node's parts. Raises ConsensusError 57P03 if it has none."""
         if self.parts is None:
-            raise ConsensusError("this node is being started", hint="Try again in a moment.")
+            raise ConsensusError("this node is starting", hint="Try again in a moment.")
         return self.parts
 
     @property
     def host(self) -> Host:
-        """Its replicas."""
+        """The host of this node's replicas."""
         return self.require_parts().host
 
     @property
     def services(self) -> ShardServices:
-        """Its leaders, and its way to all shards."""
+        """This node's shard leaders, and its client for all shards."""
         return self.require_parts().services
 
     @property
     def peering(self) -> NodeAgent:
-        """Its calls to the other nodes, and what it knows of them."""
+        """The agent through which this node calls the other nodes and tracks them."""
         return self.require_parts().peering
 
     @property
     def lifecycle(self) -> Lifecycle:
-        """Its incarnations."""
+        """The manager of this node's incarnations."""
         return self.require_parts().lifecycle
 
     @property
     def operations(self) -> Operations:
-        """The operators' commands."""
+        """The administrative operations."""
         return self.require_parts().operations
 
     @property
     def instance(self) -> Instance | None:
-        """The instance that sessions run on, once this node has joined the others."""
+        """The instance that sessions run on, once this node has joined the roster."""
         return self.sessions.instance
 
     @property
     def store(self) -> Store | None:
-        """The store of that instance."""
+        """The store of the current incarnation."""
         incarnation = None if self.parts is None else self.lifecycle.incarnation
         return None if incarnation is None else incarnation.store
 
@@ -239,22 +241,24 @@ class Node:
         return {**self.parts.metrics(), **own}
 
     async def reload(self) -> None:
-        """Read the configuration and the certificates again, unless the start has yet to read them."""
+        """Reload the configuration and the certificates, unless startup has not read them yet."""
         if self.live.read_again is not None:
             await self.live.read_again()
 
     async def dismissed(self) -> None:
-        """Return when this node has left the cluster, and is to stop. Raises SupersededError, and it is to stop too."""
+        """Wait until this node has left the cluster, or raise SupersededError. In both cases it must then stop."""
         try:
             await self.require_parts().dismissed()
         except SupersededError:
-            self.sessions.stopping = True  # it can serve nobody, so it does not linger
+            self.sessions.stopping = True  # it cannot serve any client, so skip `linger`
             raise
 
     # ---- stopping --------------------------------------------------------------------------------
 
     async def linger(self) -> None:
-        """Be unready, and serve on until load balancers have noticed and pools have let go."""
+        """Report unready, but keep serving until load balancers have noticed and pools have released their
+        connections.
+        """
         if self.sessions.stopping or not self._is_open:
             return
         self.sessions.stopping = True
@@ -265,7 +269,7 @@ class Node:
         await self.server.await_departures(cluster.drain_sec)
 
     async def stop(self) -> None:
-        """Let the clients' work end, give the shards to other leaders, and stop. Each step is bounded in time."""
+        """Drain the clients, transfer the leaderships, and stop. Each step has a time limit."""
         if not self._is_open:
             return
         await self.linger()
@@ -278,7 +282,7 @@ class Node:
         await self._release()
 
     async def kill(self) -> None:
-        """Stop at once, as a crash would: nothing is handed over, and nothing is made durable."""
+        """Stop immediately, as in a crash: no leadership is transferred, and nothing is flushed."""
         if not self._is_open:
             return
         if self.parts is not None:

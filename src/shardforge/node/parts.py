@@ -1,6 +1,6 @@
-"""The parts that a node has once it knows its id: its replicas, its place in the cluster, and its answers to operators.
+"""Builds the components that a node has once it knows its id: replicas, membership and operator commands.
 
-They are made at once, without a wait. So a call from another node finds all of them or none.
+They are built synchronously, so a call from another node finds either all of them or none.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ from shardforge.txn.hosts import engine_memory, mirroring_on_disk, open_host
 from shardforge.txn.store import Store
 
 ROLES_SECONDS: Final = 4.0
-"""How long a command waits for a starting node to read the roles. It is below the timeout of commands."""
+"""How long a command waits for a starting node to load the roles. It is below the commands' own timeout."""
 FOR_OPERATORS: Final[tuple[Method[Any, Any], ...]] = (
     *(LEAVE, DECOMMISSION, MAY_STOP, CHECK_STOP, ROTATE_KEY),
     *(SPLIT, MERGE, MOVE, SCATTER, ACCEPT_LOSS),
@@ -66,7 +66,7 @@ FOR_OPERATORS: Final[tuple[Method[Any, Any], ...]] = (
 
 
 class Parts:
-    """The parts of one node, from the opening of its replicas to their closing."""
+    """The components of one node, from when its replicas are opened until they are closed."""
 
     def __init__(
         self,
@@ -78,7 +78,7 @@ class Parts:
         environment: Environment,
         clock: CorrectedClock,
     ) -> None:
-        """Open the replicas, which is their recovery. Raises DatabaseError, with all of them closed."""
+        """Open the replicas, which runs their crash recovery. On failure, closes them all and raises DatabaseError."""
         self._identity = identity
         self._local = local
         self._address = address
@@ -190,7 +190,7 @@ class Parts:
             local.network.defer_trust(method.name, partial(self._sessions.await_roles, ROLES_SECONDS))
 
     async def _await_roles_for_status(self) -> None:
-        """Without a majority the roles will not come, and the status must not wait for them."""
+        """Wait for the roles only if there is a controller. Without a majority they cannot be loaded."""
         if self.peering.controller_node() is not None:
             with suppress(ConsensusError):
                 await self._sessions.await_roles(ROLES_SECONDS / 2)
@@ -198,7 +198,9 @@ class Parts:
     async def _guard_status(
         self, _method: str, standing: Standing, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]
     ) -> bytes:
-        """Refuse a caller that has proved nothing, unless it could join, or no login is possible yet at loopback."""
+        """Reject an unauthenticated caller, unless it could join anyway, or is on loopback before logins are
+        possible.
+        """
         sessions = self._sessions
         is_open = not sessions.config.security.require_cluster_key or (sessions.lacks_roles and is_loopback(address[0]))
         if standing is not Standing.UNKNOWN or is_open:
@@ -214,7 +216,7 @@ class Parts:
     def _audited(
         self, method: str, standing: Standing, address: tuple[str, int], work: Callable[[], Awaitable[bytes]]
     ) -> Awaitable[bytes]:
-        """Carry out a command that has come without a role, and tell the audit log."""
+        """Run a command that was sent without a role, and record it in the audit log."""
         audit, details = self._sessions.audit, {"standing": standing.name.lower()}
         if standing is Standing.UNKNOWN:
             return audit.refused_operation(method, Origin(*address), details, work)
@@ -236,7 +238,7 @@ class Parts:
     # ---- running ---------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Begin to work, or to take the node's id over. Raises DatabaseError."""
+        """Start working, or start taking over the node's id. Raises DatabaseError."""
         if self._local.book is not None:
             await self.peering.keep()
         await self._address.find(self.peering.book)
@@ -244,7 +246,7 @@ class Parts:
             await self._disk_watch.start()
         if await self._claimant.begin():
             await self._work()
-        else:  # it may need nodes that are started after this one
+        else:  # in the background, since it may need nodes that start after this one
             self._taking_over = spawn(self._take_over(), name="takeover")
 
     async def _take_over(self) -> None:
@@ -252,7 +254,7 @@ class Parts:
         await self._work()
 
     async def _work(self) -> None:
-        """Start the replicas and the incarnations. This process holds its id."""
+        """Start the replicas and the incarnations. This process must hold its id."""
         await self._claimant.watch_disks(self._tasks)
         self.host.start()
         self.lifecycle.start()
@@ -261,7 +263,7 @@ class Parts:
             await self.lifecycle.first_incarnation()
 
     async def dismissed(self) -> None:
-        """Return when this node has left the cluster. Raises SupersededError."""
+        """Wait until this node has left the cluster. Raises SupersededError."""
         if self._taking_over is not None:
             await self._taking_over
         await self._announcer.end()
@@ -279,13 +281,13 @@ class Parts:
         }
 
     def kill(self) -> None:
-        """Let nothing more reach the replicas' files. `stop` ends the tasks."""
+        """Stop all writes to the replicas' files. `stop` must still be called to end the tasks."""
         if not self._is_killed:
             self._is_killed = True
             self.host.kill()
 
     async def stop(self) -> None:
-        """End all work, and close the replicas."""
+        """Stop all work, and close the replicas."""
         await cancel_all([self._taking_over])
         await self._tasks.stop()
         await self.safety.stop()

@@ -1,4 +1,4 @@
-"""A node's answers to the calls of the public gRPC API that run no statement."""
+"""Implements the calls of the public gRPC API that do not run a statement."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def cluster_of(node: Node) -> Cluster:
-    """The node's answers, which other nodes and the command line get too."""
+    """Bind those calls to a node. They return the same results that other nodes and the command line get."""
 
     async def status() -> dict[str, Any]:
         return await node.operations.status()
@@ -25,7 +25,7 @@ def cluster_of(node: Node) -> Cluster:
         return await node.require_parts().admitting.invite(Invitation(address, token, wanted, name))
 
     def metrics() -> str:
-        from shardforge.adapters.metrics import metrics_text  # 3 MB that few nodes need
+        from shardforge.adapters.metrics import metrics_text  # costs 3 MB, so import lazily
 
         return metrics_text(node.telemetry, node.metrics)
 

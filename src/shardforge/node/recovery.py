@@ -1,12 +1,13 @@
-"""Rebuilds a cluster that has lost the majority of its nodes for good, from the data directories that are left.
+"""Rebuilds a cluster from the surviving data directories after it has permanently lost its majority.
 
-The nodes of these directories are stopped. A directory counts with the folders of its further processes.
-Of each shard the replica that has come furthest counts. All of these end up in one directory, whose node goes on alone,
-and others may join it. It gets another cluster id, so lost nodes that come back can neither outvote it nor be taken for
-its members. Unless all replicas are complete, they are cut at one timestamp (`recovery_point`, `recovery_cut`).
+The nodes of these directories must be stopped. Each directory includes the subdirectories of its machine's other
+processes. For each shard, the most advanced replica is chosen. All chosen replicas are gathered in one directory, whose
+node continues as a single-node cluster that others can join. It gets a new cluster id, so lost nodes that return can
+neither outvote it nor be mistaken for its members. Unless all replicas are known to be complete, they are cut back to a
+common timestamp (`recovery_point`, `recovery_cut`).
 
-Invariant: a directory has its new id only when all of its shards can go on alone. After a crash before that, the same
-command does the rest.
+Invariant: a directory gets its new cluster id only when all its shards can run alone. After a crash before that point,
+rerunning the command finishes the recovery.
 """
 
 from __future__ import annotations
@@ -58,34 +59,34 @@ from shardforge.txn.shards.shardmap import SHARDS_START, ShardRow, decode_row, e
 
 HINT: Final = "Restore a backup, or name more data directories with --from."
 CUT_US_MAX: Final = 60_000_000
-"""A cut removes no more than a minute of commits. A node that has ceased to hold all shards keeps an old point."""
+"""A cut discards at most a minute of commits. A node that no longer holds all shards may have a much older point."""
 LOG_LOST: Final = "a part of its log is lost, so only its data files count"
 
 
 @dataclass(frozen=True, slots=True)
 class Survivor:
-    """The replica that a shard goes on with."""
+    """The replica from which a shard is recovered."""
 
     shard: ShardDescriptor
     extent: Extent
     directory: DataDirectory
     replicas: int
-    """How many of its voters' replicas were looked at."""
+    """The number of the shard's voters whose replicas were examined."""
     children: frozenset[ShardId]
-    """The shards that splits in its log will make."""
+    """The shards that unapplied splits in its log will create."""
     has_log: bool
-    """False: it is among the damaged ones too, and has only what was flushed."""
+    """False if its log is lost. It then has only the flushed data, and is also listed as damaged."""
     collected: Timestamp
-    """It cannot show a state before this timestamp."""
+    """Its GC threshold: it cannot reconstruct the state at an earlier timestamp."""
     log_base: int
 
     @property
     def complete(self) -> bool:
-        """Whether it has all that was ever committed: a majority was looked at, and this one came furthest."""
+        """Whether it has every committed entry, because it is the most advanced of a majority of the replicas."""
         return 2 * self.replicas > len(self.extent.voters)
 
     def has(self, point: RecoveryPoint) -> bool:
-        """Whether it can show the state of a recovery point, and is known to have no much later commit."""
+        """Whether it can reconstruct the state at a recovery point, and is known to have no much later commit."""
         entry = point.entries.get(self.shard.id)
         has_commits = self.complete or (entry is not None and self.extent.order >= entry)
         is_dated = self.extent.newest > 0 or (entry is not None and self.log_base <= entry[1])
@@ -94,7 +95,7 @@ class Survivor:
 
 
 class Damaged(NamedTuple):
-    """A replica that cannot be read, or only in part."""
+    """A replica that is partly or wholly unreadable."""
 
     shard: ShardId
     directory: DataDirectory
@@ -106,22 +107,25 @@ class Survey:
     """The surviving part of a cluster."""
 
     directory: DataDirectory
-    """The data directory of the node that is to go on."""
+    """The data directory of the node that will continue."""
     survivors: Sequence[Survivor]
     missing: Sequence[ShardDescriptor]
-    """Shards of which no replica is left."""
+    """The shards that have no surviving replica."""
     damaged: Sequence[Damaged]
     given: Sequence[DataDirectory]
-    """All directories that were looked at."""
+    """All directories that were examined."""
     timeline: Timeline
-    """The times of the commits."""
+    """Maps commit timestamps to wall-clock times."""
     is_standby: bool
     point: RecoveryPoint | None = None
-    """Where all shards are cut. None keeps every commit."""
+    """The point to which all shards are cut back. None keeps every commit."""
 
     @property
     def may_be_partial(self) -> bool:
-        """Whether transactions may be there in part, beyond its `losses`. A standby compares its rows afterwards."""
+        """Whether transactions may be partially present, apart from `losses`.
+
+        A standby verifies its rows afterwards.
+        """
         return not (self.point or self.losses or self.is_standby or all(one.complete for one in self.survivors))
 
     @property
@@ -131,16 +135,16 @@ class Survey:
 
     @property
     def present(self) -> set[int]:
-        """The nodes whose directories were."""
+        """The nodes whose directories were given."""
         return {directory.node.node_id for directory in self.given}
 
     def is_split_again(self, shard: ShardId) -> bool:
-        """Whether its parent's log will make a missing shard anew, with the rows that it had at the split."""
+        """Whether its parent's log will recreate a missing shard, with the rows that it had at the split."""
         return any(shard in one.children for one in self.survivors)
 
     @property
     def losses(self) -> list[str]:
-        """The data that a recovery gives up, beyond what only the lost nodes had."""
+        """Describe the data that the recovery loses, in addition to what only the lost nodes had."""
         damaged = {one.shard for one in self.damaged}
         whole = {one.shard.id for one in self.survivors if one.complete}
         absorbed = {shard for one in self.survivors for shard in one.shard.absorbed}
@@ -156,7 +160,7 @@ class Survey:
 
 @contextmanager
 def survey(path: Path, others: Iterable[Path], config: Config) -> Iterator[Survey]:
-    """Look at the directories, which nobody else uses meanwhile; the first is to go on. Blocks. Raises StorageError."""
+    """Lock and examine the directories. The first is the one that will continue. Blocks. Raises StorageError."""
     if (machine := process_folders.machine_directory(path.absolute())) != path.absolute():
         raise StorageError(f'"{path}" is only a part of a data directory', "55000", hint=f"Name {machine} instead.")
     paths = [path, *others]
@@ -181,7 +185,9 @@ def _look(directories: Sequence[DataDirectory], config: Config) -> Survey:
     replicas, damaged = _replicas(directories, config)
     if META_SHARD not in replicas:
         detail = "; ".join(one.problem for one in damaged if one.shard == META_SHARD)
-        raise StorageError("no data directory has a whole replica of the meta shard", "XX001", detail=detail, hint=HINT)
+        raise StorageError(
+            "no data directory has an intact replica of the meta shard", "XX001", detail=detail, hint=HINT
+        )
     best = {shard: _furthest(of_one, damaged) for shard, of_one in sorted(replicas.items())}
     gone = {shard for one in best.values() for shard in one.shard.absorbed}
     survivors = [one for shard, one in best.items() if shard not in gone]
@@ -196,7 +202,7 @@ def _look(directories: Sequence[DataDirectory], config: Config) -> Survey:
 
 
 def _point_of(survey: Survey) -> RecoveryPoint | None:
-    """The newest recovery point that all shards have, if they need one."""
+    """The newest recovery point that all shards can reach, or None if they need none or there is none."""
     begun = read_point(survey.directory)
     if begun is not None and begun.is_binding:
         return begun
@@ -218,7 +224,7 @@ def _is_standby(engine: Engine, log: ShardLog) -> bool:
 def _replicas(
     directories: Sequence[DataDirectory], config: Config
 ) -> tuple[dict[ShardId, list[Survivor]], list[Damaged]]:
-    """The replicas of each shard in the order of their directories, and the damaged ones."""
+    """Return each shard's replicas, in the order of their directories, and the damaged replicas."""
     replicas: dict[ShardId, list[Survivor]] = {}
     damaged: list[Damaged] = []
     for directory in directories:
@@ -232,7 +238,7 @@ def _replicas(
                 continue
             if not replica.has_log:
                 damaged.append(Damaged(shard.id, directory, LOG_LOST))
-            if replica.extent.voters:  # else nothing has reached it yet
+            if replica.extent.voters:  # otherwise it has not received any data yet
                 replicas.setdefault(shard.id, []).append(replica)
     return replicas, damaged
 
@@ -248,14 +254,14 @@ def _replica(directory: DataDirectory, shard: ShardDescriptor, config: Config) -
 
 def _furthest(replicas: Sequence[Survivor], damaged: Sequence[Damaged]) -> Survivor:
     best = max(replicas, key=lambda one: one.extent.order)
-    # Another copy of a node's directory may be older than the damaged one, so it does not speak for that node.
+    # Another copy of a node's directory may be older than the damaged one, so it does not count for that node.
     unheard = {one.directory.node.node_id for one in damaged if one.shard == best.shard.id}
     heard = {one.directory.node.node_id for one in replicas} - unheard
     return dataclasses.replace(best, replicas=len(heard.intersection(best.extent.voters)))
 
 
 def _shard_map(engine: Engine, log: ShardLog) -> dict[ShardId, ShardRow]:
-    """The rows of the shard map, also those that are only in the meta shard's log."""
+    """The rows of the shard map, including those that are only in the meta shard's log."""
     rows = {shard_key(shard): row for shard, row in load_rows(engine).items()}
     for command in unapplied_commands(engine, log):
         for key, value in command.writes if isinstance(command, Commit | CommitRecord) else ():
@@ -278,10 +284,11 @@ def _has_gap(shards: Iterable[ShardDescriptor]) -> bool:
 
 @contextmanager
 def opened(directory: DataDirectory, shard: ShardDescriptor, config: Config) -> Iterator[tuple[Engine, ShardLog]]:
-    """A replica's engine and log, as a start finds them. Raises DamageError if the engine is lost."""
+    """Open a replica's engine and log as a node start would. Raises DamageError if the engine is lost."""
     engine, log = DiskFiles(directory, shard.id, rocksdb_engines(config)).open()
     try:
-        # Before its first flush a shard is only in its log. Without a log it must not pass for a new, empty one.
+        # Before its first flush, a shard exists only in its log. Without a log it must not look like a new, empty
+        # shard.
         if not applied_of(engine).index:
             found(engine, log, shard.voters if log.last_index else ())
         yield engine, log
@@ -291,10 +298,10 @@ def opened(directory: DataDirectory, shard: ShardDescriptor, config: Config) -> 
 
 
 def recover(survey: Survey, config: Config, wall_us: int) -> None:
-    """Make the first directory's node a cluster of its own, of the shards as surveyed. Blocks. Raises StorageError."""
+    """Turn the first directory into a single-node cluster with the surveyed shards. Blocks. Raises StorageError."""
     home = survey.directory
     node = NodeId(home.node.node_id)
-    # The meta shard may lack the last window of timestamps, out of which other shards have commits.
+    # The meta shard may have lost the last timestamp window, from which other shards already have commits.
     newest = max(survey.timeline.timestamp_at(wall_us), *(one.extent.newest for one in survey.survivors))
     above = Window(WINDOW_ANCHOR, Timestamp(newest + WINDOW_US))
     if survey.point is not None:
@@ -313,8 +320,8 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
         home.write_metadata(metadata_of(replace(one.shard, voters=(node,))))
     for shard in survey.missing:
         if home.files.exists(home.shard(shard.id).path):
-            home.put_aside(shard.id, "no replica of the shard was whole")
-        if not survey.is_split_again(shard.id):  # a split would take an empty child for its own, and drop the rows
+            home.put_aside(shard.id, "no replica of the shard was intact")
+        if not survey.is_split_again(shard.id):  # a split would adopt an empty child and drop the rows
             home.create_shard(metadata_of(replace(shard, voters=())))  # an empty member would count as damaged
             with opened(home, shard, config) as (engine, log):
                 found(engine, log, (node,))
@@ -323,11 +330,12 @@ def recover(survey: Survey, config: Config, wall_us: int) -> None:
             home.write_metadata(metadata_of(replace(shard, voters=(node,))))
     if survey.point is not None:
         _cut_all(home, survey, survey.point.timestamp, config)
-    # A pin counts as a raise: the meta shard may lack its last entries, and other shards may hold new forms already.
+    # Treat a pinned version as raised: the meta shard may lack its last entries, and others may use new formats
+    # already.
     home.found_new_cluster(max(directory.version.pinned for directory in survey.given))
     for directory in survey.given:
         if directory.path in process_folders.further_folders(home.path).values():
-            # The first process has its shards now. Damaged files may be all that is left of a shard, so these stay.
+            # The first process has these shards now. Keep damaged files, which may be all that is left of a shard.
             (process_folders.retire if survey.damaged or survey.missing else process_folders.remove)(directory.path)
 
 
@@ -342,20 +350,20 @@ def _bind(home: DataDirectory, point: RecoveryPoint) -> None:
 def _cut_all(home: DataDirectory, survey: Survey, timestamp: Timestamp, config: Config) -> None:
     absorbed = {shard for one in survey.survivors for shard in one.shard.absorbed}
     asyncio.run(apply_logs(home, config))
-    for shard in joined_shards(home)[0]:  # with the children of splits that were only in a log
+    for shard in joined_shards(home)[0]:  # including the children of splits that were only in a log
         if shard.id not in absorbed:
             with opened(home, shard, config) as (engine, log):
                 cut(engine, log, timestamp)
 
 
 def _bring(source: DataDirectory, home: DataDirectory, shard: ShardId) -> None:
-    """Copy a shard's folder; after a crash it is there whole or not at all."""
+    """Copy a shard's directory, atomically with respect to crashes."""
     draft = home.shard(shard).path.with_suffix(".draft")
     try:
         shutil.copytree(source.shard(shard).path, draft)
     except OSError as error:
-        hint = "Mend that, and run the command again."
+        hint = "Fix the cause, and run the command again."
         raise StorageError(f"could not copy shard {shard}: {error}", "58030", hint=hint) from error
     os.sync()
-    home.remove_shard(shard)  # only now, because the copy may have failed
+    home.remove_shard(shard)  # only after the copy has succeeded
     home.place_shard(shard)

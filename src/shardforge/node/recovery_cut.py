@@ -1,7 +1,7 @@
-"""Removes all commits after one timestamp from the replicas of a recovery, so that no transaction is there in part.
+"""Removes all commits after one timestamp from recovered replicas, so that no transaction is left partial.
 
-Requires: the replicas have every commit up to the timestamp, have collected no version that it shows, and go on alone.
-Every step may be repeated after a crash.
+Requires: the replicas have every commit up to the timestamp, have not garbage-collected any version that is visible at
+it, and are each their shard's only voter. Every step is idempotent, and can be repeated after a crash.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ from shardforge.txn.shards.shardmap import SHARDS_START
 
 KEYS_A_BATCH: Final = 10_000
 _OF_THE_CLUSTER: Final = (KEY_ROW, VERSION_ROW, MEMBERS_START, SHARDS_START, NEXT_ID, TIMELINE_PREFIX)
-"""These rows describe files and nodes, which do not go back."""
+"""These rows describe files and nodes, which are not rolled back."""
 _COUNTERS: Final = (SEQUENCE_PREFIX, OID_COUNTER)
-"""These stay ahead, as after a rollback, because clients or files may have their numbers."""
+"""Counters are not rolled back, as after a transaction rollback, because clients or files may hold their values."""
 _DERIVED: Final = ("columns", "vectors")
-"""The folders with copies of rows. A node makes them again."""
+"""The directories with data derived from rows. The node rebuilds them."""
 
 
 async def apply_logs(directory: DataDirectory, config: Config) -> None:
-    """Apply all entries, as a start does. No tenure begins, so no intent is resolved. Raises StorageError."""
+    """Apply all log entries, as a start does. No tenure begins, so no intent is resolved. Raises StorageError."""
     node, chance = NodeId(directory.node.node_id), random.Random(0)
     with closing(ThreadBlocking(2)) as blocking:
         network, version = PeerNetwork(node, "", chance), directory.version.version
@@ -64,9 +64,9 @@ async def apply_logs(directory: DataDirectory, config: Config) -> None:
 
 
 def cut(engine: Engine, log: ShardLog, timestamp: Timestamp) -> None:
-    """Cut one replica whose log is applied. Blocks."""
+    """Cut back one replica whose log is fully applied. Blocks."""
     applied = applied_of(engine)
-    log.reset(applied.index, applied.term)  # a repair from the log would bring the commits back
+    log.reset(applied.index, applied.term)  # otherwise a repair from the log would restore the commits
     log.sync()
     later = _later_keys(engine, timestamp)
     while keys := list(islice(later, KEYS_A_BATCH)):
@@ -75,7 +75,7 @@ def cut(engine: Engine, log: ShardLog, timestamp: Timestamp) -> None:
 
 
 def _later_keys(engine: Engine, timestamp: Timestamp) -> Iterator[bytes]:
-    """The engine's keys of later versions and commit records. An intent without its record is aborted (rule R5)."""
+    """Yield the engine keys of later versions and commit records. An intent without a record is aborted (rule R5)."""
     for key, _ in Outline(engine).scan(*mvcc.versions_of(KEY_SPACE_START, KEY_SPACE_END)):
         if not mvcc.seen_by(key, timestamp) and not _outlasts_cut(key):
             yield key

@@ -1,8 +1,10 @@
-"""The newest timestamp up to which a node's replicas have every commit of the cluster. `recover` cuts them there.
+"""Persists the recovery point: the newest timestamp up to which a node has every commit of the cluster.
 
-A log cannot tell that timestamp: its commits are not in order, and an idle shard looks like one that lags.
-So a node that holds all shards notes a closed timestamp whenever it has applied one, at most twice a second.
-Invariant: replicas that have the noted entries have every commit up to the noted timestamp.
+`recover` cuts the replicas back to it. The timestamp cannot be derived from the logs, because commits are not logged in
+timestamp order, and an idle shard looks the same as a lagging one. A node that holds all shards therefore records a
+closed timestamp whenever it has applied one, at most twice per second.
+
+Invariant: replicas that contain the recorded entries have every commit up to the recorded timestamp.
 """
 
 from __future__ import annotations
@@ -34,7 +36,10 @@ class RecoveryPoint(msgspec.Struct, frozen=True, array_like=True):
     entries: dict[ShardId, tuple[int, int]]
     """The term and the index of the entry that each shard needs."""
     is_binding: bool = False
-    """Whether a recovery has begun to cut here. Its replicas may pass for complete ones when it is repeated."""
+    """Whether a recovery has started to cut at this point.
+
+    A rerun must reuse it, since the replicas may look complete.
+    """
 
 
 def write_point(directory: DataDirectory, point: RecoveryPoint) -> None:
@@ -62,7 +67,7 @@ def read_point(directory: DataDirectory) -> RecoveryPoint | None:
 
 
 class PointKeeper:
-    """Keeps one node's recovery point current."""
+    """Keeps one node's recovery point up to date."""
 
     def __init__(
         self, host: Host, directory: DataDirectory | None, cluster_id: str, clock: Clock, blocking: Blocking
@@ -78,13 +83,13 @@ class PointKeeper:
 
     @property
     def is_behind(self) -> bool:
-        """Whether an offer has yet to be written."""
+        """Whether an offered point has yet to be written."""
         return self._offered is not None
 
     def offer(self, closed: Closed) -> None:
-        """Take what the leaders have closed, unless that says nothing new.
+        """Offer the leaders' closed timestamp as the next point, unless it adds nothing new.
 
-        An earlier offer stays until it is applied, or replicas that always lag would never reach one.
+        An earlier offer stays until it has been applied. Otherwise replicas that always lag would never reach one.
         """
         kept = self._kept
         if self._offered is not None and self._offered.applied.keys() == closed.applied.keys():
@@ -94,7 +99,7 @@ class PointKeeper:
             self._offered = closed
 
     async def keep(self) -> None:
-        """Write the last offer if the replicas have applied it. A failure only leaves an older point, or none."""
+        """Write the pending offer if the replicas have applied it. A failure only leaves an older point, or none."""
         closed, now_ns = self._offered, self._clock.monotonic_ns()
         if closed is None or self._directory is None or now_ns < self._due_ns:
             return

@@ -1,8 +1,9 @@
-"""A node reads its configuration and its certificates again, on SIGHUP or pg_reload_conf().
+"""Reloads a node's configuration and certificates on SIGHUP or pg_reload_conf().
 
-It also reads its certificates alone when their files have changed, as when Kubernetes swaps the links of a Secret.
-Invariant: it takes all that it has read, or nothing. Connections that are open keep their certificates.
-All files are read on threads, because their mount may hang.
+The certificates alone are also reloaded when their files change, as when Kubernetes swaps the symlinks of a Secret.
+Open connections keep their certificates. All files are read on threads, because their mount may hang.
+
+Invariant: a reload applies everything that it has read, or nothing.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from shardforge.telemetry.counters import Labelled
 
 WARNING_TIME: Final = timedelta(days=30)
 WATCH_SECONDS: Final = 2.0
-"""Files are read when they have stayed the same for so long, because they may be written one after the other."""
+"""Changed files are read only after they have been stable for this long, because they may be written one by one."""
 _CERTIFICATES: Final = "the certificates"
 
 Stamps = list[tuple[int, int, int] | None]
@@ -39,7 +40,7 @@ log = logging.getLogger("shardforge.node")
 
 
 class Reloader:
-    """The certificates of a node, and the way to renew them and its configuration."""
+    """Holds a node's certificates, and reloads them and the configuration."""
 
     def __init__(
         self,
@@ -49,7 +50,7 @@ class Reloader:
         clock: Clock,
         jobs: Runner,
     ) -> None:
-        """`source` reads the configuration; None: a program has given it."""
+        """`source` reads the configuration. It is None if a program supplied the configuration."""
         self.certificates = Certificates()
         self.users: list[Callable[[Certificates], None]] = []
         self.failures = 0
@@ -57,9 +58,9 @@ class Reloader:
         self._seen: Stamps = []
         self._refused: Stamps = []
         self._reading: list[Stamps] = []
-        """The files that threads are reading, perhaps for ever."""
+        """The file versions that threads are still reading. Such a read may hang forever."""
         self._turn = asyncio.Lock()
-        """A slow read must not replace the result of a later one."""
+        """Serializes reloads, so that a slow read cannot overwrite the result of a later one."""
         self._jobs = jobs
         self._tasks = Tasks()
         self._watching: asyncio.Task[None] | None = None
@@ -71,7 +72,7 @@ class Reloader:
         self._level = live.now.monitoring.log_level
 
     async def open(self) -> None:
-        """Read the certificates, and follow reloads from now on. Raises DatabaseError."""
+        """Read the certificates, and start handling reloads. Raises DatabaseError."""
         security = self._live.now.security
         self._taken = self._seen = await _stamps(security)
         self.certificates = await self._read_certificates(security, self._taken)
@@ -94,7 +95,7 @@ class Reloader:
 
     def _apply_level(self) -> None:
         level = self._live.now.monitoring.log_level
-        if level != self._level:  # otherwise SET log_level stays in force
+        if level != self._level:  # otherwise keep the level from SET log_level
             self._level = level
             logs.set_level(level)
 
@@ -103,7 +104,7 @@ class Reloader:
         return certificates.problem(self._clock.wall_us(), None if is_wildcard(host) else host)
 
     def check(self) -> None:
-        """Log what is wrong with the certificates, or will be soon."""
+        """Log any problem with the certificates, including an upcoming expiry."""
         if self.certificates.peers and self._live.now.security.mixed_tls:
             log.warning("security.mixed_tls is set, so connections with other nodes may lack TLS")
         if problem := self._problem(self.certificates):
@@ -115,7 +116,7 @@ class Reloader:
                 log.warning("security.%s expires on %s UTC", key, f"{end:%Y-%m-%d %H:%M}")
 
     async def reload(self) -> bool:
-        """Read everything again; whether it counts now."""
+        """Reload everything. Returns whether the new configuration was applied."""
         async with self._turn:
             return await self._reload()
 
@@ -126,7 +127,7 @@ class Reloader:
             certificates = await self._usable(read.security, stamps)
             may_switch = read.security.mixed_tls or self._live.now.security.mixed_tls
             if bool(certificates.peers) != bool(self.certificates.peers) and not may_switch:
-                raise ConfigError("TLS between nodes is switched on or off only by way of security.mixed_tls")
+                raise ConfigError("TLS between nodes can be switched on or off only through security.mixed_tls")
         except DatabaseError as error:
             self.failures += 1
             log.error("the configuration and the certificates stay as they were: %s", error.message)
@@ -141,7 +142,7 @@ class Reloader:
         return True
 
     async def _usable(self, security: SecurityConfig, stamps: Stamps) -> Certificates:
-        """The certificates in the files, unless they are worse than those in use. Raises DatabaseError."""
+        """Read the certificates, and reject them if they are worse than those in use. Raises DatabaseError."""
         certificates = await self._read_certificates(security, stamps)
         problem = self._problem(certificates)
         if problem and not self._problem(self.certificates):
@@ -154,13 +155,13 @@ class Reloader:
             use(certificates)
 
     def watch(self) -> None:
-        """Look at the files from now on, if there are any."""
+        """Start polling the certificate files, if there are any."""
         if self._watching is None and self._live.now.security.tls_certificate:
             job = Job("certificates", Lifetime.PROCESS, self.look, WATCH_SECONDS)
             self._watching = self._jobs.start(job, self._tasks)
 
     async def look(self) -> None:
-        """Take certificates that have changed. Refused ones are tried again, because they may not be valid yet."""
+        """Load the certificates if they have changed. Rejected ones are retried, because they may not be valid yet."""
         async with self._turn:
             await self._take_changed(self._live.now.security)
 
@@ -182,7 +183,7 @@ class Reloader:
             self.check()
 
     async def stop(self) -> None:
-        """Look at the files no more."""
+        """Stop polling the files."""
         await self._tasks.stop()
 
     def metrics(self) -> dict[str, int | Labelled]:
@@ -194,13 +195,13 @@ class Reloader:
 
 
 async def read_first_password(security: SecurityConfig) -> str:
-    """`first_password`, with its file read on a thread. Raises DatabaseError."""
+    """Run `first_password`, reading the file on a thread. Raises DatabaseError."""
     read = partial(first_password, security)
     return await read_side_file("security.password_file", read) if security.password_file else read()
 
 
 async def _stamps(security: SecurityConfig) -> Stamps:
-    """Values that change with the files. Symbolic links are followed."""
+    """Return a fingerprint of each file that changes when the file does. Symbolic links are followed."""
     files = security.tls_certificate, security.tls_key, security.tls_ca, security.tls_client_ca
     paths = [Path(file) for file in files if file]
     return await read_side_file(_CERTIFICATES, lambda: [_stamp(path) for path in paths]) if paths else []
@@ -209,6 +210,6 @@ async def _stamps(security: SecurityConfig) -> Stamps:
 def _stamp(file: Path) -> tuple[int, int, int] | None:
     try:
         found = file.stat()
-    except OSError:  # reading it tells why
+    except OSError:  # reading the file will report the cause
         return None
     return found.st_ino, found.st_ctime_ns, found.st_size

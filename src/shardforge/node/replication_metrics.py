@@ -1,4 +1,4 @@
-"""The metrics of replication slots and subscriptions. Only the controller has samples, as it looks after both."""
+"""Collects the metrics of replication slots and subscriptions. Only the controller, which runs both, has samples."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ type Sample = tuple[tuple[str, str], dict[str, float]]
 
 
 def replication_metrics(incarnation: Incarnation | None) -> dict[str, Labelled]:
-    """All of them, by name."""
+    """Return all these metrics, by name."""
     metrics = {}
     for kind, read in (("slot", _slots), ("subscription", _subscriptions)):
         found = list(read(incarnation.instance)) if incarnation is not None and incarnation.store.controls else []
@@ -51,7 +51,7 @@ def _subscriptions(instance: Instance) -> Iterator[Sample]:
 
 
 def _of_worker(instance: Instance, subscription: Subscription) -> dict[str, float]:
-    """The lag goes on growing while there is no stream."""
+    """The error count and the lag of a subscription. The lag keeps growing while it is disconnected."""
     attempts, receiving = instance.attempts.get(subscription.id), instance.receiving.get(subscription.id)
     if attempts is None:
         return {}

@@ -1,6 +1,7 @@
-"""The report that a node gives the controller, and the controller's other messages.
+"""Defines the report that a node sends to the controller, and the controller's other messages.
 
-Every message is a msgspec array with room to grow at its end; what cannot be read is refused, never guessed.
+Every message is a msgspec array that can be extended by appending fields. A message that cannot be decoded is rejected,
+never guessed at.
 """
 
 from __future__ import annotations
@@ -28,41 +29,41 @@ from shardforge.txn.shards.shardmap import NOBODY
 from shardforge.versions import OLDEST, Age
 
 STATUS = Method("status", bytes, bytes)
-"""Asks for the status document, as JSON; open to anybody."""
+"""Requests the status document, as JSON. Callers that are not members can use it too."""
 UPKEEP_RATE = 10.0
-"""The nodes themselves send a shard fewer requests a second, when they ask for closed timestamps."""
+"""An upper bound on the requests per second that a shard gets from nodes that poll for closed timestamps."""
 
 
 class ShardReport(msgspec.Struct, frozen=True, array_like=True):
-    """One replica, as its node sees it."""
+    """The state of one replica, as its node reports it."""
 
     shard: ShardId
     term: int
     lead: NodeId
-    """0: none is known."""
+    """The leader, or 0 if none is known."""
     applied: int
     last: int
     members: ConfState
     bytes: int = 0
     failure: str = ""
     match: dict[NodeId, int] = {}
-    """A leader's: what each other member has acknowledged."""
+    """Leader only: the index that each other member has acknowledged."""
     changing: bool = False
-    """A leader's: whether a membership change may be under way."""
+    """Leader only: whether a membership change may be in progress."""
     use: ShardUse | None = None
-    """A leader's, once it has led for a moment."""
+    """Leader only: the shard's load, once it has led for long enough to measure it."""
     occupied: bool = False
-    """A leader's: whether a load or a large transaction is under way."""
+    """Leader only: whether a bulk load or a large transaction is in progress."""
     tidying: bool = False
-    """Whether it is being compacted, and will hold less soon."""
+    """Whether the replica is being compacted, and will soon be smaller."""
     copied_bytes: int = 0
-    """The bytes that have arrived of the snapshot that it is pulling."""
+    """The bytes received so far of the snapshot that it is fetching."""
     quarantine: str = ""
-    """Why its rows may be wrong."""
+    """The reason for its quarantine, which means that its rows may be wrong."""
 
 
 class NodeReport(msgspec.Struct, frozen=True, array_like=True):
-    """One node, as it sees itself."""
+    """A node's report of its own state."""
 
     node: NodeId
     address: str
@@ -71,30 +72,30 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     lag_ms: float = 0.0
     locality: str = ""
     damaged: dict[ShardId, str] = {}
-    """Shards whose replicas there are damaged, also those that could not be opened and are not in `shards`."""
+    """The shards whose replicas are corrupt, including those that could not be opened and are not in `shards`."""
     pressure: int = 0
     """How full the disk is, as a `Pressure`."""
     free_bytes: int = 0
     disk_bytes: int = 0
     repaired: list[str] = []
-    """Damage on its disk that cost nothing, since it started."""
+    """Corruption on its disk that was repaired without any loss since it started."""
     use: ProcessUse = ProcessUse()
     book: Age = (0, 0)
-    """The age of the address book that it has."""
+    """The age of its copy of the address book."""
     holds_version: bool = False
     pinned_at: Age = (0, 0)
-    """See `VersionState`. The pin is on its disk."""
+    """See `VersionState`. The pin is durable."""
     shard_room: int | None = None
-    """How many more replicas its limit of open files has room for; None: any number, or it does not say."""
+    """How many more replicas fit in its open file limit. None if there is no limit or the node does not report it."""
     edition: int = 0
-    """A number that stays the same while its data shards sleep and their reports stay the same; else 0."""
+    """A number that stays the same while its data shards sleep and their reports are unchanged. Otherwise 0."""
     name: str = ""
     is_exposed: bool = False
-    """Whether it listens beyond loopback, which its address need not show."""
+    """Whether it listens beyond loopback, which its address may not reveal."""
     admits_anybody: bool = False
-    """Whether security.require_cluster_key is off there."""
+    """Whether it has security.require_cluster_key turned off."""
     events: list[Event] | None = None
-    """Its answer to the poll's offer."""
+    """Its response to the events that the poll offered."""
 
     @property
     def meta_shard(self) -> list[ShardReport]:
@@ -107,22 +108,22 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
         return self.shards[len(self.meta_shard) :]
 
     def state_of(self, one: ShardReport) -> ReplicaState:
-        """What counts for the health of one of its replicas."""
+        """The inputs to the health check of one of its replicas."""
         return ReplicaState(one.applied, one.failure, self.damaged.get(one.shard, ""), one.last, one.quarantine)
 
     @property
     def stance(self) -> Stance:
-        """What counts for a raise of the cluster's version."""
+        """The inputs to the decision to raise the cluster version."""
         return Stance(self.version, self.holds_version, self.pinned_at)
 
     @property
     def space(self) -> Space:
-        """The room on the disk."""
+        """The free space on the node's disk."""
         return Space(Pressure(self.pressure), self.free_bytes, self.disk_bytes)
 
 
 class AddressBook(msgspec.Struct, frozen=True, array_like=True):
-    """The members and their addresses, as the controller has them. The version grows within a meta shard's term."""
+    """The controller's list of the members and their addresses. `version` increases within a meta shard term."""
 
     version: int
     controller: NodeId
@@ -132,16 +133,18 @@ class AddressBook(msgspec.Struct, frozen=True, array_like=True):
     term: int = 0
     """The term in which the controller leads the meta shard. A book of an older term is out of date."""
     machines: dict[NodeId, NodeId] = {}
-    """The first process of each further one's machine."""
+    """Maps each further process of a machine to the machine's first process."""
     machines_ever: int = 0
     cluster_version: int = OLDEST
     proposed_version: int = 0
-    """The version that the cluster gets when all members have pinned their directories; 0 outside a raise."""
+    """The version that the cluster gets once all members have pinned their directories. 0 if no raise is in
+    progress.
+    """
     names: dict[NodeId, str] = {}
 
     @property
     def members(self) -> list[Member]:
-        """The members, as far as the book tells of them."""
+        """The members, with only the fields that the book contains."""
         return [
             Member(n, at, observer=n in self.observers, machine=self.machines.get(n), name=self.names.get(n, ""))
             for n, at in self.nodes
@@ -149,32 +152,32 @@ class AddressBook(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def age(self) -> Age:
-        """The larger, the newer."""
+        """Orders books. A larger value is newer."""
         return self.term, self.version
 
 
 class Poll(msgspec.Struct, frozen=True, array_like=True):
-    """The controller's question for a report. The book is large, so it goes only to a node that lacks it."""
+    """The controller's request for a report. The book is large, so it is sent only to a node that lacks it."""
 
     age: Age
-    """That of the controller's book."""
+    """The age of the controller's book."""
     book: AddressBook | None
     edition: int = 0
-    """That of the node's last report. An answer of the same edition leaves the data shards out."""
+    """The edition of the node's last report. A response with the same edition omits the data shards."""
     events: Offer | None = None
 
 
 class Drop(msgspec.Struct, frozen=True, array_like=True):
-    """A replica that its group removed by the entry at `index`; one that has applied more was added again."""
+    """A replica that its group removed at log `index`. If the replica has applied more, it was added again."""
 
     shard: ShardId
     index: int
     heir: ShardId = NOBODY
-    """The shard that it became a part of, whatever it has applied."""
+    """The shard that it was merged into. If set, the replica's applied index is irrelevant."""
 
 
 class Reporter:
-    """Makes a node's reports. It looks at its data shards only now and then while all of them sleep."""
+    """Builds a node's reports. While all data shards sleep, it examines them only occasionally."""
 
     def __init__(self, services: ShardServices, clock: Clock) -> None:
         self._host = services.host
@@ -183,13 +186,13 @@ class Reporter:
         self._meter = Meter(services.host.node, clock)
         self.edition = 0
         """The `NodeReport.edition` of the last report."""
-        self._editions = count(clock.wall_us())  # a process that starts again does not use its former numbers
+        self._editions = count(clock.wall_us())  # a restarted process must not reuse its earlier numbers
         self._lull = Lull()
-        self._still_lull = Lull(longest_seconds=LULL_SECONDS / 3)  # it comes before the other lull, and delays that
+        self._still_lull = Lull(longest_seconds=LULL_SECONDS / 3)  # shorter, as it is checked first and delays `_lull`
         self._data_shards: list[ShardReport] = []
 
     def report(self, address: str, version: str, locality: str) -> NodeReport:
-        """The node's present report."""
+        """Build the node's current report."""
         host, meter, meta = self._host, self._meter, self._host.find_meta()
         now = self._clock.monotonic_ns() / 1e9
         if self._still_lull.skips(now, host.stillness):
@@ -197,7 +200,7 @@ class Reporter:
         else:
             meter.read({shard: leader.load for shard, leader in self._led.items()})
             self._look_at_data_shards(now)
-        looks = host.slumber is None or host.has_found_damage  # else the host's own looks are enough
+        looks = host.slumber is None or host.has_found_damage  # otherwise the host's own checks suffice
         damaged = {shard: damage.message for shard, damage in host.damaged().items()} if looks else {}
         shards = self._data_shards if meta is None else [self._of(meta, meter.shards), *self._data_shards]
         lag_ms, repaired = host.clockwork.lag_ms, list(host.repaired)
@@ -209,7 +212,8 @@ class Reporter:
         slumber, uses = self._host.slumber, self._meter.shards
         replicas, asleep = self._host.replicas, self._host.sleep.led_since_us
         if len(replicas) >= MANY_REPLICAS:
-            # Reads wake no group, but they are its load. The upkeep of many would pass for a load that is never steady.
+            # Reads count as load but wake no group. Ignore background polls, which in sum would look like unsteady
+            # load.
             uses = {n: UNUSED if n in asleep and use.rate < UPKEEP_RATE else use for n, use in uses.items()}
             uses.pop(META_SHARD, None)
             if any(uses.get(shard) is not UNUSED for shard in asleep):

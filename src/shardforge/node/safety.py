@@ -1,8 +1,9 @@
-"""A machine's answers to whoever restarts machines: whether it has caught up, and whether it may stop.
+"""Answers the questions of a rolling restart: whether this machine has caught up, and whether it may stop.
 
-`cluster.safety` decides. Nothing here runs unless somebody asks.
-Invariant: two machines never have leave to stop at once. Each says that it wants to stop before it asks the others, so
-at least one of two hears of the other. No controller has to remember anything.
+`cluster.safety` makes the decisions. Nothing here runs except on request.
+
+Invariant: two machines never have permission to stop at the same time. Each announces its intent to stop before it asks
+the others, so of any two, at least one sees the other. The controller holds no state for this.
 """
 
 from __future__ import annotations
@@ -25,22 +26,22 @@ from shardforge.rpc.calls import NOTHING, Method
 from shardforge.scheduler.waiting import cancel_all, spawn
 
 MAY_STOP: Final = Method("stop.may", NOTHING, str, 30.0)
-"""An operator's question, which nodes do not send. The answer is the reason against it, or ""."""
+"""Requests permission to stop. Only operators send it. Returns the reason against stopping, or ""."""
 CHECK_STOP: Final = Method("stop.check", NOTHING, str, 30.0)
-"""The same question, whose answer gives no leave."""
+"""The same check as `MAY_STOP`, but it grants no permission."""
 IS_STOPPING: Final = Method("stop.intended", NOTHING, bool, 1.0)
 IS_OTHER_STOPPING: Final = Method("stop.intended.by", NodeId, bool, 3.0)
-"""An excluded node asks a machine through a node that serves."""
+"""Lets an excluded node query a machine through a node that is serving."""
 CATCH_UP_SECONDS: Final = 0.5
-"""The time between the two looks at the cluster."""
+"""The interval between the two status snapshots."""
 LOOK_AGAIN_SECONDS: Final = 1.0
 PERMIT_SECONDS: Final = 60.0
-"""A machine that has not begun to stop so long after a yes holds the others back no longer."""
+"""A permission to stop expires after this long if the machine has not started stopping, and no longer blocks others."""
 UNKNOWN: Final = "it is not known yet whether this node has caught up"
 
 
 class Safety:
-    """The answers of one node for its `machine`. `is_stopping`: whether it has been told to stop."""
+    """Runs these checks for one node's `machine`. `is_stopping` returns whether the node has been asked to stop."""
 
     def __init__(
         self,
@@ -60,7 +61,9 @@ class Safety:
         self._incarnation = 0
         self._lack = UNKNOWN
         self._caught_up_among = 0
-        """The machines that shards could use when this one was found to have caught up; 0: it has not."""
+        """The number of machines that shards could use when this one was found to be caught up, or 0 if it has not
+        been.
+        """
         self._looking: asyncio.Task[None] | None = None
         self._askers = 0
         self._permitted_until = -math.inf
@@ -70,10 +73,11 @@ class Safety:
         peering.calls.answer(IS_OTHER_STOPPING, self._may_be_stopping)
 
     def why_not_caught_up(self, incarnation: int) -> str:
-        """What the last look has found. It begins another look if that is needed.
+        """Return the result of the last check, and start a new check in the background if one is needed.
 
-        A yes lasts as long as the node's `incarnation`: a busy machine must not drop out of a load balancer.
-        A cluster that grows towards its replication factor has new work for it, so it is looked at again then.
+        A positive result lasts for the node's whole `incarnation`, so that a busy machine does not drop out of a load
+        balancer. The check is repeated if the cluster grows toward its replication factor, because that gives the
+        machine new work.
         """
         if incarnation != self._incarnation:
             self._incarnation, self._lack, self._caught_up_among = incarnation, UNKNOWN, 0
@@ -97,7 +101,7 @@ class Safety:
         return before
 
     async def why_needed(self) -> str:
-        """Why this machine should not stop now. After "", the others are refused until it is back and has caught up."""
+        """Why this machine should not stop now. After "", others are refused until it has restarted and caught up."""
         before = await self._first_look()
         self._askers += 1
         try:
@@ -109,16 +113,16 @@ class Safety:
             self._askers -= 1
 
     async def check(self) -> str:
-        """Say what `why_needed` would say, and hold no other machine back."""
+        """Return what `why_needed` would, without blocking any other machine from stopping."""
         return await self._why_needed_since(await self._first_look())
 
     async def _why_needed_since(self, before: Mapping[str, Any]) -> str:
         stopping = await self._stopping_machines()
-        # In this order: a machine that has stopped and started again says no, and is then seen to be behind.
+        # The order matters: a machine that has restarted reports that it is not stopping, but is then seen to lag.
         return Outlook(before, await self._document()).why_needed(self._machine, stopping)
 
     def _go_between(self) -> NodeId | None:
-        """If this node is excluded, a node that it reaches and that serves. Such a node reaches all that serve."""
+        """If this node is excluded, a serving node that it can reach. Such a node reaches all other serving nodes."""
         watch = self._peering.link_watch
         if self._machine not in watch.verdict.excluded:
             return None
@@ -126,7 +130,7 @@ class Safety:
         return min(watch.links.running.difference(apart, watch.verdict.excluded), default=None)
 
     async def _document(self) -> Mapping[str, Any]:
-        """The status, also if the link to the controller is cut."""
+        """Fetch the status document, even if the link to the controller is cut."""
         if (go_between := self._go_between()) is None:
             return await self._status()
         try:
@@ -163,5 +167,5 @@ class Safety:
         return self._clock.monotonic_ns() / 1e9
 
     async def stop(self) -> None:
-        """End the look that is under way."""
+        """Cancel the check that is in progress."""
         await cancel_all([self._looking])

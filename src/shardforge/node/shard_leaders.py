@@ -1,4 +1,8 @@
-"""The controller's requests to a shard's leader (change members, hand over, split, merge), and the answers."""
+"""Implements the controller's requests to shard leaders: membership changes, transfers, splits and merges.
+
+It contains both the calling side and the handlers. A "survey" measures how a shard's bytes are distributed over its
+keys, in order to choose a split key.
+"""
 
 from __future__ import annotations
 
@@ -33,21 +37,21 @@ from shardforge.storage.engine import Pair, Snapshot, Sparse
 from shardforge.storage.files import off_loop
 
 SURVEY_PAIRS = 3_000
-"""The number of pairs that are examined on a thread at a time."""
+"""The number of key-value pairs that one call on a thread reads."""
 BEHIND_MAX = 1_000
-"""A follower may lag by this many entries when a shard is split: it makes the child by itself only from the log."""
+"""The maximum lag, in entries, of a follower at a split. It can create the child shard only by replaying the log."""
 DEAD_SHARE = 0.4
-"""A shard is compacted when a survey finds that so much of its files holds nothing that counts."""
+"""A shard is compacted when a survey finds that this fraction of its files is dead data."""
 LOADS_SECONDS = 3.0
 """How long a split or merge waits for a large transaction that its client keeps open."""
 PAGE_SECONDS = 10.0
-"""A page that takes longer ends a merge, which may have copied for many minutes."""
+"""The timeout for copying one page. Exceeding it aborts a merge that may have been copying for many minutes."""
 SAMPLE_SECONDS = 1.0
-"""How long a leader samples its work before a split."""
+"""How long a leader samples its load before a split."""
 
 
 class Balance(NamedTuple):
-    """Bytes of a shard's versions, and the key at which it is best cut; none where there is no such key."""
+    """The total bytes of a shard's versions, and its best split key, which is empty if there is none."""
 
     total: int
     at: bytes
@@ -64,11 +68,11 @@ ABSORB = ORDER._replace(seconds=PAGE_SECONDS)
 CUT = Method("reshape.cut", tuple[ShardId, int, bytes, ShardId], ShardDescriptor, 60.0)
 SEAL = Method("reshape.seal", tuple[ShardId, int, int], Merge, LOADS_SECONDS + 1)
 COPY = Method("reshape.copy", tuple[ShardId, int, int, bool], Page, PAGE_SECONDS)
-"""Asks for a page in an attempt, by its number. The last field demands that the shard is sealed."""
+"""Requests a page of a merge attempt by number. If the last field is true, the shard must be sealed."""
 
 
 class ShardLeaders:
-    """Asks the leader of a shard, which may be this node. All methods raise DatabaseError."""
+    """Sends requests to a shard's leader, which may be this node. All methods raise DatabaseError."""
 
     def __init__(self, services: ShardServices, calls: Calls, blocking: Blocking) -> None:
         self._host = services.host
@@ -87,33 +91,40 @@ class ShardLeaders:
         calls.answer(CUT, self._cut)
 
     async def change(self, leader: NodeId, shard: ShardId, members: ConfState, change: ConfChange) -> bool:
-        """Have a change of these members proposed; whether it was. An error means that this is not known.
+        """Ask the leader to propose a change to `members`. Returns whether it did. After an error that is unknown.
 
-        The leader declines if the members are others by now: two removals that are each safe may not be so together.
-        It also declines to remove a replica that it may still need, because the controller's reports are older.
+        The leader declines if the membership has changed since, because two removals that are each safe may be unsafe
+        together. It also declines to remove a replica that it may still need, because the controller's reports may be
+        out of date.
         """
         return await self._calls.to(leader, CHANGE_FROM, (shard, members, change))
 
     async def hand_over(self, leader: NodeId, shard: ShardId, to: NodeId, *, forced: bool) -> None:
-        """Let another node lead. Unless it is forced, the leader refuses what would end a load or hold up writers."""
+        """Transfer the leadership.
+
+        Unless `forced`, the leader refuses if that would abort a bulk load or stall writers.
+        """
         await self._calls.to(leader, HAND_OVER, (shard, to, forced))
 
     async def spare(self, leader: NodeId, shard: ShardId, node: NodeId) -> int:
-        """The entry as of which a node is no member. An error means that it is, or may be.
+        """Return a log index as of which `node` is not a member. An error means that it is one, or may be.
 
-        What a report said will not do: a member that was added since may have acknowledged what it has from the leader,
-        and must not forget it.
+        A report is not enough for this. A member that was added since may have acknowledged entries from the leader,
+        and must not lose them.
         """
         return await self._calls.to(leader, SPARE, (shard, node))
 
     async def ask[A, R](self, leader: NodeId, method: Method[A, R], argument: A) -> R:
-        """Ask for a step of a split or merge. After an error it is not known whether the step was taken."""
+        """Request one step of a split or merge. After an error, it is unknown whether the step was executed."""
         return await self._calls.to(leader, method, argument)
 
-    # ---- the leader's part -----------------------------------------------------------------------
+    # ---- handlers on the leader ------------------------------------------------------------------
 
     def _led(self, shard: ShardId, *, serving: bool = True) -> Replica:
-        """A shard that is led here; if `serving`, one whose leader has applied an entry of its own term."""
+        """Return the replica if this node leads the shard.
+
+        With `serving`, it must have applied an entry of its term.
+        """
         replica = self._host.find(shard)
         if replica is None or not (replica.led_term if serving else replica.group.is_leader):
             raise ConsensusError(f"shard {shard} is not led by this node", hint="Try again.")
@@ -143,11 +154,14 @@ class ShardLeaders:
         replica.group.tell_commits()
         await self._calls.to(to, CATCH_UP, (shard, replica.machine.applied))
         if not forced and (self._leader(shard).occupied or not _keeps_up(replica, to)):
-            raise ConsensusError(f"shard {shard} is occupied, or node {to} lags behind", hint="Try again.")
+            raise ConsensusError(f"shard {shard} is busy, or node {to} lags behind", hint="Try again.")
         self._led(shard, serving=False).group.hand_over(to)
 
     async def _catch_up(self, asked: tuple[ShardId, int]) -> None:
-        """Give the next leader a moment to apply an entry. It ignores a transfer before it has applied its own vote."""
+        """Wait briefly for the next leader to apply an entry.
+
+        It ignores a transfer until it has applied its promotion.
+        """
         replica, applied = self._host.find(asked[0]), Signal()
         if replica is not None and replica.machine.when_applied(asked[1], applied.send):
             await applied.wait(CATCH_UP.seconds / 2)
@@ -179,7 +193,7 @@ class ShardLeaders:
         return sample.pieces()
 
     async def _survey(self, shard: ShardId) -> Balance:
-        """Where the bytes of a shard are, by the sizes of its files, once its loads have become versions."""
+        """Measure the shard's byte distribution from its file sizes, after its bulk loads have become row versions."""
         leader = self._leader(shard)
         sample = await self._sample(leader) if leader.load.requests > LOAD_MIN and not leader.occupied else []
         async with loads_paused(self._leader(shard), LOADS_SECONDS):
@@ -202,7 +216,7 @@ class ShardLeaders:
         return Balance(survey.total, at or b"")
 
     async def _survey_pairs(self, replica: Replica, survey: Survey) -> None:
-        """Show every version of a small shard to the survey."""
+        """Feed every version of a small shard into the survey."""
         span = replica.descriptor.span
         state = replica.machine.engine.snapshot()
         try:
@@ -216,11 +230,14 @@ class ShardLeaders:
             state.close()
 
     async def _ready(self, shard: ShardId) -> None:
-        """A majority of the voters must have about all of the log: these make the child by themselves."""
+        """Check that a split can start.
+
+        A majority must be nearly caught up, to create the child from their own logs.
+        """
         replica = self._led(shard)
         if replica.group.changing_members:
             raise ConsensusError(f"the members of shard {shard} are changing", hint="Try again.")
-        if self._host.lacks_space():  # until they are compacted, both halves hold all files
+        if self._host.lacks_space():  # until they are compacted, both halves contain all files
             raise ConsensusError(f"the leader of shard {shard} has too little room on its disk", hint="Try again.")
         voters = replica.group.members.voters
         if 2 * sum(_keeps_up(replica, NodeId(node)) for node in voters) <= len(voters):
@@ -236,7 +253,7 @@ class ShardLeaders:
             return await self._order((shard, Split(child, at, epoch, self._host.node, replica.led_term, attempt)))
 
     async def _seal(self, asked: tuple[ShardId, int, int]) -> Merge:
-        """Seal a shard. The answer is the command that makes it a part of its neighbour, in the given epoch."""
+        """Seal a shard, and return the command that merges it into its neighbour at the given epoch."""
         shard, attempt, epoch = asked
         async with loads_paused(self._leader(shard), LOADS_SECONDS):
             sealed = await self._order((shard, Seal(attempt, sealed=True)))
@@ -255,7 +272,7 @@ class ShardLeaders:
         )
 
     async def _order(self, asked: tuple[ShardId, BeginMerge | Split | Seal | Absorb | Merge]) -> ShardDescriptor:
-        """Apply a command, also in a sealed shard; what the shard is then."""
+        """Apply a command, even in a sealed shard, and return the resulting descriptor."""
         shard, command = asked
         if isinstance(command, Absorb) and command.first:
             command = await sparing_cut_key(command, self._led(shard).machine.engine, self._blocking)
@@ -267,7 +284,7 @@ class ShardLeaders:
             replica.propose(command, partial(settle, done))
             outcome = await done
         elif command.merge_attempt != replica.machine.state.merge_attempt:
-            outcome = Outcome.REFUSED  # the log would refuse it too, but the tenure would end for nothing
+            outcome = Outcome.REFUSED  # the log would reject it too, but only after needlessly ending the tenure
         elif isinstance(command, Seal) and command.sealed == replica.machine.sealed:
             outcome = Outcome.APPLIED
         else:
@@ -287,7 +304,7 @@ class ShardLeaders:
 
 
 def _check_not_quarantined(replica: Replica) -> None:
-    """Raise XX001 for a quarantined replica. Another leader, member or shard would serve its rows."""
+    """Raise XX001 for a quarantined replica, so that no other leader, member or shard ends up serving its rows."""
     if replica.files.quarantine:
         raise refusal(replica.id, replica.files.quarantine)
 

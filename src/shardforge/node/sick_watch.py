@@ -1,4 +1,7 @@
-"""Measures a node's vitals, and acts on who is sick (docs/internals/sickness.md). `LinkWatch` drives it."""
+"""Measures a node's vitals, and acts on the set of sick nodes (docs/internals/sickness.md).
+
+`LinkWatch` drives it. Event loop delay is measured by "naps": short sleeps whose lateness is recorded.
+"""
 
 from __future__ import annotations
 
@@ -26,23 +29,23 @@ from shardforge.shard.services import ShardServices
 NAP_SECONDS: Final = (0.03, 0.22)
 LATE_MS: Final = 10
 SHORTER: Final = 5
-"""Naps are shorter for a second after a late one, because all work during a nap excuses its lateness."""
+"""Naps are this many times shorter for a second after a late one, because any work during a nap masks a pause."""
 GOLDEN_RATIO: Final = 0.618034
-"""It makes the naps uneven. Even ones could keep in step with a limit of processor time, and never meet it."""
+"""Varies the nap length. Equal naps could run in phase with a CPU quota, and never observe its throttling."""
 
 log = logging.getLogger("shardforge.cluster")
 
 
 class SickWatch:
-    """One node's vitals and symptom, and the sick nodes as it sees them."""
+    """One node's vitals and symptom, and its view of which nodes are sick."""
 
     def __init__(self, services: ShardServices, book: Callable[[], AddressBook]) -> None:
         self.vitals = Vitals()
         self.sick: dict[NodeId, Symptom] = {}
         self.ailing: list[NodeId] = []
-        """Those, and the nodes that count no more but have not recovered: they are excluded, silent or needed."""
+        """The sick nodes, plus unrecovered ones that no longer count because they are excluded, silent or needed."""
         self.has_slow_link = False
-        """Whether a probe has taken long of late, so that further ones are worth their cost."""
+        """Whether a recent probe was slow, so that extra probes are worth their cost."""
         self._services = services
         self._host = services.host
         self._clock = services.clock
@@ -54,7 +57,7 @@ class SickWatch:
 
     @property
     def condition(self) -> Condition:
-        """What this node tells the others of itself."""
+        """The condition that this node reports to the others."""
         return Condition(self.vitals, self._diagnosis.symptom)
 
     def sickness(self) -> str:
@@ -63,13 +66,13 @@ class SickWatch:
         return "" if symptom is None else f"this node {symptom.verdict}"
 
     def badly_linked(self, others: Mapping[NodeId, Condition]) -> frozenset[NodeId]:
-        """The nodes that should be excluded rather than others."""
+        """The nodes that should be excluded in preference to others."""
         return badly_linked({**others, self._host.node: self.condition}, self._weights())
 
     # ---- measuring -------------------------------------------------------------------------------
 
     async def nap(self, seconds_max: float) -> None:
-        """Sleep for a part of the round, and note how late that ends. A node at rest sleeps through the round."""
+        """Sleep for part of the round, and record how late the sleep ends. An idle node sleeps for the whole round."""
         seconds, before = self._length(seconds_max), self._readings()
         await self._clock.sleep(seconds)
         *times, read = (now - then for now, then in zip(self._readings(), before, strict=True))
@@ -93,14 +96,14 @@ class SickWatch:
         return self._clock.monotonic_ns(), *self._clock.busy_ns(), *self._clock.spent()
 
     def note_trip(self, node: NodeId, taken_ns: int) -> None:
-        """A probe was answered."""
+        """Record the round-trip time of a probe."""
         self._chart.note_trip(node, taken_ns / 1e6)
         self.has_slow_link = self.has_slow_link or taken_ns > ROUND_TRIP_MS * 1e6
 
-    # ---- judging ---------------------------------------------------------------------------------
+    # ---- evaluating ------------------------------------------------------------------------------
 
     def end_round(self, others: Mapping[NodeId, Condition], excluded: Collection[NodeId]) -> None:
-        """Make this node's vitals, and compare them with those of the others that run."""
+        """Compute this node's vitals, and compare them with those of the other running nodes."""
         host, chart, weights = self._host, self._chart, self._weights()
         chart.end_round(host.take_longest_sync_ns() / 1e6, set(self._services.nodes()))
         self.vitals, self.has_slow_link = chart.vitals(weights), chart.slowest_trip() > ROUND_TRIP_MS
@@ -113,10 +116,10 @@ class SickWatch:
         well = {node for node, one in conditions.items() if one.symptom is None}
         self.ailing = sorted({*self.ailing, *self.sick} - well)
         if was_ailing != (host.node in self.ailing):
-            log.warning("%s", self.sickness() or "this node is well again")
+            log.warning("%s", self.sickness() or "this node is healthy again")
 
     def _allow_for_distances(self, weights: Weights) -> None:
-        """Let leases and elections follow the round trips."""
+        """Adjust the lease and election timeouts to the measured round-trip times."""
         surroundings, timing, trips = self._host.surroundings, self._host.timing, self._chart.round_trips()
         surroundings.longer_us = {node: timing.longer_us(taken) for node, taken in trips.items()}
         surroundings.round_trip_ticks = timing.round_trip_ticks(self._chart.to_majority(trips, weights))

@@ -1,6 +1,6 @@
-"""Watches a node's disk: warns, cleans up, and tells the others when it is full.
+"""Monitors a node's free disk space: it warns, reclaims space, and reports a full disk to the other nodes.
 
-What follows from a full disk is decided by the controller: who leads, and which writes are refused.
+The controller decides the consequences of a full disk: which nodes lead, and which writes are rejected.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from shardforge.storage.space import Disk, Pressure, Space, logs_size
 
 TICK_SECONDS = 1.0
 HURRY_SECONDS = 0.2
-"""The interval between checks while there is little room."""
+"""The interval between checks while space is low."""
 CLEAN_SECONDS = 2.0
-"""How often is cleaned up while there is little room."""
+"""The interval between cleanups while space is low."""
 STAY_SECONDS = 1.0
-"""How long the disk counts as full, or nearly so, once it was: flushes and compactions make its free space jump."""
+"""How long a disk keeps counting as full or nearly full, because flushes and compactions make free space fluctuate."""
 IDLE_SECONDS = 10.0
-"""How often the logs are added up. A shard that has applied nothing since the last time is idle."""
+"""The interval at which log sizes are summed. A shard that has applied nothing during one interval is idle."""
 SMALL_LOG_BYTES = 1 << 20
-"""A log keeps its file up to this size, so a cut would free nothing."""
+"""A log keeps its file allocated up to this size, so truncating it would free nothing."""
 
 log = logging.getLogger("shardforge.node")
 error_log = logging.getLogger("shardforge.error")
@@ -36,12 +36,12 @@ error_log = logging.getLogger("shardforge.error")
 _WORDS = {
     Pressure.OK: "the disk has room again",
     Pressure.LOW: "the disk is nearly full",
-    Pressure.FULL: "the disk is full: only reads and deletes go on",
+    Pressure.FULL: "the disk is full: only reads and deletes are allowed",
 }
 
 
 class DiskWatch:
-    """The watch of one node."""
+    """Monitors the disk of one node."""
 
     def __init__(self, host: Host, directory: DataDirectory, blocking: Blocking, clock: Clock) -> None:
         self._host = host
@@ -52,20 +52,20 @@ class DiskWatch:
         self._cleaned_at = self._worse_at = float("-inf")
         self._summed_at = float("-inf")
         self._applied: dict[ShardId, int] = {}
-        """Each replica's last entry when the logs were added up."""
+        """Each replica's applied index when the log sizes were last summed."""
         self._looking = asyncio.Lock()
         self._lull = Lull()
         self._tasks = Tasks()
 
     async def start(self) -> None:
-        """Look once, and go on looking."""
+        """Check the disk once, and start checking periodically."""
         await self.look()
         self._host.disk.watch = self
         job = Job("disk space", Lifetime.PROCESS, self._round, self._wait, backoff=(HURRY_SECONDS, TICK_SECONDS))
         _ = self._host.jobs.start(job, self._tasks)
 
     async def stop(self) -> None:
-        """Look no more."""
+        """Stop checking."""
         self._host.disk.watch = None
         await self._tasks.stop()
 
@@ -80,8 +80,8 @@ class DiskWatch:
             await self.cut_idle_logs()
 
     async def look(self, *, refused: bool = False) -> None:
-        """Find out how full the disk is. `refused`: a write has just found no room."""
-        async with self._looking:  # an older figure must not replace a newer one
+        """Measure how full the disk is. `refused` means that a write has just failed for lack of space."""
+        async with self._looking:  # an older measurement must not overwrite a newer one
             before, unwritten = self._host.space.pressure, self._host.unwritten_bytes()
             stays = before if self._now() - self._worse_at < STAY_SECONDS else Pressure.OK
             try:
@@ -98,17 +98,17 @@ class DiskWatch:
             self._tell(found)
 
     async def release(self, size: int) -> None:
-        """Give back `size` bytes of the reserve."""
+        """Release `size` bytes of the reserved space."""
         try:
             await self._blocking.run(partial(self._disk.release, size))
         except OSError as error:
-            log.warning("the reserve could not be given back: %s", error)
+            log.warning("the reserved space could not be released: %s", error)
 
     def _now(self) -> float:
         return self._clock.monotonic_ns() / 1e9
 
     async def _clean(self) -> None:
-        """Give back the space of what was removed; where there is little room, also that of logs."""
+        """Reclaim the space of deleted data. If space is low, also truncate the logs."""
         host = self._host
         shrinks = host.lacks_space() and self._now() - self._cleaned_at > CLEAN_SECONDS
         if shrinks:
@@ -121,9 +121,9 @@ class DiskWatch:
                     await replica.flusher.flush(shrink=True)
 
     async def cut_idle_logs(self) -> None:
-        """Cut the largest logs of idle shards, until all logs keep within the node's sum.
+        """Truncate the largest logs of idle shards, until the total log size is within the node's limit.
 
-        A busy shard cuts its own log, and keeps the end for followers that lag.
+        A busy shard truncates its own log, and keeps the tail for lagging followers.
         """
         host, replicas, before = self._host, self._host.replicas, self._applied
         self._summed_at, self._applied = self._now(), {replica.id: replica.machine.applied for replica in replicas}

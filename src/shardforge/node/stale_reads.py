@@ -1,8 +1,9 @@
-"""Stale reads: a node that holds every shard answers sessions by itself, at closed timestamps.
+"""Serves stale reads at closed timestamps from a node that has a replica of every shard.
 
-It asks the shards' leaders again and again what is closed, and so knows for certain how old its answers are. Two kinds
-of sessions share one store and one catalog. *Follower reads* are for those that ask for old data. While the node
-reaches no majority it *stands by*, and admits all others too. Both end when it does not hold every shard any more.
+The node polls the shard leaders for their closed timestamps, and so knows exactly how stale its results are. Two kinds
+of session share one store and one catalog. *Follower reads* are for sessions that request stale data. While the node
+cannot reach a majority it *stands by*, which means that it gives stale reads to all other new sessions too. Both kinds
+end when the node no longer holds every shard.
 """
 
 from __future__ import annotations
@@ -39,11 +40,11 @@ from shardforge.txn.stale.closed import ClosedTimestamps, closed_now
 from shardforge.txn.stale.store import StaleStore, holds_all
 
 INTERVAL_SECONDS: Final = 0.1
-"""How often the leaders are asked while somebody reads."""
+"""The interval at which the leaders are polled while there are readers."""
 IDLE_SECONDS: Final = 0.5
-"""How often they are asked while nobody does: it is too late for that once the majority is lost."""
+"""The polling interval without readers. Polling must continue, because it is too late once the majority is lost."""
 UNCHANGED_SECONDS: Final = 60.0
-"""How often they are asked while nothing is written either. Each round ends the rest of all nodes for a moment."""
+"""The polling interval when there are no writes either. Each poll briefly wakes all idle nodes."""
 
 log = logging.getLogger("shardforge.node")
 
@@ -66,9 +67,9 @@ class StaleReads:
         cluster_id: str,
         directory: DataDirectory | None,
     ) -> None:
-        """`controller` names the one that this node hears from. `end_sessions` ends the sessions of an instance."""
+        """`controller` returns the controller that this node hears from. `end_sessions` ends an instance's sessions."""
         self.instance: Instance | None = None
-        """The instance of follower reads; None before their first session."""
+        """The instance for follower reads. None before their first session."""
         self.standby: Instance | None = None
         """The instance for all other new sessions, while this node stands by."""
         self.closed = ClosedTimestamps()
@@ -93,13 +94,13 @@ class StaleReads:
         self._tasks = Tasks()
 
     def start(self) -> None:
-        """Begin to ask."""
+        """Start polling."""
         backoff = INTERVAL_SECONDS, IDLE_SECONDS
         job = Job("closed timestamps", Lifetime.PROCESS, self._run, self._wait, at_once=True, backoff=backoff)
         _ = self._host.jobs.start(job, self._tasks)
 
     async def stop(self) -> None:
-        """Ask no more, and end the sessions."""
+        """Stop polling, and end the sessions."""
         await self._tasks.stop()
         await self._leave("this node stops")
 
@@ -115,7 +116,7 @@ class StaleReads:
             pause = self._host.pause(IDLE_SECONDS)
 
     def _unread_state(self) -> object:
-        """While this stays the same, a newer timestamp would show the same rows, and nobody wants one."""
+        """A value that stays the same while there are no readers and a newer timestamp would show the same rows."""
         meta, slumber = self._host.find_meta(), self._host.slumber
         read = self._wanted.is_set() or any(one and one.sessions for one in (self.instance, self.standby))
         return None if read or meta is None or slumber is None else (slumber, meta.machine.applied)
@@ -124,7 +125,7 @@ class StaleReads:
         self._wanted.clear()
         if not self._whole():
             await self._leave("this node does not hold all shards any more")
-        elif self.instance is not None or not self._host.meta.group.alone:  # an only voter never stands by
+        elif self.instance is not None or not self._host.meta.group.alone:  # a sole voter never stands by
             await self._ask()
 
     def _whole(self) -> bool:
@@ -135,7 +136,7 @@ class StaleReads:
         self._checked_clock = await self._services.timekeeper.checked_clock()
         asked_us = self._clock.monotonic_ns() // 1000
         closed = await closed_now(self._services)
-        if closed.timestamp < closed.last:  # a commit under way has held it back
+        if closed.timestamp < closed.last:  # a commit in progress has held it back
             self._lull.end()
         self.closed.timeline = self._services.oracle.timeline
         self.closed.offer(closed, asked_us)
@@ -160,7 +161,7 @@ class StaleReads:
             await self._end_sessions(instance, reason)
 
     def metrics(self) -> dict[str, int | float]:
-        """Metrics for monitoring; none before there was a session."""
+        """Metrics for monitoring. Empty before the first session."""
         instance, store = self.instance, self._store
         if instance is None or store is None:
             return {}
@@ -170,16 +171,21 @@ class StaleReads:
 
     @property
     def follows(self) -> bool:
-        """Whether new sessions may get follower reads. At the controller, as on a single node, all read strongly."""
+        """Whether new sessions may get follower reads.
+
+        On the controller, as on a single node, all reads are current.
+        """
         return not self._host.meta_leads
 
     def defaults(self, user: str, database: str) -> Mapping[str, str]:
-        """The settings of a role's sessions in a database, as of a while ago; empty until a timestamp is closed."""
+        """A role's default settings in a database, from a stale read. Empty until a timestamp is closed."""
         store = self._opened()
         return defaults_of(store, user, database) if store is not None and store.ready(None) else {}
 
     async def ready(self, level: str, least: int = 1) -> Instance | None:
-        """The instance for a "bounded" or "eventual" session, at the timestamp `least` or later; None without one."""
+        """Return the instance for a "bounded" or "eventual" session at timestamp `least` or later, or None if
+        unavailable.
+        """
         store = self._opened()
         age_us_max = None if level == "eventual" else self._live.now.replication.max_staleness_ms * 1000
         if store is None or not await store.wait_ready(age_us_max, least) or self._store is not store:
@@ -191,26 +197,26 @@ class StaleReads:
     # ---- without a majority ----------------------------------------------------------------------
 
     def stand_by(self) -> None:
-        """Admit every client to stale reads, if this node has something to read."""
+        """Start giving stale reads to all new clients, if this node has data to read."""
         store = self._opened()
         try:
             if self.standby is None and store is not None and self._has_catalog(store):
-                log.info("no majority is reached: this node answers only stale reads")
+                log.info("no majority is reachable: this node serves only stale reads")
                 self.standby = self._made(store, standby=True)
-        except DatabaseError as error:  # a replica may be damaged or being replaced, and the caller looks again
+        except DatabaseError as error:  # a replica may be corrupt or being replaced; the caller retries
             log.debug("this node cannot answer stale reads now: %s", error)
 
     @property
     def cut_off(self) -> bool:
-        """Whether no controller is heard. Once one is, new clients had better wait until this node has joined."""
+        """Whether no controller is reachable. Once one is, new clients should wait for this node to rejoin."""
         return self._controller() is None
 
     async def end_standby(self) -> None:
-        """End those sessions: their clients can do better now."""
+        """End the standby sessions, because their clients can get current reads again."""
         instance, self.standby = self.standby, None
         await self._end(instance, "this node reaches a majority of the cluster again")
 
-    # ---- what both share -------------------------------------------------------------------------
+    # ---- shared by both kinds of session ---------------------------------------------------------
 
     def _opened(self) -> StaleStore | None:
         if self._store is None and self._whole():
@@ -219,7 +225,7 @@ class StaleReads:
         return self._store
 
     def _has_catalog(self, store: StaleStore) -> bool:
-        """Whether there is something to read. A new cluster closes timestamps before it has its first database."""
+        """Whether there is anything to read. A new cluster closes timestamps before it has its first database."""
         if not store.ready(None):
             return False
         if self._catalog is None:

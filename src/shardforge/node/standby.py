@@ -1,4 +1,4 @@
-"""A node's answers to `shardforge standby`, and what the status and the metrics tell of a standby cluster."""
+"""Handles the `shardforge standby` commands, and reports a standby cluster's status and metrics."""
 
 from __future__ import annotations
 
@@ -30,11 +30,13 @@ RESYNC: Final = Method("standby.resync", tuple[str, str, float], NOTHING)
 LACKING: Final = Method("standby.lacking", NOTHING, list[str])
 METHODS: Final[tuple[Method[Any, Any], ...]] = (FOLLOW, PROMOTE, TAKE_OVER, DEMOTE, RESYNC, LACKING)
 _HALF_PROMOTED: Final = "its promotion has not ended: run `shardforge standby promote` again"
-_HALF_FOLLOWING: Final = "it follows no place: run `shardforge standby follow` again, or `shardforge standby promote`"
+_HALF_FOLLOWING: Final = (
+    "it has no source to follow: run `shardforge standby follow` again, or `shardforge standby promote`"
+)
 
 
 class StandbyOperations:
-    """Changes the cluster's role when an operator asks, and tells of it."""
+    """Changes the cluster's role at an operator's request, and reports that role."""
 
     def __init__(
         self,
@@ -49,7 +51,10 @@ class StandbyOperations:
         self._live = live
         self._instance = instance
         self._record: Record | None = None
-        """The record as it was last seen. It cannot be read at once while a backup is committed."""
+        """The last standby record that was read.
+
+        It cannot be read without waiting while a backup is being committed.
+        """
         calls.answer(FOLLOW, lambda asked: self._carry_out(lambda roles: roles.follow(*asked)))
         calls.answer(RESYNC, lambda asked: self._carry_out(lambda roles: roles.follow(*asked, resync=True)))
         calls.answer(LACKING, lambda _: self._carry_out(Roles.lacking))
@@ -62,7 +67,10 @@ class StandbyOperations:
         return await self._carry_out(lambda roles: roles.promote(to_us, now=now, force=force))
 
     async def _carry_out[T](self, change: Callable[[Roles], Awaitable[T]]) -> T:
-        """Take a change to its end although the caller leaves. Raises: 57P03 if the incarnation ends first."""
+        """Run a role change to completion even if the caller disconnects.
+
+        Raises: 57P03 if the incarnation ends first.
+        """
         instance = self._instance()
         if instance is None:
             raise _not_serving()
@@ -109,7 +117,7 @@ class StandbyOperations:
 
 
 def _halfway(promoted: Entry | None) -> Record:
-    """What to tell of a standby without a record. A command is between two steps, and only an operator repeats it."""
+    """Describe a standby without a record: a command is between two steps, and only an operator can rerun it."""
     last = None if promoted is None else record_in(promoted[1])
     if last is None or last == CALLED_OFF:
         return Record("", error=_HALF_FOLLOWING)
@@ -117,7 +125,7 @@ def _halfway(promoted: Entry | None) -> Record:
 
 
 async def replayed_us(instance: Instance) -> int:
-    """The moment up to which a standby has the other cluster's commits, or 0."""
+    """The time up to which a standby has applied the primary's commits, or 0."""
     record = await read_record(instance.store.coordinator)
     return 0 if record is None else record.applied_us
 

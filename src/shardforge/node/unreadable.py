@@ -1,4 +1,4 @@
-"""Says which rows are gone where files are damaged that no other node has: each table is read once, past the damage."""
+"""Reports which rows are lost when corrupt files have no other copy, by scanning each table past the corruption."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ error_log = logging.getLogger("shardforge.error")
 
 
 def unreadable_job(host: Host, instance: Instance) -> Job:
-    """The job that looks for what cannot be read whenever another shard turns out to be damaged."""
+    """The job that scans for unreadable rows whenever another shard turns out to be corrupt."""
     told: set[ShardId] = set()
 
     async def report() -> None:
@@ -33,7 +33,7 @@ def unreadable_job(host: Host, instance: Instance) -> Job:
 
 
 async def unreadable(instance: Instance) -> list[str]:
-    """A line for each gap in a table of any database."""
+    """Return one line for each unreadable range in any table of any database."""
     found = []
     for database in instance.catalog.databases():
         session = Session(instance, user="shardforge", database=database.name)

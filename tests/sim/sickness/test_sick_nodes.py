@@ -174,10 +174,10 @@ async def test_a_sick_node_that_is_excluded_is_not_called_well(cluster: Cluster,
         cluster.world.cut.update([(2, 3), (3, 2)])
         await until(lambda: 2 in cluster[2].node.peering.link_watch.verdict.excluded)
         await asyncio.sleep(2)
-        assert "this node is well again" not in caplog.text
+        assert "this node is healthy again" not in caplog.text
         assert "not sick any more" not in str([*cluster[1].controller.events])
     cluster.world.cut.clear()
-    await until(lambda: "this node is well again" in caplog.text, 90)
+    await until(lambda: "this node is healthy again" in caplog.text, 90)
     await until(lambda: "node 2 is not sick any more" in str([*cluster[1].controller.events]))
 
 

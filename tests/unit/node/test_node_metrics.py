@@ -133,6 +133,6 @@ def test_other_threads_get_metrics_of_the_loop_or_none_soon(monkeypatch, caplog)
     stopped = asyncio.new_event_loop()
     with caplog.at_level("WARNING"):
         assert asked_of(stopped, dict)() == {}
-    assert "were not had" in caplog.text
+    assert "collecting the metrics timed out" in caplog.text
     stopped.run_until_complete(asyncio.sleep(0))
     stopped.close()

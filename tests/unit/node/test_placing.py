@@ -185,7 +185,7 @@ async def test_a_series_of_transfers_to_one_node_is_one_event(four: Four, monkey
     for shard in range(10, 310):
         await controller.moves._carry_out(Transfer(ShardId(shard), NodeId(1), NodeId(9)))
     told = [one.text for one in controller.events if "node 9" in one.text]
-    assert told == ["node 9 is to lead 300 more shards"]
+    assert told == ["node 9 will lead 300 more shards"]
 
 
 async def test_nothing_is_split_or_moved_to_a_node_without_room_for_files(

@@ -1,9 +1,9 @@
-"""The cluster's controller places, splits, merges and replaces replicas. It runs where the meta shard is led.
+"""Implements the controller, which places, splits, merges and replaces replicas on the meta shard's leader.
 
-`supervisor` keeps it running. In each round, `loop` asks every node for a report, `overview` combines the reports by
-the shards of `shard_map`, and the functions of `cluster/` choose the next steps. `replicas`, `shard_moves`, `splits`,
-`merges` and `replacement` carry them out. `consistency_check` compares the `digests` of a shard's replicas.
+`supervisor` keeps it running. In each round, `loop` polls every node for a report, `overview` combines the reports for
+each shard in `shard_map`, and the functions of `cluster/` choose the next steps. `replicas`, `shard_moves`, `splits`,
+`merges` and `replacement` execute them. `consistency_check` compares the `digests` of a shard's replicas.
 
-Invariant: every round begins from what the nodes report now, so the next round takes up one that was cut short, on this
+Invariant: every round starts from the nodes' current reports, so the next round resumes any interrupted work, on this
 node or on the next controller.
 """

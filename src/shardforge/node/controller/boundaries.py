@@ -1,9 +1,9 @@
-"""Checks that a shard boundary does not continue a key.
+"""Checks that a shard boundary does not extend a key.
 
-A key's versions are stored under the key and a suffix. A boundary that begins with a whole key, and has more bytes,
-would leave the key in one shard and its versions in the next, so its row would be lost. This holds for keys that are
-inserted later too. Boundaries that nodes choose are prefixes of real keys (`cluster.splitpoint`), and no key is a
-prefix of another. One from an operator has to pass `check_boundary`.
+A key's versions are stored under the key plus a suffix. A boundary that consists of a whole key followed by more bytes
+would put the key in one shard and its versions in the next, and the row would be lost. This also applies to keys that
+are inserted later. Automatically chosen boundaries are safe, because they are prefixes of real keys
+(`cluster.splitpoint`) and no key is a prefix of another. A boundary from an operator must pass `check_boundary`.
 """
 
 from __future__ import annotations
@@ -35,14 +35,17 @@ async def check_boundary(catalog: CatalogStore, at: bytes) -> None:
 
 
 async def _is_within_stored_key(at: bytes, reader: Transaction) -> bool:
-    """Whether a stored key continues all but the last byte. Then no key is a proper prefix of the boundary."""
+    """Whether a stored key extends all but the boundary's last byte, so that no key is a proper prefix of it."""
     head = at[:-1]
     async with aclosing(reader.scan(head, prefix_end(head), limit=1)) as chunks:
         return any([key.startswith(head) and key != head async for chunk in chunks for key, _ in chunk])
 
 
 def cut_keys(catalog: CatalogStore | None, engine: Outline, span: Span) -> dict[bytes, bytes]:
-    """The keys that a shard's boundaries continue, by the boundary. Releases up to 0.6.0 accepted such boundaries."""
+    """Map each of a shard's boundaries that extends a key to that key.
+
+    Releases up to 0.6.0 accepted such boundaries.
+    """
     found: dict[bytes, bytes] = {}
     for at in span.bounds:
         version = engine.first(*mvcc.versions_of(at, b"\xff"))
@@ -55,7 +58,7 @@ def cut_keys(catalog: CatalogStore | None, engine: Outline, span: Span) -> dict[
 
 
 def _whole_key(catalog: CatalogStore, at: bytes) -> bytes | None:
-    """The key that a boundary continues, if the columns of its index show one."""
+    """The key that a boundary extends, if the columns of its index reveal one."""
     least, is_exact = key_length(at, partial(_layout, catalog))
     return at[:least] if is_exact and least < len(at) else None
 

@@ -1,10 +1,11 @@
-"""Proof that a shard's replicas hold the same: each digests its whole engine as of one and the same applied entry.
+"""Verifies that a shard's replicas are identical, by having each hash its engine at the same applied index.
 
-Any node passes the question to the controller, and that to the shard's leader. The leader names an entry a little
-ahead, has every member watch for it, and drives the log there; whoever applies it keeps the engine's state of that
-moment and digests that (`digests`). State machines that are equal at an entry are equal byte for byte, applied
-index and membership included, so any difference is damage or a mistake of ours.
-A member that was past the entry before it watched is asked again, with an entry farther ahead.
+Any node forwards the request to the controller, which forwards it to the shard's leader. The leader picks an index
+slightly ahead of its log, asks every member to watch for it, and advances the log to it. Each member takes a snapshot
+of its engine when it applies that entry, and computes a digest of it (`digests`). State machines at the same index are
+identical byte for byte, including the applied index and the membership, so any difference is corruption or a bug. If a
+member has already passed the index, the leader retries with one further ahead.
+
 Source: CockroachDB's consistency checker, which has replicas compute a checksum at one command of the log.
 """
 
@@ -37,25 +38,25 @@ from shardforge.storage.digest import Summary
 from shardforge.storage.engine import Outline, Snapshot
 
 TAKE_SECONDS = 240.0
-"""A digest may take this long for each gigabyte that is begun."""
+"""The timeout of a digest, per gigabyte or part of one."""
 REFUSED_PAUSE_SECONDS = 0.05
 ARRIVE_SECONDS = 20.0
 """How long a member may take to apply the entry."""
 AHEAD = (4, 32, 256, 2048)
-"""How far ahead the entry is, in each attempt."""
+"""How far ahead of the log the index is, in each attempt."""
 
 log = logging.getLogger("shardforge.cluster")
 
 
 class Watch(msgspec.Struct, frozen=True, array_like=True):
-    """A shard's state at an entry."""
+    """Identifies a shard's state at a log index."""
 
     shard: ShardId
     index: int
 
 
 class Digest(msgspec.Struct, frozen=True, array_like=True):
-    """A summary of a replica's data: a hash of all keys and values, how many pairs there are, and their bytes."""
+    """A summary of a replica's data: a hash of all keys and values, the number of pairs, and their total size."""
 
     digest: str
     pairs: int
@@ -63,19 +64,19 @@ class Digest(msgspec.Struct, frozen=True, array_like=True):
 
 
 VERIFY = Method("verify", ShardId, dict[str, Any], PATIENT_SECONDS)
-"""Asks the controller, through any other, for the comparison of one shard's replicas."""
+"""Asks the controller, through any node, to compare one shard's replicas."""
 COMPARE = Method("verify.led", ShardId, dict[str, Any], PATIENT_SECONDS)
-"""Asks a shard's leader for it."""
+"""Asks a shard's leader to compare the replicas."""
 WATCH = Method("digest.watch-blocks", Watch, NOTHING, 2.0)
-"""Asks a node to keep a shard's state at an entry to come; refused when that entry is applied already."""
+"""Asks a node to snapshot a shard at a future index. Fails if that entry is already applied."""
 PREPARE = Method("digest.prepare", ShardId, NOTHING, 5.0)
-"""Asks a node to flush a shard's engine, so that the checkpoint at the entry holds the next one up only briefly."""
+"""Asks a node to flush a shard's engine, so that the checkpoint at the index delays the next entry only briefly."""
 TAKE = Method("digest.take", Watch, Digest, TAKE_SECONDS)
-"""Asks for the digest of the state that was kept."""
+"""Requests the digest of the snapshot."""
 
 
 class _Kept:
-    """A state that is to be digested; one a shard."""
+    """A snapshot that is waiting to be digested. There is at most one per shard."""
 
     def __init__(self, index: int) -> None:
         self.index = index
@@ -91,7 +92,7 @@ class _Kept:
 
 
 class Verification:
-    """One node's part in it, and the whole of it where the node leads."""
+    """Handles one node's part of a consistency check, and coordinates the check for shards that it leads."""
 
     def __init__(
         self,
@@ -101,7 +102,7 @@ class Verification:
         leader: Callable[[ShardId], NodeId | None],
         instance: Callable[[], Instance | None],
     ) -> None:
-        """`leader`: who leads a shard, as the controller knows. Raises QueryError: there is no such shard."""
+        """`leader` returns a shard's leader as the controller knows it, and raises QueryError for an unknown shard."""
         self._host = host
         self._blocking = blocking
         self._calls = calls
@@ -119,10 +120,10 @@ class Verification:
         instance = self._instance()
         return None if instance is None else instance.workers
 
-    # ---- asked of this node ----------------------------------------------------------------------
+    # ---- entry points on this node ---------------------------------------------------------------
 
     async def verify(self, shard: ShardId) -> dict[str, Any]:
-        """How a shard's replicas compare, by the controller. Raises DatabaseError."""
+        """Compare a shard's replicas, through the controller. Raises DatabaseError."""
         return await self._calls.to_controller(VERIFY, shard)
 
     async def _on_verify(self, shard: ShardId) -> dict[str, Any]:
@@ -132,7 +133,7 @@ class Verification:
         return await self._calls.to(leader, COMPARE, shard)
 
     async def _led(self, shard: ShardId) -> dict[str, Any]:
-        """How the replicas of a shard compare that is led here, and the keys that its boundaries cut."""
+        """Compare the replicas of a shard that this node leads, and report any keys that its boundaries extend."""
         replica = self._host.find(shard)
         if replica is None or not replica.led_term:
             raise ConsensusError(f"shard {shard} is not led by this node", hint="Try again.")
@@ -153,7 +154,7 @@ class Verification:
     async def _watch(self, wanted: Watch) -> None:
         replica = self._host.find(wanted.shard)
         if replica is None or replica.failure is not None:
-            raise StorageError(f"shard {wanted.shard} is not whole on node {self._host.node}")
+            raise StorageError(f"shard {wanted.shard} has no working replica on node {self._host.node}")
         kept = _Kept(wanted.index)
 
         def keep() -> None:
@@ -178,7 +179,7 @@ class Verification:
         kept = self._kept.get(wanted.shard)
         if kept is None or kept.index != wanted.index:
             raise StorageError("the state to be digested is not kept any more", "55000")
-        del self._kept[wanted.shard]  # or another comparison would close the state while it is being read
+        del self._kept[wanted.shard]  # otherwise another check could close the snapshot while it is being read
         try:
             async with asyncio.timeout(ARRIVE_SECONDS):
                 state = await shielded(kept.state)
@@ -193,7 +194,7 @@ class Verification:
 
     async def _compare(self, replica: Replica) -> dict[str, Any]:
         nodes = sorted(nodes_of(replica.group.members))
-        async with self._turns[replica.id]:  # a member keeps one state of a shard until that is taken
+        async with self._turns[replica.id]:  # a member holds only one snapshot per shard until it is taken
             wanted, failed = await self._keep_states(replica, nodes)
         living = sorted(nodes_of(replica.group.members).intersection(nodes) - failed.keys())
         take = TAKE._replace(seconds=_take_seconds(replica))
@@ -203,7 +204,7 @@ class Verification:
         return _compared(wanted, {node: one for node, one in {**failed, **taken}.items() if node in members})
 
     async def _keep_states(self, replica: Replica, nodes: list[NodeId]) -> tuple[Watch, dict[NodeId, DatabaseError]]:
-        """Have the nodes keep their states at one entry. Return that entry, and the nodes that cannot."""
+        """Have the nodes take snapshots at one index. Returns that index, and the nodes that failed."""
         wanted = Watch(replica.id, 0)
         failed: dict[NodeId, DatabaseError] = {}
         prepared = [self._calls.to(node, PREPARE, replica.id) for node in nodes]
@@ -224,18 +225,18 @@ def _take_seconds(replica: Replica) -> float:
 
 
 async def fill_log(replica: Replica, index: int) -> None:
-    """Fill the log with entries that do nothing, up to `index`. Raises ConsensusError: this node leads no more."""
+    """Append no-op entries until `index` is applied. Raises ConsensusError if this node loses the leadership."""
     term = replica.led_term
     while (applied := replica.machine.applied) < index:
         if not term or replica.led_term != term:
             raise ConsensusError(f"shard {replica.id} has another leader now", hint="Try again in a moment.")
         await replica.drain()
-        if replica.machine.applied == applied:  # a leader that hands over, or has no room, refuses at once
+        if replica.machine.applied == applied:  # a leader that is transferring or out of space rejects immediately
             await unpatched.sleep(REFUSED_PAUSE_SECONDS)
 
 
 async def _outcome[R](answer: Awaitable[R]) -> R | DatabaseError:
-    """A member's answer, or why there is none."""
+    """Return a member's response, or its error."""
     try:
         return await answer
     except DatabaseError as error:
@@ -243,7 +244,7 @@ async def _outcome[R](answer: Awaitable[R]) -> R | DatabaseError:
 
 
 def _compared(wanted: Watch, found: Mapping[NodeId, Digest | DatabaseError]) -> dict[str, Any]:
-    """A shard as the command shows it. What most replicas hold counts as right; of a tie, what the lowest node does."""
+    """Build one shard's result. The most common digest counts as correct, and the lowest node id breaks ties."""
     digests = [one.digest for _, one in sorted(found.items()) if isinstance(one, Digest)]
     usual = max(digests, key=digests.count, default="")
     replicas: list[dict[str, Any]] = []

@@ -1,7 +1,8 @@
-"""How a member digests the state of its replica for `consistency_check`.
+"""Computes the digest of a replica's state for `consistency_check`.
 
-A worker reads the blocks of a checkpoint. A thread reads the pairs of a small replica, which gives the same digest.
-The thread also takes over where the worker fails, so that the replica's own engine meets the damage and is repaired.
+For a large replica, a worker reads the blocks of a checkpoint. For a small one, a thread reads the key-value pairs,
+which gives the same digest. The thread is also the fallback if the worker fails, so that the replica's own engine
+encounters any corruption and gets repaired.
 """
 
 from __future__ import annotations
@@ -21,23 +22,23 @@ from shardforge.storage.engine import Snapshot
 from shardforge.storage.files import off_loop
 
 STRETCH_BYTES = 1 << 20
-"""The bytes that are digested at a time on a thread."""
+"""The bytes that one call on a thread digests."""
 PAUSE_SECONDS_MAX = 0.4
-"""Entries wait so long at most for a checkpoint. Then they go on, and a thread digests the kept state."""
+"""The longest that applying is paused for a checkpoint. After that it resumes, and a thread digests the snapshot."""
 FLUSHES_MAX = 3
 UNFLUSHED_BYTES = 1 << 20
-"""A checkpoint writes so much in a moment."""
+"""The amount of unflushed data that a checkpoint can write quickly."""
 _START, _END = b"", b"\xff"
 
 log = logging.getLogger("shardforge.cluster")
 
 
 async def on_threads(state: Snapshot, blocking: Blocking) -> Summary:
-    """Digest the pairs of a state, a stretch at a time."""
+    """Digest the pairs of a snapshot on threads, one batch at a time."""
     digester = Digester()
 
     def stretch(start: bytes) -> bytes | None:
-        """Take in the pairs from `start` on. Return where to go on, or None at the end."""
+        """Digest one batch from `start`. Returns the key at which to continue, or None at the end."""
         pairs, size = [], 0
         for pair in state.scan(start, _END):
             pairs.append(pair)
@@ -54,9 +55,10 @@ async def on_threads(state: Snapshot, blocking: Blocking) -> Summary:
 
 
 async def flush_ahead(machine: StateMachine, blocking: Blocking) -> None:
-    """Write the memtables, so that entries need not wait while the checkpoint does that.
+    """Flush the memtables in advance, so that applying need not wait while the checkpoint flushes them.
 
-    Each flush is shorter than the last, as it has only what was written meanwhile. Raises DatabaseError.
+    Each flush is shorter than the previous one, because it covers only what was written meanwhile. Raises
+    DatabaseError.
     """
     for _ in range(FLUSHES_MAX):
         await off_loop(blocking, machine.engine.flush, "flush a shard")
@@ -65,9 +67,9 @@ async def flush_ahead(machine: StateMachine, blocking: Blocking) -> None:
 
 
 def begin_in_worker(machine: StateMachine, workers: Workers) -> asyncio.Task[Summary | None]:
-    """Have a worker digest the present state. The task gives None if that has failed.
+    """Start a worker that digests the current state. The task returns None if that fails.
 
-    Call it between two entries. The next one waits until the checkpoint is made, or for `PAUSE_SECONDS_MAX`.
+    Call this between two entries. The next entry waits until the checkpoint exists, for at most `PAUSE_SECONDS_MAX`.
     """
     loop = asyncio.get_running_loop()
     pause: asyncio.Future[None] = loop.create_future()
@@ -85,7 +87,7 @@ async def _in_worker(
         async with await workers.take() as work:
             path = work.folder / "copy"
             await off_loop(work.blocking, partial(machine.engine.checkpoint, path), "read a shard")
-            is_still = not pause.done() or machine.log.last_index == index  # or an entry may be written in part
+            is_still = not pause.done() or machine.log.last_index == index  # otherwise an entry may be half written
             is_that_state = is_still and machine.applied == index and not machine.installing
             settle(pause, None)
             if not is_that_state:
@@ -99,6 +101,6 @@ async def _in_worker(
 
 
 async def digest_of(state: Snapshot, in_worker: asyncio.Task[Summary | None] | None, blocking: Blocking) -> Summary:
-    """The summary of a state, which a worker may be digesting."""
+    """Return the worker's digest if there is one, or else digest the snapshot on threads."""
     found = None if in_worker is None else await in_worker
     return found or await on_threads(state, blocking)

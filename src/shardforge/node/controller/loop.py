@@ -1,8 +1,7 @@
-"""The cluster's controller: it asks every node how it is, and moves replicas step by step.
+"""Implements the controller's main loop, which polls every node and moves replicas step by step.
 
-It holds no decision of its own: `cluster.members` says who belongs, `cluster.goal` what to do next for each shard; this
-asks, writes rows and proposes. Every round begins from what the nodes say now, so a round that was cut short is taken
-up by the next one, here or at the next controller.
+The decisions are made by `cluster.members` (membership) and `cluster.goal` (each shard's next step). This module polls,
+writes rows and proposes. Every round starts from current reports, so any controller can resume interrupted work.
 """
 
 from __future__ import annotations
@@ -68,23 +67,23 @@ from shardforge.versions import NEWEST, ClusterVersion
 ROUND_SECONDS = 0.5
 HURRY_SECONDS = 0.05
 STEP_SECONDS = 0.1
-"""The pause between rounds while replicas move, because each step waits for a report."""
+"""The interval between rounds while replicas are moving, because each step waits for a report."""
 SECONDS_A_SHARD = 0.0005
-"""The least pause between rounds, for each shard: planning must leave the process to its other work."""
+"""The minimum interval between rounds, per shard, so that planning leaves the process time for its other work."""
 FILL_RATE = 500e6
-"""Bytes a second: several times what writers can put on a disk."""
+"""The assumed rate at which a disk fills, in bytes per second: several times what writers can achieve."""
 BALANCE_SECONDS = 3.0
-"""How often the controller looks whether replicas and leaders are spread evenly, unless it is moving some."""
+"""The interval between checks of the balance of replicas and leaders, unless some are already moving."""
 TICK_SECONDS = 0.5
-"""How long whoever asks for the cluster's status waits for nodes that do not answer."""
+"""How long a status request waits for unresponsive nodes."""
 SILENT_SECONDS = 2 * ROUND_SECONDS + REPORT.seconds
-"""A node that does not answer for so long is not alive."""
+"""A node that has not responded for this long is no longer alive."""
 
 log = logging.getLogger("shardforge.cluster")
 
 
 class ClusterController:
-    """Looks after the cluster while this node leads the meta shard."""
+    """Manages the cluster while this node leads the meta shard."""
 
     def __init__(
         self,
@@ -101,7 +100,7 @@ class ClusterController:
         self.events, self.event = peering.events, peering.record_event
         self.history = History(settings.rest_seconds)
         self.map = ShardMap(stored, store.client, clock, leaders, self._leader_of)
-        self.tasks = self.map.tasks  # all parts end together
+        self.tasks = self.map.tasks  # all components stop together
         self.moves = ShardMoves(self, host.node, leaders)
         self.splitting = ShardSplitter(self, clock)
         self.merging = ShardMerger(self, clock, host)
@@ -119,7 +118,7 @@ class ClusterController:
         self._settings = settings
         self._balanced_at = self._asked_at = self._stepped_at = -math.inf
         self._watched: set[NodeId] = set()
-        """The nodes whose next report a move or transfer waits for."""
+        """The nodes whose next report a move or transfer is waiting for."""
         self._give_way = give_way
         self.began = self.now()
         self.health = Health()
@@ -127,7 +126,7 @@ class ClusterController:
         down_after = live.now.replication.down_after_sec
         self.liveness = Liveness(host.node, self.began, silent_after=SILENT_SECONDS, down_after=down_after)
         self._unheard: set[NodeId] = set()
-        """The nodes that did not answer the last time."""
+        """The nodes that did not respond to the last poll."""
         self._troubles = Troubles()
         self._repairs_told: dict[NodeId, list[str]] = {}
         self._roomless_told: set[NodeId] = set()
@@ -138,12 +137,12 @@ class ClusterController:
         self._changed = asyncio.Event()
         self.lull = Lull(BALANCE_SECONDS + 2 * ROUND_SECONDS)
         self._lulled = False
-        """Whether the last round has left the planning out."""
+        """Whether the last round skipped planning because the cluster was idle."""
         host.listen(self._on_change)
 
     @property
     def config(self) -> Config:
-        """The configuration that is in force now."""
+        """The current configuration."""
         return self._live.now
 
     @property
@@ -152,31 +151,31 @@ class ClusterController:
 
     @property
     def settings(self) -> Settings:
-        """The bounds of what is moved."""
+        """The planner's limits and thresholds."""
         balance = self._settings.balance
         small = min(balance.small_bytes, self.config.sharding.max_shard_size // 8)
         return self._settings._replace(balance=balance._replace(small_bytes=small))
 
     def rest(self, *shards: ShardId) -> None:
-        """Shards were split or merged: the plan leaves their replicas where they are for a while."""
+        """Start the cooldown of shards that were split or merged, during which their replicas are not rebalanced."""
         for shard in shards:
             self.history.touch(shard, self.now())
 
     def _on_change(self, _replica: Replica) -> None:
         if self._host.disk.full and not self._authority.full and self._host.alone:
-            self._look_for_room(self.shards())  # at once: its replicas refuse writes, whose clients ask for the reason
+            self._look_for_room(self.shards())  # immediately: clients of rejected writes ask for the reason
         self.wake()
 
     def wake(self) -> None:
-        """Have the next round begin at once."""
+        """Start the next round immediately."""
         self.lull.end()
         self._changed.set()
 
     def now(self) -> float:
-        """Seconds of the monotonic clock."""
+        """The monotonic clock, in seconds."""
         return self._clock.monotonic_ns() / 1e9
 
-    # ---- who belongs -----------------------------------------------------------------------------
+    # ---- membership ------------------------------------------------------------------------------
 
     async def begin(
         self,
@@ -186,12 +185,12 @@ class ClusterController:
         observers: Collection[NodeId],
         machines: Mapping[NodeId, NodeId],
     ) -> None:
-        """Learn who the members are; before anybody was noted the founders, some as observers. Raises DatabaseError."""
+        """Load the members. If none are stored yet, store the `founders`. Raises DatabaseError."""
         await self.map.load()
         self.members, stored = await self._rows.load()
         self._raiser.version = max(stored, self._peering.gate.version)  # a new or a salvaged meta shard lacks the row
         now_us = self._clock.wall_us()
-        # All at once: who is not in the address book is not spoken to, and could not acknowledge the next.
+        # Store them together: a node missing from the address book is not contacted, so cannot acknowledge later rows.
         first = [
             Member(n, at, ACTIVE, "", version, now_us, n in observers, "", machines.get(n))
             for n, at in founders.items()
@@ -206,7 +205,7 @@ class ClusterController:
         self.event(f"{self._label(own.id)} serves")
 
     async def close(self) -> None:
-        """End all work. It is cancelled before anything is awaited, so a second cancellation cannot spare any."""
+        """Stop all work. It is cancelled before anything is awaited, so a second cancellation cannot skip any."""
         self._host.unlisten(self._on_change)
         self.moves.close()
         await self.tasks.stop()
@@ -230,18 +229,18 @@ class ClusterController:
         book = AddressBook(version, self._host.node, nodes, observers, self._term, machines, ever, names=names)
         raiser = self._raiser
         self._peering.learn(replace(book, cluster_version=raiser.version, proposed_version=raiser.proposed or 0))
-        self._ask_all()  # at once, because leaders answer a newcomer only when they have its address
+        self._ask_all()  # immediately: leaders need a new node's address to respond to it
         await self._peering.keep()
         self._changed.set()
 
     async def admit(self, request: JoinRequest) -> Member:
-        """Make a node a member. One that names its `run` was found at its address. Raises StorageError F0000."""
+        """Add a member. A request with a `run` has been verified at its address. Raises StorageError F0000."""
         async with self._changing:
             member = request.member(self.members, self._clock.wall_us(), self._raiser.needed)
             gone = superseded(self.members, member)
             former = former_selves(self.members, member) if request.run else []
             forgotten = [row for one in former for row in taken_out(self.members, one)]
-            # A node that listens at every address may have learned its own from the newcomer's.
+            # A node that listens on a wildcard address may have just learned its own address from the new node's.
             own = [replace(one, address=self._peering.address()) for one in self.members if one.id == self._host.node]
             rows = {one.id: one for one in (*self.members, *own, *forgotten)}
             rows |= {one.id: replace(one, state=DRAINING) for one in gone}
@@ -253,21 +252,21 @@ class ClusterController:
         return member
 
     async def drain(self, node: NodeId) -> None:
-        """Begin to move a node's replicas away; it leaves when it has none. Raises QueryError, ConsensusError."""
+        """Start draining a node. It leaves when it has no replicas. Raises QueryError, ConsensusError."""
         async with self._changing:
             alive = self.sight().alive
             await self._take_out(drained(self.members, node, self._factor, alive))
-        self.event(f"{self._label(node)} is to leave")
+        self.event(f"{self._label(node)} is leaving")
 
     async def decommission(self, node: NodeId) -> None:
-        """Do without a node that will not come back. Raises QueryError, ConsensusError."""
+        """Remove a node that is permanently lost. Raises QueryError, ConsensusError."""
         async with self._changing:
             sight = self.sight()
             await self._take_out(decommissioned(self.members, node, self._factor, sight))
         self.event(f"{self._label(node)} is decommissioned")
 
     async def _name(self, node: NodeId, name: str) -> None:
-        """Give a member the name of its configuration, unless another one has it."""
+        """Give a member its configured name, unless another member has that name."""
         for member in [one for one in present(self.members) if one.id == node and one.name != name]:
             try:
                 rows = named(self.members, member, name)
@@ -284,25 +283,25 @@ class ClusterController:
     async def _take_out(self, member: Member) -> None:
         await self._put(*taken_out(self.members, member))
 
-    # ---- how they are ----------------------------------------------------------------------------
+    # ---- node state ------------------------------------------------------------------------------
 
     @property
     def heard_at(self) -> Mapping[NodeId, float]:
-        """When each of the other nodes last answered."""
+        """When each of the other nodes last responded."""
         return self.liveness.heard_at
 
     def sight(self) -> Sight:
-        """The members that answer now."""
+        """The current liveness of the members."""
         return self.liveness.sight((member.id for member in present(self.members)), self.now())
 
     def view(self) -> View:
-        """The nodes as placement sees them now."""
+        """The current state of the nodes, for placement."""
         excluded, use = self._peering.link_watch.set_aside, self.usage.processes
         sight = self._troubles.for_placement(self.sight(), self.liveness.down_after)
         return View(self.members, sight, self._factor, self._full(), use, excluded, self.roomless())
 
     def roomless(self) -> set[NodeId]:
-        """The nodes whose limit of open files has no room for another replica."""
+        """The nodes whose open file limit leaves no room for another replica."""
         found = {node for node, report in self.reports.items() if report.shard_room == 0}
         return found | ({self._host.node} if self._host.shard_room == 0 else set())
 
@@ -312,7 +311,7 @@ class ClusterController:
         return found | ({self._host.node} if self._host.space.pressure is Pressure.FULL else set())
 
     def _look_for_room(self, sights: Iterable[ShardSight]) -> None:
-        """Refuse what makes data grow while some shard has no majority with room for it."""
+        """Reject writes that add data while any shard lacks a majority of voters with free disk space."""
         full = self._full()
         self._authority.lacks_space = self._host.lacks_space() or any(
             report.pressure for report in self.reports.values()
@@ -325,7 +324,7 @@ class ClusterController:
         reason = words if stuck else ""
         if reason != self._authority.full:
             self._authority.full = reason
-            self.event(f"{reason}: only reads and deletes go on" if reason else "there is room for writes again")
+            self.event(f"{reason}: only reads and deletes are allowed" if reason else "there is room for writes again")
 
     def _ask_all(self) -> None:
         self._asked_at = self.now()
@@ -337,7 +336,7 @@ class ClusterController:
                 self._asking[node] = self.tasks.spawn(self._ask(node), f"ask-{node}")
 
     async def _report_of(self, node: NodeId) -> NodeReport:
-        """A node's report. It is asked again at once if the address book has changed meanwhile."""
+        """Poll a node, and poll it again immediately if the address book has changed meanwhile."""
         last = None if node in self._unheard else self.reports.get(node)
         while True:
             book = self._peering.book
@@ -361,7 +360,7 @@ class ClusterController:
             del self._asking[node]
 
     async def tick_now(self) -> Problems:
-        """Ask every node, and say what is wrong with replicas: what was heard last may be from before a restart."""
+        """Poll every node now and return the replicas' problems, since the last reports may predate a restart."""
         self._ask_all()
         asked = dict(self._asking)
         if asked:
@@ -376,7 +375,7 @@ class ClusterController:
         return found
 
     async def _note(self, report: NodeReport) -> None:
-        """Keep the record of a node that has another address, version, locality or name."""
+        """Update the row of a node whose address, version, locality or name has changed."""
         async with self._changing:
             for member in self.members:
                 known = (member.address, member.version, member.locality)
@@ -388,24 +387,24 @@ class ClusterController:
             await self._name(report.node, report.name)
 
     async def _raise_version(self) -> None:
-        """Take the next step towards the newest version that all members know."""
-        await self._peering.keep_version()  # in case this node's disk failed when the book was made
+        """Take the next step toward the newest version that all members support."""
+        await self._peering.keep_version()  # in case the write failed when the book was published
         if self._raiser.version < NEWEST:
             async with self._changing:
                 stances = {node: report.stance for node, report in self._told().items()}
                 if await self._raiser.step(self.members, stances, self.sight().alive):
                     self.event(f"the cluster's version is raised to {self._raiser.version.label}")
 
-    # ---- where replicas belong -------------------------------------------------------------------
+    # ---- placement -------------------------------------------------------------------------------
 
     def job(self) -> Job:
         """The job that polls the nodes and places replicas."""
-        self._watched = set(self.view().known)  # or the first round would find that nobody answers
+        self._watched = set(self.view().known)  # otherwise the first round would find no node alive
         backoff = HURRY_SECONDS, ROUND_SECONDS
         return Job("placement", Lifetime.CONTROLLER, self.run, self._wait, at_once=True, backoff=backoff)
 
     async def run(self) -> None:
-        """Ask for the reports that are due, and act on what is known."""
+        """Poll the nodes whose reports are due, and run one round."""
         self._changed.clear()
         if self.now() >= self._asked_at + self._pause() - HURRY_SECONDS:
             self._ask_all()
@@ -424,7 +423,7 @@ class ClusterController:
                 await self._changed.wait()
 
     def _pause(self) -> float:
-        """The seconds between two reports: fewer where writers could fill another node's disk meanwhile."""
+        """The polling interval in seconds. It is shorter if writers could fill another node's disk in that time."""
         left = [one.free_bytes for one in self.reports.values() if one.disk_bytes and one.pressure < Pressure.FULL]
         return max(HURRY_SECONDS, min([ROUND_SECONDS, *(free / FILL_RATE for free in left)]))
 
@@ -432,16 +431,16 @@ class ClusterController:
         return {**self.reports, self._host.node: self._peering.report()}
 
     def shards(self) -> list[ShardSight]:
-        """Every shard, as far as it can be told of."""
+        """Every shard for which there is a report."""
         return overview(self.map.shards, self._told(), self.usage, self.health.problems)
 
     def _leader_of(self, shard: ShardId) -> NodeId | None:
-        """The leader of a shard by its replicas, which know it also while the shard is sealed."""
+        """A shard's leader according to its replicas, which know it even while the shard is sealed."""
         said = [one for report in self._told().values() for one in report.shards if one.shard == shard and one.lead]
         return max(said, key=lambda one: one.term).lead if said else None
 
     def sight_of(self, shard: ShardId) -> ShardSight:
-        """One shard. Raises QueryError 42704, ConsensusError when nothing is known of it yet."""
+        """Return one shard. Raises QueryError 42704, or ConsensusError if it has not been reported yet."""
         self.map.find(shard)
         for sight in self.shards():
             if sight.descriptor.id == shard:
@@ -449,7 +448,7 @@ class ClusterController:
         raise ConsensusError(f"nothing is known of shard {shard} yet", hint="Try again in a moment.")
 
     def _idle_state(self, told: Mapping[NodeId, NodeReport]) -> object:
-        """What a round depends on besides the time; None while anything is under way."""
+        """The inputs of a round other than the time, or None while any work is in progress."""
         if self._host.slumber is None or self.history.moving() or self.history.transfers or self.map.busy:
             return None
         return [essence(one) for one in told.values()], self.sight(), self.members, self._troubles, self.config
@@ -474,9 +473,9 @@ class ClusterController:
             self.event(f"{no_room([node]).message}. {REMEDY}")
         self._roomless_told = set(view.roomless)
         pending = dict(self.history.transfers)
-        known = view.known == view.sight.alive | view.sight.silent  # a new controller has not heard everybody yet
+        known = view.known == view.sight.alive | view.sight.silent  # a new controller has not heard from all nodes yet
         due = known and self.usage.steady and (hurried or now - self._balanced_at > BALANCE_SECONDS)
-        due |= len(shards) == 2  # the only data shard follows the controller at once
+        due |= len(shards) == 2  # a sole data shard follows the controller immediately
         balancing = whole and due and not self._troubles.links  # or data would move during a cut, and back after it
         if balancing:
             self._balanced_at = now
@@ -508,14 +507,14 @@ class ClusterController:
             await self._let_leave(sights)
 
     def hand_over(self, transfer: Transfer) -> None:
-        """Let another node lead a shard. With the meta shard it becomes the controller."""
+        """Transfer a shard's leadership. For the meta shard, the target becomes the controller."""
         if transfer.shard == META_SHARD:
             self._give_way(transfer.target)
         else:
             self.moves.hand_over(transfer)
 
     def _look_at_links(self, now: float) -> None:
-        """Tell which links are cut and which nodes are sick, and take no node behind a cut for lost."""
+        """Record events for cut links and sick nodes, and keep nodes behind a cut from being declared down."""
         watch = self._peering.link_watch
         before, self._troubles = self._troubles, Troubles(watch.links.faults(), watch.health.sick, watch.health.ailing)
         self.liveness.hear_of(watch.unreached, now)
@@ -523,7 +522,7 @@ class ClusterController:
             self.event(clause)
 
     def _look_after(self, sights: Iterable[ShardSight], told: Mapping[NodeId, NodeReport], now: float) -> None:
-        """Find out which replicas do not work, and say so."""
+        """Check the health of all replicas, and record changes as events."""
         replicas: dict[ShardId, dict[NodeId, ReplicaState]] = {}
         for node, report in told.items():
             for one in report.shards:
@@ -542,12 +541,12 @@ class ClusterController:
             self.event(change)
         for node, report in told.items():
             before, self._repairs_told[node] = self._repairs_told.get(node, []), report.repaired
-            known = len(before) if report.repaired[: len(before)] == before else 0  # it has restarted
+            known = len(before) if report.repaired[: len(before)] == before else 0  # the node has restarted
             for what in report.repaired[known:]:
                 self.event(f"node {node}: {what}")
 
     async def _tend(self, sights: Mapping[ShardId, ShardSight], steady: Mapping[ShardId, ShardSight]) -> None:
-        """Have nodes make the replicas that they miss, and delete those that `steady` or ended shards do not need."""
+        """Have nodes create their missing replicas, and delete those that `steady` or merged shards do not need."""
         holdings, ended = self._holdings(), self.map.heirs
         await self._keeper.make_missing([sight for shard, sight in sights.items() if shard not in ended], holdings)
         for node, held in holdings.items():
@@ -555,7 +554,7 @@ class ClusterController:
                 self._forget(dropped, node)
 
     def _forget(self, shards: Collection[ShardId], node: NodeId) -> None:
-        """Drop a node's reports of the replicas that it was told to remove, and keep its other reports."""
+        """Drop a node's reports of the replicas that it was asked to remove, and keep its other reports."""
         report = self.reports.get(node)
         if report is not None:
             rest = [one for one in report.shards if one.shard not in shards]
@@ -563,8 +562,8 @@ class ClusterController:
             self.reports[node] = replace(report, shards=rest, damaged=damaged, edition=0)
 
     def _holdings(self) -> dict[NodeId, set[ShardId]]:
-        """The shards that nodes which were asked lately, and this one, have replicas of."""
-        now, slow = self.now(), self._troubles.slow_disks()  # an order to such a node would hold up the round
+        """The shards held by this node and by each node that has responded recently."""
+        now, slow = self.now(), self._troubles.slow_disks()  # a request to such a node would stall the round
         asked = {node for node, at in self.heard_at.items() if now - at < 2 * ROUND_SECONDS} - slow
         others = {
             node: {*(shard.shard for shard in report.shards), *report.damaged}
@@ -574,13 +573,13 @@ class ClusterController:
         return others | {self._host.node: {*(replica.id for replica in self._host.replicas), *self._host.lost}}
 
     async def _let_leave(self, sights: Mapping[ShardId, ShardSight]) -> None:
-        """A node that is to leave has left when no shard needs it any more, and it has deleted its replicas.
+        """Mark a draining node as left once no shard needs it and it has deleted its replicas.
 
-        The first process of a machine is the last to leave, because the whole machine stops with it.
+        The first process of a machine leaves last, because the whole machine stops with it.
         """
         async with self._changing:
             sight = self.sight()
-            known = sight.alive | sight.silent  # a node that a new controller has not heard yet may have replicas
+            known = sight.alive | sight.silent  # a node that has not been heard from yet may have replicas
             for member in [one for one in self.members if one.id in known]:
                 if member.state != DRAINING or self._holdings().get(member.id) or further(self.members, member.id):
                     continue

@@ -1,6 +1,6 @@
-"""The controller's watch over small neighbours: those that stay small and quiet for a while become one shard.
+"""Merges adjacent shards that have stayed small and quiet for some time.
 
-`cluster.merging` says which they are, and `shard_map` merges them.
+`cluster.merging` chooses the pairs, and `shard_map` executes the merges.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
 ROUND_SECONDS = 3.0
 DOUBLINGS_MAX = 8
-"""Neighbours wait twice as long after each failed merge, which may have copied gigabytes."""
+"""The limit of the backoff. A pair waits twice as long after each failed merge, which may have copied gigabytes."""
 
 
 Neighbours = tuple[ShardId, int, ShardId, int]
-"""Two shards with their epochs: what was split or merged since is another pair."""
+"""Two shards with their epochs, so that a split or merge of either makes it a different pair."""
 
 
 class ShardMerger:
@@ -40,7 +40,7 @@ class ShardMerger:
         self._attempts: dict[Neighbours, int] = {}
 
     async def merge(self, left: ShardId) -> ShardId:
-        """Make the shard after `left` a part of it now; which that was. Raises QueryError, ConsensusError."""
+        """Merge the following shard into `left` now, and return its id. Raises QueryError, ConsensusError."""
         controller = self._controller
         ended = await controller.map.merge(left, self._is_needed)
         controller.event(f"shard {ended} is merged: it is a part of shard {left}")
@@ -49,12 +49,12 @@ class ShardMerger:
         return ended
 
     def disks(self) -> dict[NodeId, Space]:
-        """The room of each node that has a disk."""
+        """The disk space of each node that has a disk."""
         spaces = {node: report.space for node, report in self._controller.reports.items()}
         return {node: space for node, space in (spaces | {self._host.node: self._host.space}).items() if space.total}
 
     def _is_needed(self, shard: ShardId) -> bool:
-        """Whether a shard lacks a replica, has a damaged one, or lies on a disk that is short of room."""
+        """Whether a shard lacks a replica, has a corrupt one, or is on a disk that is low on space."""
         controller, disks = self._controller, self.disks()
         sight = controller.sight_of(shard)
         is_whole = controller.view().is_fully_placed(sight.state)
@@ -62,7 +62,7 @@ class ShardMerger:
         return not is_whole or is_damaged or any(disks[node].pressure for node in sight.nodes & disks.keys())
 
     def job(self) -> Job:
-        """The job that merges."""
+        """The job that merges shards."""
         return Job("merges", Lifetime.CONTROLLER, self._round, self._wait)
 
     async def _wait(self) -> None:
@@ -75,7 +75,10 @@ class ShardMerger:
             await self.merge(left)
 
     def due(self) -> ShardId | None:
-        """The left one of two neighbours that have been small for long enough. If they stay two, they wait again."""
+        """Return the left shard of a pair that has been small for long enough.
+
+        If the merge fails, the pair waits again.
+        """
         controller, config = self._controller, self._controller.config.sharding
         known, now = controller.map.shards, controller.now()
         if not config.merge_after_sec or len(known) - 1 <= config.initial_shard_count:

@@ -1,4 +1,4 @@
-"""Every shard as the controller sees it, by the reports of its replicas."""
+"""Combines the reports of each shard's replicas into the controller's view of that shard."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from shardforge.shard.state.descriptor import ShardDescriptor
 
 
 class ShardSight(NamedTuple):
-    """One shard at one moment."""
+    """The controller's current view of one shard."""
 
     descriptor: ShardDescriptor
     state: ShardState
@@ -24,9 +24,9 @@ class ShardSight(NamedTuple):
     applied: int
     last: int
     match: Mapping[NodeId, int]
-    """The index that each other member has acknowledged; empty while the leader is silent."""
+    """The index that each other member has acknowledged. Empty while the leader is silent."""
     changing: bool
-    """Whether no membership change can be proposed now."""
+    """Whether a membership change cannot be proposed now, because one is in progress or there is no leader."""
     tidying: bool = False
     measured: ShardUse | None = None
     """The leader's latest measurement. The state has the smoothed load."""
@@ -38,19 +38,19 @@ class ShardSight(NamedTuple):
 
     @property
     def leader(self) -> NodeId | None:
-        """The node that says that it leads."""
+        """The node that reports itself as the leader."""
         return self.state.leader
 
     @property
     def nodes(self) -> set[NodeId]:
-        """Everyone who is to have a replica."""
+        """All members, each of which should have a replica."""
         return nodes_of(self.members)
 
 
 def overview(
     shards: Iterable[ShardDescriptor], reports: Mapping[NodeId, NodeReport], usage: Usage, problems: Problems
 ) -> list[ShardSight]:
-    """The shards of which anything is reported: by the newest leader, or else by the replica that has applied most."""
+    """Build a view of each reported shard from its newest leader, or else from the replica that has applied most."""
     told: dict[ShardId, list[tuple[NodeId, ShardReport]]] = {}
     for node, report in reports.items():
         for one in report.shards:
@@ -70,7 +70,7 @@ def overview(
 
 
 def essence(report: NodeReport) -> object:
-    """The part of a report that stays the same at rest. The meta shard has requests and entries even then."""
+    """The part of a report that is constant in an idle cluster. The meta shard has requests and entries even then."""
     meta = [(one.lead, one.members, one.failure) for one in report.meta_shard]
     shards = report.edition or report.data_shards
     return meta, shards, report.damaged, report.repaired, report.pressure, report.shard_room

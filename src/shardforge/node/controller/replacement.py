@@ -1,11 +1,11 @@
-"""Replaces damaged replicas: their groups do without them, their nodes put the files aside, and get a copy.
+"""Replaces corrupt replicas by removing them from their groups and copying the shard again.
 
-    the node says that a replica is damaged  ->  another one leads  ->  the group removes it
-    ->  the node puts its files aside  ->  the plan sees a replica missing, and adds one as for any other reason
+    the node reports a corrupt replica  ->  another replica becomes leader  ->  the group removes it
+    ->  the node sets its files aside  ->  the planner sees a missing replica, and adds one as usual
 
-A replica that has lost what it promised must not vote as if it had not: so it is a newcomer, and never the old member.
-Until it is removed it may go on, if it can: what is damaged may be a file that few ask for.
-It stays while commits would need fewer disks without it: of two damaged voters, one is rebuilt before the other goes.
+A replica that has lost acknowledged data must not vote as if it still had it, so its replacement always joins as a new
+member. Until it is removed it keeps running if it can, because the corrupt file may be rarely read. It is not removed
+while commits would need fewer disks without it: of two corrupt voters, one is rebuilt before the other is removed.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ class Supervisor(Protocol):
     """The part of the controller that the replacement of replicas needs."""
 
     def event(self, text: str) -> object:
-        """Note what happened to the cluster."""
+        """Record a cluster event."""
         ...
 
     def hand_over(self, transfer: Transfer) -> None:
-        """Let another node lead a shard."""
+        """Transfer a shard's leadership."""
         ...
 
 
@@ -54,9 +54,9 @@ class ReplicaReplacer:
         damaged: Damaged,
         working: Mapping[ShardId, Collection[NodeId]],
     ) -> set[ShardId]:
-        """Take the next step for each damaged replica. `working`: whose replicas do.
+        """Take the next step for each corrupt replica. `working` lists each shard's functioning replicas.
 
-        Return the shards that have one, except those which the plan has to give another voter first.
+        Returns the shards that have a corrupt replica, except those to which the planner must first add another voter.
         """
         found: dict[ShardId, dict[NodeId, str]] = {}
         for node, shards in damaged.items():
@@ -80,7 +80,7 @@ class ReplicaReplacer:
     async def _step(
         self, shard: ShardSight, leader: NodeId, reasons: Mapping[NodeId, str], working: set[NodeId]
     ) -> None:
-        """Have a whole replica lead, and then the group remove a damaged one. Where none is whole, all stay."""
+        """Make an intact replica the leader, then remove a corrupt one. If none is intact, none is removed."""
         number, whole = shard.descriptor.id, working - reasons.keys()
         heirs = [voter for voter in whole if voter in shard.members.voters]
         if leader not in reasons:
@@ -94,7 +94,7 @@ class ReplicaReplacer:
             return
         else:
             change = vote_for(shard.members, whole, shard.match, shard.last)
-            event = f"shard {number}: node {leader} has damaged files, so another is to vote: {reasons[leader]}"
+            event = f"shard {number}: node {leader} has damaged files, so a learner is promoted: {reasons[leader]}"
         try:
             if change is not None and await self._leaders.change(leader, number, shard.members, change):
                 self._supervisor.event(event)

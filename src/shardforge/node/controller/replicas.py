@@ -1,6 +1,6 @@
-"""Makes and removes replicas, and changes the members of their groups, one step at a time.
+"""Creates and removes replicas, and changes the membership of their groups, one step at a time.
 
-A step that fails is only logged, because the next round finds it still to be done.
+A step that fails is only logged, because the next round will retry it.
 """
 
 from __future__ import annotations
@@ -24,24 +24,24 @@ from shardforge.rpc.calls import Calls
 from shardforge.shard.state.descriptor import ShardDescriptor
 
 REPEAT_SECONDS = 0.9
-"""A step is not repeated sooner, because the report that calls for it may be older than the step."""
+"""The minimum interval before a step is retried, because the report that calls for it may predate the step."""
 DISK_FAILURES = ("53100", "58030")
 
 log = logging.getLogger("shardforge.cluster")
 
 
 def described(change: ConfChange) -> str:
-    """A membership change in words."""
+    """Describe a membership change for the event log."""
     words = {
-        ChangeKind.ADD_VOTER: "votes",
-        ChangeKind.ADD_LEARNER: "learns",
-        ChangeKind.REMOVE: "goes",
+        ChangeKind.ADD_VOTER: "becomes a voter",
+        ChangeKind.ADD_LEARNER: "becomes a learner",
+        ChangeKind.REMOVE: "is removed",
     }
     return ", ".join(f"node {c.node} {words.get(c.kind, c.kind.name)}" for c in change.changes)
 
 
 class ReplicaKeeper:
-    """Brings the replicas of nodes in line with the plan."""
+    """Reconciles the nodes' replicas with the plan."""
 
     def __init__(self, calls: Calls, leaders: ShardLeaders, event: Callable[[str], object]) -> None:
         self._calls = calls
@@ -49,10 +49,10 @@ class ReplicaKeeper:
         self._event = event
         self._taken: dict[ShardId, tuple[Step, float]] = {}
         self._blocked: set[tuple[ShardId, NodeId]] = set()
-        """The spare replicas that stay because of a damaged leader, and have had their event."""
+        """The surplus replicas that are retained because of a corrupt leader, and for which an event was recorded."""
 
     async def step(self, goals: Iterable[tuple[ShardSight, Goal]], view: View, now: float) -> bool:
-        """Take each shard's next step towards its goal, all at once; whether any was taken."""
+        """Take each shard's next step toward its goal, concurrently. Returns whether any step was taken."""
         self._taken = {shard: taken for shard, taken in self._taken.items() if now - taken[1] < REPEAT_SECONDS}
         steps = []
         for shard, goal in goals:
@@ -79,7 +79,7 @@ class ReplicaKeeper:
         await self._calls.to(node, CREATE, [replace(descriptor, voters=())])
 
     async def make_missing(self, sights: Iterable[ShardSight], holdings: Mapping[NodeId, set[ShardId]]) -> None:
-        """Have members make replicas that they miss: they got a shard's state from after it was split."""
+        """Have members create replicas that they lack because they received the parent shard's state after a split."""
         for sight in sights:
             for node in sorted(sight.nodes):
                 if node in holdings and sight.descriptor.id not in holdings[node]:
@@ -91,9 +91,9 @@ class ReplicaKeeper:
     async def remove_spare(
         self, node: NodeId, held: set[ShardId], sights: Mapping[ShardId, ShardSight], heirs: Mapping[ShardId, ShardId]
     ) -> set[ShardId]:
-        """Have a node delete replicas that their groups removed, and those of ended shards.
+        """Have a node delete the replicas that were removed from their groups, and those of merged shards.
 
-        Return the shards that need not be waited for. A node whose disk fails to delete them may leave all the same.
+        Returns the shards that no longer need to be waited for. A node may leave even if its disk fails to delete them.
         """
         gone = [drop for shard in sorted(held) if shard in sights and (drop := await self._spare(sights[shard], node))]
         gone += [Drop(shard, 0, heirs[shard]) for shard in sorted(held) if shard in heirs]
@@ -107,7 +107,7 @@ class ReplicaKeeper:
         return {drop.shard for drop in gone}
 
     async def _spare(self, shard: ShardSight, node: NodeId) -> Drop | None:
-        """How to remove a replica, if its group's leader says now that it is none of it."""
+        """Return the request to delete a replica, if its group's leader confirms that the node is not a member."""
         members = shard.members
         if shard.leader is None or members.voters_outgoing or node in nodes_of(members):
             return None

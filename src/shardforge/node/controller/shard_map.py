@@ -1,14 +1,15 @@
-"""The controller's map of shards: it splits and merges them, and keeps the stored rows in line with what they say.
+"""Executes splits and merges, and keeps the meta shard's rows consistent with the shards' actual state.
 
-    split:  parent: BeginMerge  ->  row: "the child comes out of the parent"  ->  parent: Split  ->  both rows
-    merge:  both: BeginMerge  ->  row: "right goes into left"  ->  left: Absorb, Absorb, ...
+    split:  parent: BeginMerge  ->  row: "the child is being split off"  ->  parent: Split  ->  both rows
+    merge:  both: BeginMerge  ->  row: "right is merging into left"  ->  left: Absorb, Absorb, ...
             ->  right: Seal  ->  left: Absorb what has changed, Merge  ->  rows
 
-Each attempt has a number, and a shard takes only the commands of the highest one that has begun in it. So an attempt of
-unknown outcome is settled by a higher BeginMerge in the parent, or in the left shard: behind it, that shard's state
-tells for good. This is the same for a lost answer and for the work of a former controller.
+Each attempt has a fencing number, and a shard accepts only the commands of the highest attempt that has begun in it. An
+attempt with an unknown outcome is resolved by sending a higher BeginMerge to the parent or the left shard, after which
+that shard's state shows the final outcome. This handles both a lost response and the unfinished work of a former
+controller.
 
-Invariant: what is acknowledged for a key of the right shard is applied before its Seal, or after the Merge.
+Invariant: every acknowledged write to a key of the right shard is applied either before its Seal or after the Merge.
 """
 
 from __future__ import annotations
@@ -38,16 +39,16 @@ from shardforge.txn.shards.controller_rows import ControllerRows
 from shardforge.txn.shards.shardmap import NOBODY, ShardRow, row_of
 
 SEALED_SECONDS = 5.0
-"""A merge is given up when its readers and writers have waited so long."""
+"""A merge is aborted once the seal has blocked readers and writers for this long."""
 PATIENCE_SECONDS = 5.0
-"""After so long, a merge gives way to whatever else its shards need."""
+"""After this long, a merge is aborted if either of its shards needs a repair or disk space."""
 TICK_SECONDS = 1.0
 RETRY_SECONDS = 0.1
 NEXT_ID = meta_key("shard", "next")
 
 
 class ShardMap:
-    """The shards during one controller's term. Methods that wait raise DatabaseError."""
+    """The shard map during one controller's term. Methods that wait raise DatabaseError."""
 
     def __init__(
         self,
@@ -69,9 +70,9 @@ class ShardMap:
         self.tasks = Tasks()
         self._lull = Lull()
         self._listed: tuple[int, list[ShardDescriptor]] = (0, [])
-        """The known shards, as of a generation of the router."""
+        """A cache of the known shards, with the router generation that it is from."""
 
-    # ---- which shards there are ------------------------------------------------------------------
+    # ---- the set of shards -----------------------------------------------------------------------
 
     @property
     def shards(self) -> list[ShardDescriptor]:
@@ -92,16 +93,19 @@ class ShardMap:
         return set(self._working)
 
     def is_merging(self, shard: ShardId) -> bool:
-        """Whether a shard takes part in a merge. A split would have to wait for that, perhaps for many minutes."""
+        """Whether a shard is part of a merge in progress.
+
+        A split would have to wait for it, perhaps for many minutes.
+        """
         return shard in self._working and any(row.merging and shard in _concerned(row) for row in self.rows.values())
 
     @property
     def heirs(self) -> dict[ShardId, ShardId]:
-        """The shards that have ended, each with the one that it became a part of."""
+        """Maps each shard that was merged away to the shard that absorbed it."""
         return {row.id: row.heir for row in self.rows.values() if row.ended}
 
     def find(self, shard: ShardId) -> ShardDescriptor:
-        """One shard. Raises QueryError 42704, ConsensusError while it may be among those that are not known."""
+        """Return one shard. Raises QueryError 42704, or ConsensusError while not all shards are known."""
         for found in self.shards:
             if found.id == shard:
                 return found
@@ -121,7 +125,7 @@ class ShardMap:
         self._client.seed(shardmap.existing(self.rows, self.shards))
 
     def job(self) -> Job:
-        """The job that keeps the rows true."""
+        """The job that keeps the rows up to date."""
         backoff = RETRY_SECONDS, TICK_SECONDS
         return Job("shard map", Lifetime.CONTROLLER, self.keep_up, self._wait, at_once=True, backoff=backoff)
 
@@ -134,7 +138,7 @@ class ShardMap:
             await self._clock.sleep(TICK_SECONDS)
 
     async def keep_up(self) -> None:
-        """Begin to settle what is half done, and write down the shards whose rows are missing or out of date."""
+        """Start resolving unfinished splits and merges, and write the rows that are missing or out of date."""
         doubtful = self.busy
         for row in [row for row in self.rows.values() if not row.is_decided]:
             if doubtful.isdisjoint(_concerned(row)):
@@ -151,25 +155,25 @@ class ShardMap:
             await self.write([])
 
     async def _correct(self, shard: ShardId) -> None:
-        """Either the row or the router is out of date, so the shard is asked."""
+        """Ask the shard for its descriptor, because either its row or the router is out of date."""
         await self.write([row_of(await self._order(shard, BeginMerge(await self._stored.attempt())))])
         await self._client.locate()
 
     async def write(self, rows: Sequence[ShardRow], gone: Sequence[ShardId] = ()) -> None:
-        """Write rows, with those that are missing, and delete others, all or none. What is sticky stays so."""
+        """Atomically write `rows` and any missing rows, and delete `gone`. Sticky boundaries stay sticky."""
         async with self._writing:
             new = {shard.id: row_of(shard) for shard in self.shards if shard.id not in self.rows}
             new |= {row.id: shardmap.kept_sticky(row, self.rows.get(row.id)) for row in rows}
             values = {shardmap.shard_key(row.id): shardmap.encode_row(row) for row in new.values()}
             deleted = dict.fromkeys(map(shardmap.shard_key, gone))
-            self.rows |= {row.id: row for row in new.values() if not row.is_decided}  # a failed commit may have counted
+            self.rows |= {row.id: row for row in new.values() if not row.is_decided}  # a failed commit may have applied
             await self._stored.write({NEXT_ID: self._next_id.to_bytes(8), **values, **deleted})
             self.rows = {shard: row for shard, row in (self.rows | new).items() if shard not in gone}
 
-    # ---- one piece of work for a shard at a time -------------------------------------------------
+    # ---- one operation per shard at a time -------------------------------------------------------
 
     def _begin[T](self, shards: Sequence[ShardId], work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
-        """Begin work that ends with the controller, and not with whoever waits for it."""
+        """Start work whose lifetime is tied to the controller, not to the caller that waits for it."""
 
         def ended(_task: asyncio.Task[T]) -> None:
             for shard in shards:
@@ -184,17 +188,17 @@ class ShardMap:
         while earlier := [self._working[shard] for shard in shards if shard in self._working]:
             await asyncio.wait(earlier)
         if any(not row.is_decided and not {*shards}.isdisjoint(_concerned(row)) for row in self.rows.values()):
-            raise ConsensusError(f"what shard {shards[0]} is now is still to be written down", hint="Try again.")
+            raise ConsensusError(f"an earlier split or merge of shard {shards[0]} is unresolved", hint="Try again.")
         task = self._begin(shards, work)
         await asyncio.wait([task])
         if not task.cancelled():
             return task.result()
-        raise ConsensusError("another node is the controller by now", hint="See cluster shards, and try again.")
+        raise ConsensusError("another node has become the controller", hint="See cluster shards, and try again.")
 
     async def ask[A, R](self, shard: ShardId, method: Method[A, R], argument: A) -> R:
         """Call the leader of a shard."""
         leader = self._leader_of(shard)
-        if leader is None:  # no report has a new shard yet
+        if leader is None:  # a new shard is not in any report yet
             leader = next((one.node for one in self._client.router.shards if one.id == shard and one.tenure), None)
         if leader is None:
             raise ConsensusError(f"shard {shard} has no leader", hint="Try again.")
@@ -204,7 +208,7 @@ class ShardMap:
         return await self.ask(shard, ORDER, (shard, command))
 
     async def _attempt(self, row: ShardRow, work: Callable[[], Awaitable[ShardDescriptor]]) -> None:
-        """Write down an intention, carry it out, and write down what became of it."""
+        """Record a planned split or merge, execute it, and record its outcome."""
         await self.write([row])
         try:
             after = await work()
@@ -222,11 +226,11 @@ class ShardMap:
             await self._clock.sleep(RETRY_SECONDS / 5)
 
     def _routes(self, shard: ShardDescriptor) -> bool:
-        """Whether the new tenures have told this node of a split or merge. Whoever asked for it expects to see it."""
+        """Whether this node's router has learned of a split or merge, which the requester expects to see."""
         return self.whole and self._client.router.shard_of(shard.span.start).descriptor.span == shard.span
 
     async def _settle(self, row: ShardRow) -> bool:
-        """Find out what became of an intention, and undo what there is of a failed one; whether it was carried out."""
+        """Determine the outcome of a split or merge, and roll it back if it failed. Returns whether it succeeded."""
         attempt = await self._stored.attempt()
         after = await self._order(row.heir if row.merging else row.parent, BeginMerge(attempt))
         if shardmap.ended(row, after) if row.merging else shardmap.born(row, after):
@@ -247,7 +251,7 @@ class ShardMap:
     # ---- splits and merges -----------------------------------------------------------------------
 
     async def split(self, shard: ShardId, at: bytes, *, sticky: bool = False) -> ShardId:
-        """Split a shard at a key; the new shard, which has the upper part. Raises QueryError 22023."""
+        """Split a shard at a key, and return the new shard, which has the upper part. Raises QueryError 22023."""
         self.check_divisible(shard)
         return await self._reshape([shard], partial(self._split, shard, at, sticky=sticky))
 
@@ -270,9 +274,9 @@ class ShardMap:
         return child
 
     async def merge(self, left: ShardId, is_needed: Callable[[ShardId], bool] = lambda _: False) -> ShardId:
-        """Make the next shard a part of `left`; which one that was. Raises QueryError 42704, 0A000, 55000.
+        """Merge the following shard into `left`, and return its id. Raises QueryError 42704, 0A000, 55000.
 
-        `is_needed` says whether a shard waits for a repair or for room. No replica moves during a merge.
+        `is_needed` returns whether a shard is waiting for a repair or for disk space. No replica moves during a merge.
         """
         if left == META_SHARD:
             raise QueryError("the meta shard is never merged", "0A000")
@@ -285,7 +289,7 @@ class ShardMap:
         return right.id
 
     async def _merge(self, left: ShardId, right: ShardId, is_needed: Callable[[ShardId], bool]) -> None:
-        # Leftovers are cleared under a number of their own, or a repeated call could clear a part of the copy.
+        # Clear leftovers under a separate attempt number, or a duplicate call could clear part of the new copy.
         clearing, attempt = await self._stored.attempt(), await self._stored.attempt()
         low, high = await self._order(left, BeginMerge(clearing)), await self._order(right, BeginMerge(attempt))
         if low.span.end != high.span.start:
@@ -304,7 +308,7 @@ class ShardMap:
                     raise ConsensusError(f"shard {left.id} or {right.id} needs a repair or room", hint="Try again.")
             merge = await self.ask(right.id, SEAL, (right.id, attempt, left.epoch + 1))
             await self._copy_rest(left.id, right.id, attempt, page)
-        except DatabaseError:  # no Merge was sent, so the right shard need not wait until the left one answers
+        except DatabaseError:  # no Merge was sent, so unseal without waiting for the left shard
             await self._unseal(right.id, await self._stored.attempt())
             raise
         return await self._order(left.id, merge)
@@ -318,14 +322,14 @@ class ShardMap:
             raise ConsensusError(f"copying shard {right} takes too long", hint="Try again in a moment.") from None
 
     async def _copy(self, left: ShardId, right: ShardId, attempt: int, last: Page | None, *, is_sealed: bool) -> Page:
-        """Have the left shard absorb the page after the last one, and return it."""
+        """Copy the page after `last` into the left shard, and return it."""
         page = await self.ask(right, COPY, (right, attempt, 1 if last is None else last.part.number + 1, is_sealed))
         if last is not None and page.since != last.since:
-            raise ConsensusError(f"the copy of shard {right} has begun again", hint="Try again.")
+            raise ConsensusError(f"the copy of shard {right} has restarted", hint="Try again.")
         await self.ask(left, ABSORB, (left, page.part))
         return page
 
 
 def _concerned(row: ShardRow) -> tuple[ShardId, ShardId]:
-    """The two shards of a split or merge that is not settled."""
+    """The two shards of an unresolved split or merge."""
     return row.id, row.heir if row.merging else row.parent

@@ -1,7 +1,7 @@
-"""Moves of replicas that operators ask for, and transfers of leaderships.
+"""Runs operator-requested replica moves, and leadership transfers.
 
-Moves that were asked for begin in the rounds of the controller, as many at a time as others do (`plan.History`).
-The next controller knows nothing of them.
+Requested moves start in the controller's rounds, under the same concurrency limit as automatic ones (`plan.History`).
+They are lost when the controller changes.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from shardforge.node.controller.loop import ClusterController
 
 SERIES_SECONDS = 10.0
-"""Transfers to one node that follow each other within this time share an event: one that comes back gets hundreds."""
+"""Transfers to one node within this interval of each other share an event, since a returning node gets hundreds."""
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -39,21 +39,21 @@ class _Series(NamedTuple):
 
 
 class ShardMoves:
-    """The moves of one controller."""
+    """The requested moves and the transfers of one controller."""
 
     def __init__(self, controller: ClusterController, node: NodeId, leaders: ShardLeaders) -> None:
         self._controller = controller
         self._leaders = leaders
         self._node = node
         self._asked: dict[Move, asyncio.Future[bool]] = {}
-        """Moves whose end somebody awaits."""
+        """The moves for which a caller is waiting."""
         self._transfers: dict[ShardId, asyncio.Task[None]] = {}
         self._series: dict[NodeId, _Series] = {}
 
-    # ---- asked by people -------------------------------------------------------------------------
+    # ---- operator requests -----------------------------------------------------------------------
 
     async def move(self, shard: ShardId, source: NodeId, target: NodeId) -> None:
-        """Give a replica another home; return when it has. Raises QueryError, ConsensusError."""
+        """Move a replica, and wait until the move has finished. Raises QueryError, ConsensusError."""
         controller, move = self._controller, Move(shard, source, target)
         state = controller.sight_of(shard).state
         check_move(controller.view(), state, move, self._node, controller.history.moving())
@@ -68,7 +68,7 @@ class ShardMoves:
             )
 
     def scatter(self, only: Collection[ShardId] | None) -> tuple[int, int]:
-        """Begin to make shards even, all of them or some; how many replicas and leaderships move."""
+        """Start spreading the given shards, or all, evenly. Returns the numbers of moves and leader transfers."""
         controller, history = self._controller, self._controller.history
         chosen = [one.state for one in controller.shards() if only is None or one.descriptor.id in only]
         under_way = {move.shard: move for move in history.asked} | history.under_way
@@ -77,12 +77,12 @@ class ShardMoves:
         for transfer in transfers:
             history.transfers[transfer] = controller.now()
             self.hand_over(transfer)
-        controller.event(f"replicas are scattered: {len(moves)} move, {len(transfers)} leaderships are handed over")
+        controller.event(f"replicas are scattered: {len(moves)} moves, {len(transfers)} leadership transfers")
         controller.wake()
         return len(moves), len(transfers)
 
     def tick(self, sights: Mapping[ShardId, ShardSight]) -> None:
-        """Tell those who wait what has ended."""
+        """Notify the callers whose moves have ended."""
         on_their_way = self._controller.history.moving()
         for move in [move for move in self._asked if move.shard not in on_their_way]:
             sight = sights.get(move.shard)
@@ -91,11 +91,11 @@ class ShardMoves:
     # ---- leaderships -----------------------------------------------------------------------------
 
     def busy(self, shard: ShardId) -> bool:
-        """Whether the shard's leadership is on its way."""
+        """Whether a transfer of the shard's leadership is in progress."""
         return shard in self._transfers
 
     def hand_over(self, transfer: Transfer) -> None:
-        """Begin a transfer, unless one of the shard is under way."""
+        """Start a transfer, unless the shard already has one in progress."""
         if transfer.shard not in self._transfers:
             task = self._controller.tasks.spawn(self._carry_out(transfer), f"hand-over-{transfer.shard}")
             self._transfers[transfer.shard] = task
@@ -112,7 +112,7 @@ class ShardMoves:
             self._tell(shard, target)
 
     def _tell(self, shard: ShardId, target: NodeId) -> None:
-        controller, text = self._controller, f"shard {shard}: node {target} is to lead"
+        controller, text = self._controller, f"shard {shard}: node {target} will lead"
         series, now = self._series.get(target), controller.now()
         if series is None or now - series.last_at > SERIES_SECONDS:
             self._series[target] = _Series(controller.event(text), {shard}, now)
@@ -121,10 +121,10 @@ class ShardMoves:
         series.shards.add(shard)
         event = series.event
         if len(series.shards) > 1:
-            event = controller.events.amend(event, f"node {target} is to lead {len(series.shards)} more shards")
+            event = controller.events.amend(event, f"node {target} will lead {len(series.shards)} more shards")
         self._series[target] = _Series(event, series.shards, now)
 
     def close(self) -> None:
-        """Tell those who wait that the controller ends."""
+        """Fail all awaited moves, because the controller is stopping."""
         while self._asked:
             self._asked.popitem()[1].set_result(False)

@@ -1,9 +1,10 @@
-"""The controller's watch over large and busy shards.
+"""Splits shards that are too large or too busy.
 
-A shard that passes the `cluster.size_limit` is split where its bytes halve. One that stays overloaded (`cluster.work`)
-is split if a cut promises enough gain (`cluster.forecast`). `shard_map` makes the cut.
-A restore announces its rows, so their shard is cut while it is empty, and no file has to be rewritten.
-Every node that holds the shard gets the new one too, so each of them needs room for its files.
+A shard that exceeds the `cluster.size_limit` is split at the midpoint of its bytes. One that stays overloaded
+(`cluster.work`) is split if the predicted gain is high enough (`cluster.forecast`). `shard_map` executes the split.
+
+A restore announces its rows in advance, so their shard is split while it is still empty and no file has to be
+rewritten. Every node that holds a shard also gets the new one, so each must be able to open its files.
 """
 
 from __future__ import annotations
@@ -32,24 +33,24 @@ if TYPE_CHECKING:
 
 ROUND_SECONDS = 2.0
 AGAIN_SECONDS = 3.0
-"""How long a shard is left alone that could not be split."""
+"""The delay before retrying a shard that could not be split."""
 RETRY_SECONDS = 0.2
 CHANGED_SHARE = 0.1
-"""A shard that was surveyed in vain is surveyed again when its size has changed by so much."""
+"""A shard whose survey led to no split is surveyed again when its size has changed by this fraction."""
 BY_HAND_SECONDS = 600.0
-"""How long a split by hand waits for large transactions."""
+"""How long a manual split waits for large transactions."""
 SPLIT_SECONDS = BY_HAND_SECONDS + SURVEY.seconds + CUT.seconds + 60
-"""How long it takes at most."""
+"""The maximum duration of a manual split."""
 BUSY_TICKS = 4
-"""A shard is split after it has been overloaded for this many rounds. Each calm round takes one off."""
+"""A shard is split after it has been overloaded for this many rounds. Each round without overload subtracts one."""
 FIRST_BUSY_TICKS = 15
-"""A cluster's only shard waits for this many: a burst is not worth commits over several shards from then on."""
+"""The higher threshold for a cluster's only data shard. A short burst does not justify cross-shard commits forever."""
 AHEAD_AGAIN_SECONDS = 60.0
-"""How long a restore goes on without such cuts after one has failed. Each attempt may hold it up for seconds."""
+"""How long advance splits for a restore are disabled after one fails. Each attempt may delay it by seconds."""
 _ANY_SIZE = 1 << 60
 
 ANNOUNCE = Method("shard.announce", list[tuple[bytes, int]], NOTHING, CUT.seconds)
-"""Rows are about to come. See `before_filling`."""
+"""Announces rows that are about to arrive. See `before_filling`."""
 
 log = logging.getLogger("shardforge.cluster")
 
@@ -66,7 +67,9 @@ class ShardSplitter:
         """The number of rounds for which each shard has been overloaded."""
         self._rests: dict[ShardId, float] = {}
         self._futile: dict[ShardId, int] = {}
-        """The sizes at which shards were surveyed in vain: one row is all that they hold, or most was removed."""
+        """The size of each shard when a survey led to no split, because it holds a single row or mostly
+        deleted data.
+        """
         self._ahead_not_before = 0.0
         self._limits, self._lowest_limit = LowestLimit(), _ANY_SIZE
 
@@ -76,7 +79,7 @@ class ShardSplitter:
         return [shard.id for shard in self._map.shards]
 
     def job(self) -> Job:
-        """The job that splits."""
+        """The job that splits shards."""
         return Job("splits", Lifetime.CONTROLLER, self.run, self._wait)
 
     async def _wait(self) -> None:
@@ -103,7 +106,7 @@ class ShardSplitter:
             log.info("shard %d is not split now: %s", shard, error)
 
     def _size_limit(self) -> int:
-        """The bytes above which a shard is split."""
+        """The size in bytes above which a shard is split."""
         controller = self._controller
         shards = [sight.state for sight in controller.shards()]
         disks = {node: space.total for node, space in controller.merging.disks().items()}
@@ -113,7 +116,7 @@ class ShardSplitter:
         return min(limit, controller.config.sharding.max_shard_size)
 
     def merging_limit(self) -> int:
-        """The bytes that a merged shard must stay far below. A higher configured size counts at once."""
+        """The size that a merged shard must stay far below. Raising the configured size takes effect immediately."""
         return min(self._size_limit(), self._lowest_limit)
 
     def _first_too_large(self, limit: int) -> ShardSight | None:
@@ -159,11 +162,11 @@ class ShardSplitter:
             why = f" for its load, {shard.load:.0f} requests a second, with a predicted gain of {found.gain:.1f}"
             await self._split(shard.id, found.at, why=why)
         else:
-            why = "its leader can gather more commits" if found.has_headroom else "no cut would gain enough"
-            log.info("shard %d stays whole, because %s (the predicted gain is %.1f)", shard.id, why, found.gain)
+            why = "its leader can batch more commits" if found.has_headroom else "no split would gain enough"
+            log.info("shard %d is not split, because %s (the predicted gain is %.1f)", shard.id, why, found.gain)
 
     async def announce(self, marks: Sequence[tuple[bytes, int]]) -> None:
-        """Cut the shard that the next rows go to, if they would overfill it. They do not depend on that."""
+        """Split the shard that will receive the announced rows, if they would overfill it. This is best effort."""
         first = marks[0][0] if marks else b""
         shard = next((one for one in self._map.shards if one.span.start <= first < one.span.end), None)
         if shard is None or shard.id == META_SHARD or self._controller.now() < self._ahead_not_before:
@@ -177,16 +180,17 @@ class ShardSplitter:
             log.info("shard %d is not split before its rows come: %s", shard.id, error)
 
     async def split(self, shard: ShardId, at: bytes | None) -> ShardId:
-        """Split a shard by hand, at a key or where it balances; the new shard. Raises QueryError, ConsensusError.
+        """Split a shard manually, at a key or in the middle, and return the new shard.
 
-        It waits for large transactions in the shard. The boundary is sticky. StorageError 53000: a node has no room.
+        It waits for large transactions in the shard. The boundary is sticky. Raises QueryError, ConsensusError, or
+        StorageError 53000 if a node has no room.
         """
         controller, began = self._controller, self._controller.now()
         while True:
             try:
                 self._map.check_divisible(shard)
                 key = (await self._map.ask(shard, SURVEY, shard)).at
-            except ConsensusError:  # a change of its leader takes only a moment
+            except ConsensusError:  # a leader change is brief
                 occupied = any(one.state.id == shard and one.state.occupied for one in controller.shards())
                 if controller.now() - began > (BY_HAND_SECONDS if occupied else AGAIN_SECONDS):
                     raise
@@ -207,5 +211,5 @@ class ShardSplitter:
             controller.history.release(shard)
         else:
             controller.rest(shard, child)
-        await controller.tick_now()  # the last reports have the size from before
+        await controller.tick_now()  # the last reports have the size before the split
         return child

@@ -1,7 +1,9 @@
 """Keeps the cluster's controller running while this node leads the meta shard.
 
-A mistake of ours ends all its tasks together, and they begin again from what the nodes say then.
-Invariant: once its job has ended nothing of it works any more, though it failed in the moment that it was stopped.
+A bug in any of the controller's tasks stops all of them. They then restart from the nodes' current reports.
+
+Invariant: once the supervisor's job has ended, no part of the controller is running, even if it failed just as it was
+being stopped.
 """
 
 from __future__ import annotations
@@ -26,12 +28,12 @@ log = logging.getLogger("shardforge.node")
 
 
 class Founders(NamedTuple):
-    """The members of a cluster that has no record of any yet."""
+    """The initial members of a cluster that has no member rows yet."""
 
     addresses: Mapping[NodeId, str]
     observers: Collection[NodeId] = ()
     machines: Mapping[NodeId, NodeId] = {}
-    """The first process of each further one."""
+    """Maps each further process of a machine to the machine's first process."""
 
 
 class Supervisor:
@@ -48,9 +50,9 @@ class Supervisor:
         founders: Founders,
         give_way: Callable[[NodeId], None],
     ) -> None:
-        """`settings` bound what is moved; `give_way` hands over the meta shard."""
+        """`settings` limit the moves. `give_way` transfers the meta shard's leadership."""
         self.controller: ClusterController | None = None
-        """The controller, from the moment that it knows the members."""
+        """The controller, once it has loaded the members."""
         self._live = live
         self._peering = peering
         self._store = store
@@ -60,11 +62,11 @@ class Supervisor:
         self._founders = founders
         self._give_way = give_way
         self._begun: ClusterController | None = None
-        """The same, also while it reads them."""
+        """The controller, including while it is still loading the members."""
         self._broken = asyncio.Event()
 
     def job(self) -> Job:
-        """The job that makes a controller, and another one whenever a bug has ended it."""
+        """The job that creates a controller, and replaces it whenever a bug has stopped it."""
         return Job(
             "controller",
             Lifetime.CONTROLLER,

@@ -1,4 +1,4 @@
-"""The controller's work of raising the cluster's version, by the rules of `cluster.upgrade`."""
+"""Raises the cluster version on the controller, following the rules of `cluster.upgrade`."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from shardforge.versions import OLDEST, Age, ClusterVersion
 
 
 class VersionRaiser:
-    """One controller's. Its books carry `version` and `proposed` to the members."""
+    """One controller's version state. Its address books carry `version` and `proposed` to the members."""
 
     def __init__(self, rows: MemberRows, publish: Callable[[], Awaitable[None]], age: Callable[[], Age]) -> None:
-        """`publish` makes a new book, and `age` is that of the newest."""
+        """`publish` issues a new address book, and `age` returns the age of the newest one."""
         self.version = OLDEST
         self.proposed: ClusterVersion | None = None
         self._rows = rows
@@ -23,17 +23,20 @@ class VersionRaiser:
         self._age = age
         self._proposed_at: Age = (0, 0)
         self._decided = False
-        """Whether the row was sent for writing. A write that has failed may have happened, so the pins must stay."""
+        """Whether the row's write has been attempted. A failed write may have committed, so the pins must then stay."""
 
     @property
     def needed(self) -> ClusterVersion:
-        """The version that a newcomer has to know."""
+        """The version that a joining node must support."""
         return self.proposed or self.version
 
     async def step(
         self, members: Sequence[Member], stances: Mapping[NodeId, Stance], alive: Collection[NodeId]
     ) -> bool:
-        """Propose, withdraw or raise; whether it has raised. Nobody may join meanwhile. Raises DatabaseError."""
+        """Propose, withdraw or raise a version. Returns whether it was raised.
+
+        No node may join during the call. Raises DatabaseError.
+        """
         accepted = agreed(members, stances, alive)
         wanted = accepted if accepted > self.version else None
         if wanted != self.proposed and not self._decided:

@@ -1,11 +1,12 @@
-"""Whether this node still belongs to its cluster, and where it is: one that left finds out, one that moved is found.
+"""Announces a node's address to the cluster, and detects that the node has been removed.
 
-The controller asks every member how it is, all the time. A node that starts, or is asked no more, announces itself to
-the others. They learn by that where to reach it, should it have another address now, and tell it what the members' rows
-say of it, so that neither a partition nor an election is mistaken for the end.
-A member that has no connection with this process may take it for superseded, so it is asked about that (`takeover`).
-Invariant: nothing ends a node but the row of one that has left, a member's word that another process has its id,
-or the call of a cluster in whose place it has founded a second one (`second_cluster`).
+The controller polls every member continuously. A node that has just started, or is no longer being polled, announces
+itself to the others. They learn its address, in case it has changed, and respond with the state in its membership row.
+A partition or an election is therefore never mistaken for removal. Members that have no connection to this process may
+consider it superseded, so it also asks them about that (`takeover`).
+
+Invariant: a node stops only if its row shows that it has left, a member reports that another process has its id, or it
+is contacted by the cluster whose member it should have been when it founded a second one (`second_cluster`).
 """
 
 from __future__ import annotations
@@ -30,17 +31,17 @@ from shardforge.rpc.calls import pack, unpack
 from shardforge.server.peer.endpoint import Endpoint
 
 ANNOUNCE = "announce"
-"""Says where a member is, and asks what its state is: "" when there was never such a member."""
+"""Announces a member's address, and returns its state, or "" if there has never been such a member."""
 TICK_SECONDS = 1.0
 UNASKED_SECONDS = 3.0
-"""A node that was not asked for so long asks: longer than a change of the controller."""
+"""A node that has not been polled for this long announces itself. It is longer than a controller failover."""
 ANSWER_SECONDS = 2.0
 
 log = logging.getLogger("shardforge.cluster")
 
 
 class Announcement(msgspec.Struct, frozen=True, array_like=True):
-    """A member, and where the others reach it. It is passed on once, by who takes another node for the controller."""
+    """A member and its address. A recipient that is not the controller forwards it, at most once."""
 
     node: NodeId
     address: str
@@ -48,7 +49,7 @@ class Announcement(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AddressAnnouncer:
-    """One node's announcements, and its answers to those of others."""
+    """Sends one node's announcements, and handles those of other nodes."""
 
     def __init__(
         self,
@@ -61,7 +62,7 @@ class AddressAnnouncer:
         seeds: Sequence[str],
         objection: Callable[[], Awaitable[str]],
     ) -> None:
-        """`objection` says why this node must stop for the sake of another cluster, if it must."""
+        """`objection` returns the reason why this node must stop in favour of another cluster, if there is one."""
         self._objection = objection
         self._claimant = claimant
         self._address = address
@@ -74,7 +75,7 @@ class AddressAnnouncer:
         network.serve(ANNOUNCE, self._on_announce)
 
     async def end(self) -> None:
-        """Announce this node whenever there is need; return when it is known to have left. Raises SupersededError."""
+        """Announce this node whenever necessary, and return once it is known to have left. Raises SupersededError."""
         unheard = True
         while True:
             await self._address.find(self._peering.book)
@@ -92,7 +93,7 @@ class AddressAnnouncer:
             await self._clock.sleep(TICK_SECONDS)
 
     async def _find_members(self) -> None:
-        """Look for members at the listed addresses, in case all of them have moved at once."""
+        """Look for members at the seed addresses, in case all of them have moved at once."""
         answers, _ = await survey(asking(self._network), self._seeds)
         for address, one in answers.items():
             is_member = one.cluster_id == self._network.cluster_id and one.node in self._network.nodes
@@ -100,7 +101,7 @@ class AddressAnnouncer:
                 self._network.set_address(one.node, address, unless_connected=True)
 
     async def _announce(self) -> list[str]:
-        """Announce this node, and return the answers of the nodes that know something about it."""
+        """Announce this node, and return the state that each node reports for it."""
         if self._peering.controller_node() == self._node:
             return [ACTIVE]
         others = [node for node, _ in self._peering.book.nodes if node != self._node]
@@ -118,7 +119,7 @@ class AddressAnnouncer:
         announced = unpack(body, Announcement)
         known = dict(self._peering.book.nodes).get(announced.node)
         if known is not None and known != announced.address and not self._network.is_clear(announced.node):
-            # Until its new address is in the members' row, and so in everybody's book.
+            # Use the new address until it is in the member's row, and so in every address book.
             self._network.set_address(announced.node, announced.address)
         controller_node = self._peering.controller_node()
         if controller_node is not None and controller_node != self._node and not announced.passed_on:

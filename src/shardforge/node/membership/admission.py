@@ -1,8 +1,9 @@
-"""The cluster's side of joining: whoever is asked to admit a node has the controller do so.
+"""Implements the cluster's side of joining. A member that receives a join request forwards it to the controller.
 
-Invariant: only the controller admits, by a row that a majority has; a repeated request gets the same id.
+Invariant: only the controller admits a node, by committing its row on a majority. A retried request gets the same id.
+
 Invariant: a node without the key or a certificate is admitted only while all nodes are on loopback, no role has a
-password, and the rules trust the superuser there (`cluster.admission`).
+password, and the access rules trust the superuser there (`cluster.admission`).
 """
 
 from __future__ import annotations
@@ -35,14 +36,14 @@ from shardforge.sql.session.process import Origin
 from shardforge.storage.layout import NodeIdentity
 
 IS_OPEN: Final = Method("join.open", NOTHING, bool)  # COMPAT 0.6
-"""Nodes of release 0.6 ask the controller whether any machine may join, in order to warn of it."""
+"""Nodes of release 0.6 ask the controller whether any machine may join, in order to log a warning."""
 LOOPBACK: Final = Origin("127.0.0.1", 0)
 
 log = logging.getLogger("shardforge.cluster")
 
 
 class AdmissionService:
-    """One node's answers to those who want to join."""
+    """Handles the join requests that one node receives."""
 
     def __init__(
         self,
@@ -70,31 +71,32 @@ class AdmissionService:
         return self._sessions.live.now.security
 
     async def invite(self, invitation: Invitation) -> NodeId:
-        """Have a node that waits join through this one, and return its id. Raises DatabaseError."""
+        """Invite a waiting node to join through this one, and return its id. Raises DatabaseError."""
         key = await self._keyring.held()
         await self._address.locate([invitation.address])
         from_here = replace(invitation, member=self._address(), cluster_id=self._identity.cluster_id)
         return await invite(self._network, from_here, key.secret)
 
     async def on_stranger(self, standing: Standing, body: bytes) -> bytes:
-        """Answer a node that asks this one to let it join."""
+        """Handle a join request from a node that is not a member yet."""
         request = replace(unpack(body, JoinRequest), proven=standing >= Standing.PROVEN)
         if request.proven and request.machine == self._identity.node_id:
             request = replace(request, address=_on_host_of(self._address(), request.address))
         if not request.proven and self._security.require_cluster_key and self._is_closed_here(request):
-            raise _key_needed(request)  # the controller may have another configuration, or an older release
+            raise _key_needed(request)  # the controller may have a different configuration, or an older release
         before = self._keyring.key
         admission = await self._peering.calls.to_controller(JOIN, request)
-        # A secret that it has proved must not travel in the clear. During a rotation it needs a second one.
+        # Do not send a secret in the clear that the node has already proved. During a rotation it needs the second one.
         if standing is Standing.PROVEN and admission.key.accepted == before.accepted == (before.secret,):
             admission = replace(admission, key=replace(admission.key, secret=""))
         return pack(admission)
 
     def _is_closed_here(self, request: JoinRequest) -> bool:
-        """Whether this node's configuration or address book demands a proof. If not, the caller is on this machine."""
+        """Whether this node's configuration or address book requires authentication. If not, the caller is local."""
         addresses = (request.address, *(address for _, address in self._peering.book.nodes))
         is_local = not is_exposed(self._sessions.config.cluster) and not beyond_loopback(addresses)
-        distrusts = self._sessions.instance is not None and not self._sessions.trusts(LOOPBACK)  # else it cannot know
+        # Unknown without an instance.
+        distrusts = self._sessions.instance is not None and not self._sessions.trusts(LOOPBACK)
         return not is_local or self._security.tls_required or distrusts
 
     async def _is_open(self, _nothing: None) -> bool:
@@ -102,7 +104,7 @@ class AdmissionService:
 
     def _admits_unproven(self, request: JoinRequest) -> bool:
         if self._security.tls_ca:
-            # With mutual TLS every request has come with a certificate, also through a node of an older version.
+            # With mutual TLS every request was sent with a certificate, even one that an older node forwarded.
             return not self._security.mixed_tls
         if not self._security.require_cluster_key:
             return True
@@ -118,11 +120,11 @@ class AdmissionService:
         if not (request.proven or self._admits_unproven(request)):
             raise _key_needed(request)
         if self._keyring.key.required and self._security.require_cluster_key and not request.takes_key:
-            raise ConsensusError("the node's version knows no cluster keys", "55000", hint="Install a newer version.")
+            raise ConsensusError("the node's release has no cluster keys", "55000", hint="Install a newer version.")
         controller = self._controller()
         if controller is None:
             raise _not_controlling()
-        await self._keyring.held()  # a newcomer without the key would lose its connections once the key is required
+        await self._keyring.held()  # a node without the key would lose its connections once the key is required
         if request.run:
             await self._dial_back(request)
         await self._address.locate([request.address])
@@ -131,14 +133,14 @@ class AdmissionService:
         return Admission(member.id, identity.cluster_id, identity.cluster_name, self._peering.book, self._keyring.key)
 
     async def _dial_back(self, request: JoinRequest) -> None:
-        """Raises F0000 unless the newcomer is at its address: it would say that it is ready, and never be reached."""
+        """Raise F0000 unless the new node is reachable at its address. It would otherwise be ready but unreachable."""
         try:
             there = unpack(await self._network.ask(request.address, WHO.name, b"", WHO.seconds, proves=False), Presence)
             why = "" if there.run == request.run else "another node answers there"
         except DatabaseError as error:
             why = error.message
         if why:
-            log.warning("a node was not let in, as it is not reached at %s: %s", request.address[:200], why)
+            log.warning("a node was not admitted, because it is unreachable at %s: %s", request.address[:200], why)
             raise NetworkError(
                 f"the cluster does not reach this node at {request.address}: {why}",
                 "F0000",
@@ -147,7 +149,7 @@ class AdmissionService:
 
 
 def _on_host_of(first: str, further: str) -> str:
-    """The address of a further process. One that listens at a wildcard has found only its loopback address yet."""
+    """Fix the address of a machine's further process, which knows only loopback if it listens on a wildcard."""
     host, _ = split_address(first)
     if beyond_loopback([further]) or is_loopback(host) or is_wildcard(host):
         return further
@@ -155,9 +157,9 @@ def _on_host_of(first: str, further: str) -> str:
 
 
 def _key_needed(request: JoinRequest) -> NetworkError:
-    log.warning("a node that calls itself %r was not let in: it has no cluster key", request.address[:200])
+    log.warning("a node that calls itself %r was not admitted: it has no cluster key", request.address[:200])
     return key_needed()
 
 
 def _not_controlling() -> ConsensusError:
-    return ConsensusError("this node begins to lead at this moment", hint="Try again.")
+    return ConsensusError("this node is still becoming the controller", hint="Try again.")

@@ -1,7 +1,7 @@
-"""A node's way into its cluster at a start: it is a member already, or it joins, is invited, or founds one.
+"""Decides at startup whether a node is already a member, joins, waits for an invitation, or founds a cluster.
 
-A node whose disk is empty, or says that it is the only voter, would serve by itself. So it first listens for members
-that dial its address: they do so twice a second while they miss a node.
+A node whose disk is empty, or records it as the only voter, would serve on its own. It therefore first listens for
+members that dial its address, which they do twice per second while a node is missing.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from shardforge.storage.layout import NodeIdentity
 
 CALLERS_SECONDS: Final = REDIALLING.longest + 0.15
 GREETING_SECONDS: Final = 0.05
-"""Connections that have waited for the start get so long to say whose they are."""
+"""The time that connections which were waiting for the node's start get to identify themselves."""
 FOUNDING_HINT: Final = (
     "To found a cluster, give all nodes --certs (see `shardforge cert`),"
     " or the same --cluster-key-file. `(umask 077; openssl rand -hex 32 > cluster.key)` makes one."
@@ -39,7 +39,7 @@ log = logging.getLogger("shardforge.cluster")
 
 
 class Arrival:
-    """One start of a node."""
+    """Determines the identity for one start of a node."""
 
     def __init__(
         self,
@@ -71,17 +71,20 @@ class Arrival:
         return Presence(self._run, seeds, observer, *ids, members, claims.own, invited, claims.born_us)
 
     async def _on_who(self, standing: Standing, _body: bytes) -> bytes:
-        """Only founders compare their lists, so a member does not show its addresses to an unknown caller."""
+        """Describe this node. Only founders compare seed lists, so a member hides its list from unknown callers."""
         is_hidden = standing is Standing.UNKNOWN and bool(self._network.cluster_id)
         return pack(self._presence([] if is_hidden else self._seeds))
 
     async def identity(self, known: NodeIdentity | None, listening_since: float | None) -> NodeIdentity:
-        """The node's identity. `listening_since` None: nobody may dial it yet. Raises DatabaseError."""
+        """Return the node's identity.
+
+        `listening_since` is None if no member can have dialled it. Raises DatabaseError.
+        """
         local, seeds = self._local, self._seeds
         if local.machine is not None:
             return known or await self._join(seeds)
         if known is None and (self._config.cluster.await_join or len(seeds) > 1):
-            self._check_proof()  # before it waits in vain
+            self._check_proof()  # fail now instead of waiting in vain
         if known is None and self._config.cluster.await_join:
             return await self._invitations.wait(self._accept)
         if listening_since is not None and (local.votes_alone() if known else not seeds):
@@ -109,7 +112,7 @@ class Arrival:
         """The addresses of the members that have dialled this node."""
         waited = self._clock.monotonic_ns() / 1e9 - listening_since
         await self._clock.sleep(max(CALLERS_SECONDS - waited, GREETING_SECONDS))
-        if self._network.greetings_failed and not self._network.callers:  # they had given up, and come again
+        if self._network.greetings_failed and not self._network.callers:  # they had timed out, and will redial
             await self._clock.sleep(CALLERS_SECONDS)
         return sorted(self._network.callers)
 
@@ -119,7 +122,7 @@ class Arrival:
         return sorted(at for at, one in answers.items() if has_outgrown(one, known.cluster_id, self._local.id, members))
 
     def _check_proof(self) -> None:
-        """Raise 28000 if this node is beyond loopback without a proof. It could not tell a cluster from a stranger."""
+        """Raise 28000 if this node is beyond loopback without a key or certificate to authenticate a cluster with."""
         if is_exposed(self._config.cluster) and not can_prove(self._config.security, self._local.key.secret):
             raise NetworkError(
                 "a node beyond loopback needs the cluster key or a certificate to join a cluster",
@@ -145,7 +148,7 @@ class Arrival:
         return await self._join([member], invitation.node)
 
     async def _join(self, members: Sequence[str], wanted: int = 0) -> NodeIdentity:
-        if self._local.machine is None:  # a further process reads the key of its machine's first one
+        if self._local.machine is None:  # a further process uses the key of its machine's first one
             self._check_proof()
         await self._address.locate(members)
         return await self._local.join(members, self._address(), wanted)

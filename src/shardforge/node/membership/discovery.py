@@ -1,4 +1,4 @@
-"""Finds the nodes at the addresses that a node was given, and at those of members that dial it (`cluster.founding`)."""
+"""Probes the seed addresses, and those of members that dial this node, to find a cluster (`cluster.founding`)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from shardforge.rpc.calls import NOTHING, Method, unpack
 from shardforge.server.peer.endpoint import Endpoint
 
 WHO: Final = Method("who", NOTHING, Presence, 3.0)
-"""Asks who is at an address; open to anybody."""
+"""Asks the process at an address to identify itself. It needs no authentication."""
 JOIN_SECONDS = 60.0
 PAUSE_SECONDS = 0.25
 
@@ -25,12 +25,12 @@ log = logging.getLogger("shardforge.cluster")
 
 
 def asking(network: Endpoint) -> Ask:
-    """The way to ask over a node's network."""
+    """Return a function that calls `WHO` over a node's network."""
     return lambda address: network.ask(address, WHO.name, b"", WHO.seconds)
 
 
 async def survey(ask: Ask, addresses: Collection[str]) -> tuple[dict[str, Presence], dict[str, DatabaseError]]:
-    """Who has answered, and why the others have not."""
+    """Probe the addresses concurrently. Returns the responses and the errors, by address."""
     answers: dict[str, Presence] = {}
     failures: dict[str, DatabaseError] = {}
 
@@ -45,9 +45,10 @@ async def survey(ask: Ask, addresses: Collection[str]) -> tuple[dict[str, Presen
 
 
 async def find_cluster(ask: Ask, own: Presence, clock: Clock) -> Decision:
-    """Wait until there are members to join, or this node is to found the cluster.
+    """Wait until there are members to join, or this node should found the cluster.
 
-    A node that is in its own list waits for ever. Raises NetworkError for another, and when all others refuse this one.
+    A node that is in its own seed list waits indefinitely. Raises NetworkError if any other node times out, or if all
+    the other seeds reject this one.
     """
     deadline, told = clock.monotonic_ns() + JOIN_SECONDS * 1e9, ""
     while True:
@@ -67,9 +68,9 @@ async def find_cluster(ask: Ask, own: Presence, clock: Clock) -> Decision:
 
 
 def nobody_answers(why: object) -> NetworkError:
-    """The error of a node that gives up joining."""
+    """Build the error for a node that gives up joining."""
     return NetworkError(
-        f"no node of the cluster could be asked to let this one join: {why}",
+        f"no node of the cluster could be reached to admit this one: {why}",
         "08006",
         hint="Check the addresses given with --join, and that a majority of the cluster is up.",
     )

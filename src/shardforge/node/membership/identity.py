@@ -1,6 +1,6 @@
-"""A node's identity: the one in its data directory, one that a new cluster gives it, or one that it asks for.
+"""Loads a node's identity from its data directory, or obtains one by founding or joining a cluster.
 
-Invariant: a node has the identity of its data directory, whatever the configuration or the seeds say, and the directory
+Invariant: a node's identity comes from its data directory, regardless of the configuration and the seeds. The directory
 stays locked for as long as the node runs.
 """
 
@@ -46,28 +46,31 @@ log = logging.getLogger("shardforge.node")
 
 
 class Founding(NamedTuple):
-    """The cluster that a new node founds. By default it is alone there; tests and the simulator begin with several."""
+    """The cluster that a new node founds.
+
+    By default it is the only member. Tests and the simulator start with several.
+    """
 
     cluster_id: str = ""
     nodes: Mapping[int, str] = {}
     """The nodes' addresses, by id."""
     key: ClusterKey | None = None
-    """The cluster key, where all nodes hold it from the start."""
+    """The cluster key, if all nodes hold it from the start."""
     observers: Collection[NodeId] = ()
     machines: Mapping[NodeId, NodeId] = {}
-    """The first process of each further one."""
+    """Maps each further process of a machine to the machine's first process."""
     shards: Sequence[ShardDescriptor] = ()
-    """The first shards, each on its voters. Without any, all nodes vote in those of the configuration."""
+    """The initial shards with their voters. If empty, the configured shards are created with all nodes as voters."""
     version: ClusterVersion = NEWEST
 
     @property
     def addresses(self) -> dict[NodeId, str]:
-        """`nodes`, with the type of ids."""
+        """`nodes`, with the keys typed as node ids."""
         return {NodeId(node): address for node, address in self.nodes.items()}
 
 
 class LocalIdentity:
-    """A node's id and key, which its disk keeps and its network shows. `directory` None: in memory."""
+    """A node's id and key, as stored on its disk and presented on the network. `directory` is None in memory."""
 
     def __init__(
         self,
@@ -78,7 +81,7 @@ class LocalIdentity:
         machine: NodeId | None,
         logs: NodeLogs,
     ) -> None:
-        """`seeds` are addresses of members. `machine`: the first process of this machine, if it is not this one."""
+        """`seeds` are addresses of members. `machine` is this machine's first process, or None if this is the first."""
         self.seeds = seeds
         self.configured_address = config.cluster.advertise_address or config.cluster.bind_address
         self.founding = founding
@@ -88,7 +91,7 @@ class LocalIdentity:
         self.id = NodeId(config.cluster.node_number or 1)
         self.directory: DataDirectory | None = None
         self.book: AddressBook | None = None
-        """The other nodes, as this node learned of them when it joined or founded their cluster just now."""
+        """The address book that this node received if it has just joined or founded the cluster."""
         self.key = ClusterKey()
         self._config = config
         self.machine = machine
@@ -102,16 +105,16 @@ class LocalIdentity:
 
     @property
     def disk(self) -> DataDirectory | MemoryDisk:
-        """The data directory, or what takes its place."""
+        """The data directory, or its in-memory replacement."""
         return self.directory or self._environment.disk
 
     @property
     def first_voters(self) -> list[NodeId]:
-        """The voters of the shards that a founder makes."""
+        """The voters of the shards that a founder creates."""
         return sorted(self.founding.addresses) or [self.id]
 
     async def open(self, network: Endpoint, blocking: Blocking) -> NodeIdentity | None:
-        """Lock the disk, and return the node's identity; None if it has to ask others. Raises DatabaseError."""
+        """Lock the disk and return the node's identity, or None if it must ask other nodes. Raises DatabaseError."""
         self.network, self.blocking = network, blocking
         network.cluster_version = lambda: self.disk.version.version
         known, record = await self._open_known(), read_record(self.disk)
@@ -128,7 +131,7 @@ class LocalIdentity:
         return known
 
     def _show(self, cluster_id: str) -> None:
-        """Let the network speak as this node of a cluster, or as a stranger."""
+        """Set the identity that the network presents: this node of `cluster_id`, or a non-member if that is empty."""
         self.network.node, self.network.cluster_id = self.id if cluster_id else NodeId(0), cluster_id
         key, required = self.key, self._config.security.require_cluster_key
         self.network.use_key(
@@ -136,7 +139,7 @@ class LocalIdentity:
         )
 
     async def keep_key(self, key: ClusterKey) -> None:
-        """Make a cluster key durable, and then use it."""
+        """Persist a cluster key, and then start using it."""
         disk = self.disk
         if isinstance(disk, MemoryDisk):
             disk.key = key
@@ -146,7 +149,7 @@ class LocalIdentity:
         self._show(self.network.cluster_id)
 
     async def keep_record(self, record: Record) -> None:
-        """Make a record of claims durable. Raises StorageError."""
+        """Persist the claim record. Raises StorageError."""
         await self.blocking.run(lambda: write_record(self.disk, record))
 
     async def _open_known(self) -> NodeIdentity | None:
@@ -173,7 +176,7 @@ class LocalIdentity:
         return directory.node
 
     async def _update_format(self) -> None:
-        """Give an outdated data directory the newest format. Raises StorageError if it has to stay as it is."""
+        """Upgrade an outdated data directory to the newest format. Raises StorageError if that is not allowed."""
         directory = self.directory
         if directory is not None and directory.is_outdated:
             await check_may_skip_versions(directory, self.network, holds_version=self._config.cluster.hold_version)
@@ -181,26 +184,26 @@ class LocalIdentity:
             log.info("the data directory has cluster version %s now, and older releases refuse it", NEWEST.label)
 
     def stored_address(self) -> str:
-        """The address that the others last had of this node, or ""."""
+        """This node's address in the stored address book, or ""."""
         known = self.disk.identity
         return dict(zip(known.members, known.addresses, strict=False)).get(self.id, "")
 
     def votes_alone(self) -> bool:
-        """Whether the data directory says that this node needs no other to serve."""
+        """Whether the data directory shows that this node can serve without any other."""
         directory = self.directory
         if directory is None or META_SHARD not in directory.shard_ids():
             return directory is not None and directory.node.founder
         try:
             return directory.read_metadata(META_SHARD).replicas == (self.id,)
         except DamageError:
-            return False  # opening the shard tells of it
+            return False  # opening the shard will report the error
 
     def put_aside(self) -> None:
-        """Give up a data directory that is an old copy, and be a new node. Raises StorageError."""
+        """Set aside a data directory that is an old copy, and continue as a new node. Raises StorageError."""
         directory = self.directory
         assert directory is not None, "only a disk can be old"
-        why = f'data directory "{directory.path}" is an old copy, and its cluster has gone on without it'
-        if further_folders(directory.path, self._files):  # their processes run already
+        why = f'data directory "{directory.path}" is an old copy, and its cluster has continued without it'
+        if further_folders(directory.path, self._files):  # their processes are already running
             raise StorageError(why, "F0000", hint="Empty the directory, and start the node again.")
         log.error("%s. The node joins anew. The old files are in %s", why, directory.retire())
         self.close()
@@ -209,7 +212,7 @@ class LocalIdentity:
         self.network.claims.own, self.network.claims.holds = 0, True
 
     def found(self) -> NodeIdentity:
-        """Be a first node of a cluster. Raises DatabaseError."""
+        """Become a founding node of a cluster. Raises DatabaseError."""
         path, cluster, founding = self._path, self._config.cluster, self.founding
         if cluster.observer and not founding.nodes:
             raise ConsensusError(
@@ -220,7 +223,7 @@ class LocalIdentity:
         if founding.nodes:
             self.key = founding.key or self.key
             self.book = AddressBook(0, NodeId(0), list(founding.addresses.items()))
-        else:  # no other member has to get the key first, so no stranger ever passes for one
+        else:  # no other member needs the key first, so require it from the start
             self.key = ClusterKey(self.key.secret or self._environment.token(SECRET_BYTES), required=True)
         identity = self._found_in_memory() if path is None else self._found_in(self._open(path, cluster.name_used, ""))
         self._show(identity.cluster_id)
@@ -231,7 +234,7 @@ class LocalIdentity:
         return [shard for shard in shards if self.id in shard.voters]
 
     def _found_in(self, directory: DataDirectory) -> NodeIdentity:
-        """Write down a founding that is given. Otherwise the node makes its shards when it opens them."""
+        """Persist an explicit `Founding`. Without one, the node creates its shards when it opens them."""
         if nodes := dict(sorted(self.founding.nodes.items())):
             for shard in self._own_first_shards():
                 directory.create_shard(metadata_of(shard))
@@ -277,7 +280,7 @@ class LocalIdentity:
         folder = Path(cluster.data_directory)
         place = cluster.observer, cluster.locality, machine, 1 if machine is None else number_of(folder, self._files)
         token = self._uuid()
-        if (wanted or cluster.node_name) and self._path is not None:  # any other node can take the next id
+        if (wanted or cluster.node_name) and self._path is not None:  # any other node can simply take the next id
             token = kept_token(self._files, folder, token, address)
         request = JoinRequest(
             token, address, __version__, wanted, *place, takes_key=True, run=network.claims.run, name=cluster.node_name
@@ -291,7 +294,7 @@ class LocalIdentity:
             try:
                 return await join(network, seeds, request, cluster.name if machine is None else "")
             except NetworkError as error:
-                # During an upgrade the machine's first process gets its key only after it has started.
+                # During an upgrade, the machine's first process gets its key only after it has started.
                 if machine is None or error.sqlstate != "28000" or asyncio.get_running_loop().time() > deadline:
                     raise
             await unpatched.sleep(PAUSE_SECONDS)
@@ -318,6 +321,6 @@ class LocalIdentity:
 def _stored_key(path: Path | None, files: Files) -> ClusterKey:
     try:
         return ClusterKey() if path is None else ClusterKey(*DataDirectory.key_in(path, files))
-    except DamageError as error:  # the meta shard has the key too, and so may security.cluster_key_file
+    except DamageError as error:  # the meta shard also has the key, and security.cluster_key_file may too
         log.warning("the cluster key is lost: %s", error)
-        return ClusterKey(required=True)  # or any stranger would pass for a member
+        return ClusterKey(required=True)  # otherwise any peer would be accepted as a member

@@ -1,8 +1,10 @@
-"""How a program adds a node: the node waits, and a member invites it on behalf of JoinCluster.
+"""Implements JoinCluster, with which a program adds a node: the node waits, and a member invites it.
 
-An invitation only names where to join. The node then asks for admission like any other, and needs the same proof.
-Invariant: a member sends no key to the address that it was given, and does not prove the key to it, because a stranger
-could relay that proof. For the same reason a node with a key dials only the addresses of a signed invitation.
+An invitation only names the member through which to join. The node then requests admission like any other, and must
+authenticate in the same way.
+
+Invariant: a member neither sends nor proves the key to the address that it was given, because an attacker could relay
+that proof. For the same reason, a node that has a key dials only the addresses in a signed invitation.
 """
 
 from __future__ import annotations
@@ -36,29 +38,29 @@ class Invitation(msgspec.Struct, frozen=True, array_like=True):
 
     address: str
     token: str = ""
-    """The caller's. A node that has joined answers a repeated invitation with its id."""
+    """The caller's idempotency token. A node that has joined responds to a repeated invitation with its id."""
     node: NodeId = NodeId(0)
-    """The id that the node is to get; 0: any."""
+    """The id that the node should get, or 0 for any."""
     name: str = ""
-    """The name that the node must have; empty: any."""
+    """The name that the node must have, or empty for any."""
     member: str = ""
     cluster_id: str = ""
     signature: bytes = b""
 
     def signed(self, secret: str, run: str) -> Invitation:
-        """This invitation, valid only for the process that calls itself `run`."""
+        """Return this invitation with a signature that is valid only for the process whose id is `run`."""
         content = b"invitation\0" + pack((run, replace(self, signature=b"")))
         return replace(self, signature=hmac.digest(secret.encode(), content, "sha256"))
 
 
 INVITE: Final = Method("join.invite", Invitation, NodeId, 30.0, since=ClusterVersion.V0_7)
-"""It goes to no member, so it need not wait for the cluster's version."""
+"""It is never sent to a member, so it need not wait for the cluster version."""
 
 log = logging.getLogger("shardforge.cluster")
 
 
 async def invite(network: Endpoint, invitation: Invitation, secret: str) -> NodeId:
-    """Have a waiting node join, and return its id. Raises 55000 if none waits, or why it could not join."""
+    """Make a waiting node join, and return its id. Raises 55000 if no node is waiting, or the node's join error."""
     address = invitation.address
     try:
         there = unpack(await network.ask(address, WHO.name, b"", WHO.seconds, proves=False), Presence)
@@ -83,20 +85,23 @@ def _nobody_waits(address: str, why: str) -> ConsensusError:
 
 
 class Invitations:
-    """The side of a node that waits to be joined."""
+    """Handles invitations on a node that is waiting to be added."""
 
     def __init__(self, config: Config, local: LocalIdentity) -> None:
         self._config = config
         self._local = local
         self.are_taken = False
-        """Whether this process waits, or has joined by an invitation."""
+        """Whether this process is waiting for an invitation, or has joined through one."""
         self._offered: asyncio.Queue[tuple[Invitation, asyncio.Future[DatabaseError | None]]] = asyncio.Queue()
         self._answering = asyncio.Lock()
         self._accepted: Invitation | None = None
         self._attempt: asyncio.Future[DatabaseError | None] | None = None
 
     async def wait(self, join: Callable[[Invitation], Awaitable[NodeIdentity]]) -> NodeIdentity:
-        """Follow invitations until one leads to an admission. Raises DatabaseError if the node fails after that."""
+        """Act on invitations until one leads to admission.
+
+        Raises DatabaseError if the node fails after being admitted.
+        """
         self._local.network.serve_strangers(INVITE.name, self._on_invitation)
         self.are_taken = True
         log.warning("this node waits to be joined: call JoinCluster at a member")
@@ -118,7 +123,7 @@ class Invitations:
         invitation = unpack(body, Invitation)
         self._check(standing, invitation)
         async with self._answering:
-            if self._attempt is not None:  # its caller may have gone
+            if self._attempt is not None:  # the earlier attempt's caller may have disconnected
                 await shielded(self._attempt)
             if self._accepted is None:
                 self._attempt = attempt = asyncio.get_running_loop().create_future()

@@ -1,7 +1,7 @@
-"""How a new node becomes a member: it asks any node of the cluster, and is given an id and the others' addresses.
+"""Implements a new node's side of joining: it asks any member, and receives an id and the address book.
 
-The request carries a token that the newcomer made once and keeps until it has an answer, so asking again (of another
-node, after a time-out) gives the same id. Whoever is asked and is not the controller passes the request on.
+The request carries a token that the new node generates once and keeps until it has a response. A retry, whether after a
+timeout or at another member, therefore gets the same id. A member that is not the controller forwards the request.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ PAUSE_SECONDS = 0.5
 
 
 class JoinRequest(msgspec.Struct, frozen=True, array_like=True):
-    """A node's request to join. `node` 0: any id."""
+    """A node's request to join. `node` is the requested id, or 0 for any."""
 
     token: str
     address: str
@@ -38,19 +38,19 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True):
     observer: bool = False
     locality: str = ""
     machine: NodeId | None = None
-    """The first process of the newcomer's machine, if it is a further one."""
+    """The first process of the new node's machine, unless the new node is the first."""
     process: int = 1
     """The number of the process on its machine."""
     takes_key: bool = False
-    """Whether its version knows cluster keys."""
+    """Whether its release supports cluster keys."""
     proven: bool = False
-    """Whether it has proved the key, or has a certificate. The member that it asks sets this."""
+    """Whether it has proved the key or presented a certificate. The member that receives the request sets this."""
     run: str = ""
-    """What it answers to `WHO`, by which the controller makes sure that it is at its address."""
+    """The id that it returns to `WHO`, with which the controller verifies that it is reachable at its address."""
     name: str = ""
 
     def member(self, members: Sequence[Member], now_us: int, needed: ClusterVersion) -> Member:
-        """The record of the node that asks, still without its name. Raises as `admit` does."""
+        """Build the requesting node's row, without its name. Raises the same errors as `admit`."""
         return admit(
             members,
             self.token,
@@ -67,24 +67,24 @@ class JoinRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Admission(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to a request to join, with all that a new member has to know."""
+    """The response to a join request, with everything that a new member needs."""
 
     node: NodeId
     cluster_id: str
     cluster_name: str
     book: AddressBook
     key: ClusterKey = ClusterKey()
-    """The secret is left out for a node that has proved it, except during a rotation."""
+    """The cluster key. The secret is omitted for a node that has proved it, except during a rotation."""
 
 
 JOIN = Method("join", JoinRequest, Admission, 10.0)
-"""Asks for membership; open to nodes that belong to no cluster."""
+"""Requests membership. Nodes that belong to no cluster may call it."""
 
 
 async def join(network: Endpoint, seeds: Sequence[str], request: JoinRequest, cluster_name: str) -> Admission:
-    """Ask the seeds in turn, with retries, until one admits this node. An empty `cluster_name` matches any.
+    """Try the seeds in turn, with retries, until one admits this node. An empty `cluster_name` matches any.
 
-    Raises DatabaseError when one refuses, NetworkError 08006 when none could be reached in `JOIN_SECONDS`.
+    Raises DatabaseError if a seed rejects the node, or NetworkError 08006 if none is reachable within `JOIN_SECONDS`.
     """
     last: DatabaseError | None = None
     loop = asyncio.get_running_loop()
@@ -105,16 +105,16 @@ async def join(network: Endpoint, seeds: Sequence[str], request: JoinRequest, cl
 
 
 def key_needed() -> NetworkError:
-    """The refusal of a newcomer that has proved nothing."""
+    """Build the error for a joining node that has not authenticated."""
     return NetworkError("a node needs the cluster key to join this cluster", "28000", hint=KEY_HINT)
 
 
 async def _check_name(network: Endpoint, seed: str, expected: str) -> None:
-    """The newcomer checks, because a controller of release 0.6 would admit it, and then miss it."""
+    """Check the cluster's name before joining. A controller of release 0.6 would admit the node, then wait for it."""
     try:
         found = json.loads(await network.ask(seed, STATUS.name, b"", JOIN.seconds))["cluster"]
     except NetworkError as error:
-        if error.sqlstate == "42501":  # whoever may join may see the status
+        if error.sqlstate == "42501":  # any node that may join may also read the status
             raise key_needed() from error
         raise
     if found != expected:

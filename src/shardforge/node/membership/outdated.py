@@ -1,7 +1,8 @@
-"""What a node does about a cluster whose version is older than any that this release can work in.
+"""Handles a cluster whose version is older than the oldest that this release supports.
 
-Such a cluster cannot be upgraded one node at a time. It stops once, and then begins at the newest version.
-Invariant: an outdated data directory gets its new format before any of its shards is opened.
+Such a cluster cannot have a rolling upgrade. All its nodes stop once, and then restart at the newest version.
+
+Invariant: an outdated data directory is upgraded to the new format before any of its shards is opened.
 """
 
 from __future__ import annotations
@@ -21,10 +22,10 @@ _THROUGH_PREVIOUS: Final = f"Run release {OLDEST.label} on all nodes until the c
 
 
 async def check_may_skip_versions(directory: DataDirectory, network: Endpoint, *, holds_version: bool) -> None:
-    """Raise StorageError F0000 if an outdated directory has to stay as it is.
+    """Raise StorageError F0000 if an outdated directory must not be upgraded.
 
-    The new format closes the way back. So it is refused while an older node runs, or the operator holds the version.
-    A node that does not answer now is refused later, when it connects.
+    The new format rules out a downgrade, so it is refused while an older node is running or the operator holds the
+    version. An older node that does not respond now is rejected later, when it connects.
     """
     found = f'the cluster of data directory "{directory.path}" has a version before {OLDEST.label}'
     if holds_version:

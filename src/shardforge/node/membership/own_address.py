@@ -1,4 +1,4 @@
-"""The address at which other nodes reach this one, which a node that listens at every address has to find out."""
+"""Determines the address at which other nodes reach this one, even if it listens on a wildcard address."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ log = logging.getLogger("shardforge.cluster")
 
 
 class OwnAddress:
-    """In this order: `advertise_address`, its entry in `join`, `bind_address`, the address on the way to the others."""
+    """The first of: `advertise_address`, its entry in `join`, `bind_address`, or its source address toward
+    other nodes.
+    """
 
     def __init__(self, config: ClusterConfig, machine: NodeId | None) -> None:
         self.listening = split_address(config.bind_address)
@@ -25,25 +27,25 @@ class OwnAddress:
         self._found = ""
 
     def __call__(self) -> str:
-        """The address as far as it is known."""
+        """Return the best address known so far."""
         return self._config.advertise_address or self._found or join_address(*self.listening)
 
     def note_listed(self, address: str) -> None:
-        """The node has found itself at an address of `join`, now or when it joined."""
+        """Record that the node has recognized itself at an address in `join`, now or when it joined."""
         host, port = split_address(address)
         named = not host.replace(".", "").isdecimal() and ":" not in host
         if port == self.listening[1] and (named or is_wildcard(self.listening[0])):
             self._found = address
 
     async def find(self, book: AddressBook) -> None:
-        """Find the address by those of the members."""
+        """Derive the address from those of the members."""
         first = dict(book.nodes).get(self._machine or NodeId(0), "")
-        if first in self._config.seeds and is_wildcard(self.listening[0]):  # a certificate may have only that name
+        if first in self._config.seeds and is_wildcard(self.listening[0]):  # a certificate may cover only that name
             self._found = join_address(split_address(first)[0], self.listening[1])
         await self.locate(address for _, address in book.nodes if address and address != self())
 
     async def locate(self, others: Iterable[str]) -> None:
-        """Find the address by the route to other nodes, unless it is known."""
+        """Derive the address from the route to other nodes, unless it is already known."""
         if self._config.advertise_address or not is_wildcard(self.listening[0]):
             return
         for other in others:
@@ -58,7 +60,7 @@ class OwnAddress:
         try:
             places = await asyncio.get_running_loop().getaddrinfo(host, port, family=family, type=socket.SOCK_DGRAM)
             with socket.socket(family, socket.SOCK_DGRAM) as probe:
-                probe.connect(places[0][4])  # it only chooses the route, and sends nothing
+                probe.connect(places[0][4])  # this only selects the route, and sends nothing
                 return str(probe.getsockname()[0])
         except OSError as error:
             log.debug("there is no route to %s: %s", host, error)

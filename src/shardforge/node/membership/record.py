@@ -1,4 +1,4 @@
-"""A node's record of claims (`cluster.claims`) in its data directory, and the error of a node that is superseded."""
+"""Reads and writes a node's claim record (`cluster.claims`), and defines the error of a superseded node."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ log = logging.getLogger("shardforge.node")
 
 
 class SupersededError(StorageError):
-    """Another process is this node, so this one must stop for good."""
+    """Another process has taken this node's id, so this one must stop permanently."""
 
     def __init__(self, why: str) -> None:
         super().__init__(
@@ -32,12 +32,12 @@ class SupersededError(StorageError):
 
 
 def read_record(directory: DataDirectory | MemoryDisk) -> Record:
-    """The record of a directory; an empty one after `shardforge recover`."""
+    """Read a directory's record. It is empty after `shardforge recover`."""
     if isinstance(directory, MemoryDisk):
         return directory.record
     try:
         found = directory.read_claims()
-    except DamageError as error:  # the members tell their claims again, and refuse this node if it had one of its own
+    except DamageError as error:  # members resend their claims, and reject this node if it had its own
         log.warning("the claims to the nodes' ids are lost: %s", error)
         return Record()
     if not found or found.get("cluster_id") != directory.identity.cluster_id:
@@ -59,7 +59,7 @@ def read_record(directory: DataDirectory | MemoryDisk) -> Record:
 
 
 def write_record(directory: DataDirectory | MemoryDisk, record: Record) -> None:
-    """Make a record durable. Blocks. Raises StorageError."""
+    """Persist a record. Blocks. Raises StorageError."""
     if isinstance(directory, MemoryDisk):
         directory.record = record
         return
@@ -88,14 +88,15 @@ def write_record(directory: DataDirectory | MemoryDisk, record: Record) -> None:
 
 
 def is_copy(files: str, recorded: str) -> bool:
-    """Whether a directory was copied file by file. A reboot or a new mount changes a name too, but not its inode."""
+    """Whether a directory was copied file by file. A reboot or remount also changes the id, but not its inode part."""
     return bool(files and recorded) and files.rpartition("/")[2] != recorded.rpartition("/")[2]
 
 
 def name_of_files(directory: DataDirectory | MemoryDisk) -> str:
-    """`Record.files` of a directory; empty where the system cannot tell.
+    """Compute `Record.files` for a directory, or "" if the system cannot provide it.
 
-    It names the lock. So whoever finds the same name in the record knows that the process which wrote it has ended.
+    It identifies the lock file. A process that holds the lock and finds the same id in the record therefore knows that
+    the process that wrote the record has ended.
     """
     if isinstance(directory, MemoryDisk):
         return "memory"

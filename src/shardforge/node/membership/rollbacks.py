@@ -1,12 +1,16 @@
-"""Exchanges the histories of the members' disks, and acts on a rollback (docs/internals/rollbacks.md).
+"""Exchanges the histories of the members' disks, and reacts to a rollback (docs/internals/rollbacks.md).
 
-    a history lacks what a peer remembers  ->  no Raft message passes to or from that node  ->  it gets floors
-    it has voted before that, for a log shorter than one here  ->  that replica stops  ->  the shard is quarantined
+    a history lacks what a peer remembers  ->  Raft messages to and from that node are dropped  ->  it gets floors
+    it had already voted for a log shorter than a local one  ->  that replica stops  ->  the shard is quarantined
 
-`cluster.history` has the rules, and `takeover` finds the floors.
-Invariant: a peer reads all news that this node has before any later Raft message, because the news leads each frame
-until the peer has acknowledged it. So a healthy node never waits for the exchange.
-Invariant: a conflict is stored or acknowledged only after its quarantines are durable. Only news of it causes them.
+`cluster.history` has the rules, and `takeover` computes the floors. "News" is any change of a history other than its
+counter.
+
+Invariant: a peer reads all of this node's news before any later Raft message, because the news is prepended to every
+frame until the peer acknowledges it. A healthy node therefore never waits for the exchange.
+
+Invariant: a conflict is stored or acknowledged only after the resulting quarantines are durable. Only a newly learned
+conflict causes quarantines.
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ from shardforge.versions import ClusterVersion
 Histories = Mapping[NodeId, History]
 
 ROUND_SECONDS: Final = 1.0
-"""A node stores its counter in one round, and its peers store it in their next one."""
+"""A node persists its counter in one round, and its peers persist it in their next one."""
 SINCE: Final = ClusterVersion.V0_7
 _HISTORIES: Final = msgspec.msgpack.Decoder(dict[NodeId, History])
 
@@ -61,16 +65,16 @@ class RollbackWatch:
         self._store = store
         self._others = dict(stored)
         self._own = self._others.pop(host.node, History())
-        """Its runs are durable."""
+        """This node's history. All its runs are durable."""
         self._began = self._next_run()
         self._floored = self._own.floored
         self._appends = 0
-        """The writes to logs that the durable counter covers."""
+        """The number of log appends that the durable counter covers."""
         self._voted: dict[ShardId, tuple[int, int]] = {}
         self._is_checked = False
-        """Whether all members have seen this run, and none has objected."""
+        """Whether all members have seen this run, and none has detected a rollback."""
         self._behind: set[NodeId] = set()
-        self._edition = clock.wall_us()  # a process that starts again does not use its former numbers
+        self._edition = clock.wall_us()  # a restarted process must not reuse its earlier numbers
         self._encoded = b""
         self._is_urgent = False
         self._woken = Signal()
@@ -85,7 +89,7 @@ class RollbackWatch:
 
     @property
     def is_behind(self) -> bool:
-        """Whether this node's disk has gone back, so that it needs floors."""
+        """Whether this node's disk has been rolled back, so that it needs floors."""
         return self._own.is_behind and self._own.lost >= self._floored
 
     @property
@@ -99,13 +103,13 @@ class RollbackWatch:
         return max(self._clock.wall_us(), self._own.lost + 1, *(run.began + 1 for run in self._own.runs))
 
     def note_floors(self) -> None:
-        """Begin another run, because new floors are durable. The next `save` publishes it."""
+        """Start a new run, because new floors are durable. The next `save` publishes it."""
         self._began = self._floored = max(self._next_run(), self._began + 1)
         self._voted = {}
         self._wake()
 
     def note_start(self) -> None:
-        """Note the votes that need no message: the only voter of a shard elects itself."""
+        """Record the votes that involve no message, because a shard's only voter elects itself."""
         for replica in self._host.replicas:
             if replica.group.alone and not replica.group.only_copy:
                 self._note_vote(replica.id, _end_of(replica))
@@ -113,17 +117,17 @@ class RollbackWatch:
     # ---- the rounds ------------------------------------------------------------------------------
 
     async def until_due(self) -> None:
-        """Return when the next `save` is due."""
+        """Wait until the next `save` is due."""
         if not self._is_urgent:
             await self._woken.wait(self._host.pause(ROUND_SECONDS))
-        await self._clock.sleep(0)  # a simulated node may stand still here
+        await self._clock.sleep(0)  # a simulated node may be paused here
 
     def _wake(self) -> None:
         self._is_urgent = True
         self._woken.send()
 
     async def save(self) -> None:
-        """Make the histories durable, and then publish this node's. Raises StorageError."""
+        """Persist the histories, and then publish this node's. Raises StorageError."""
         self._is_urgent = False
         await store_quarantines(self._host)
         self._owes_quarantine, members = False, self._members()
@@ -150,7 +154,7 @@ class RollbackWatch:
     # ---- the exchange ----------------------------------------------------------------------------
 
     def _spread(self) -> None:
-        """Have the present histories lead all frames, until each peer has acknowledged them."""
+        """Prepend the current histories to all frames, until each peer has acknowledged them."""
         self._edition, self._encoded = self._edition + 1, b""
         self._host.peers.informed.clear()
         self._host.peers.preface = self._preface
@@ -167,20 +171,20 @@ class RollbackWatch:
         self._host.peers.add(META_SHARD, [message])
 
     def _on_history(self, message: Message) -> None:
-        """Take histories, or the acknowledgement of this node's. Raises NetworkError if they cannot be read."""
+        """Handle a peer's histories, or its acknowledgement. Raises NetworkError if they cannot be decoded."""
         if message.context:
             news = [self._learn(node, one) for node, one in decode(message.context, _HISTORIES).items() if one.runs]
             if any(news):
                 self._spread()
                 self._wake()
-        if message.index and not self._owes_quarantine:  # else the sender repeats its news
+        if message.index and not self._owes_quarantine:  # otherwise let the sender resend its news
             self._send(message.sender, message.index)
         if message.commit == self._edition:
             self._host.peers.informed.add(message.sender)
             self._end_ballots()
 
     def _learn(self, node: NodeId, told: History) -> bool:
-        """Merge one history, and act on it. Return whether the peers have to hear of that."""
+        """Merge one history and act on it. Returns whether it is news that must be passed on to the peers."""
         if node == self._node:
             before, self._own = self._own, replace(self._own, lost=self._own.loss_shown_by(told))
             return self._own != before
@@ -206,7 +210,7 @@ class RollbackWatch:
         self._host.screen = self._admits if behind or not self._is_checked else None
 
     def _admits(self, shard: ShardId, message: Message) -> bool:
-        """Return whether the node may take a Raft message, and note the vote that it may cause."""
+        """Return whether the node may process a Raft message, and record the vote that it may cause."""
         if self._node in self._behind or message.sender in self._behind:
             return False
         kind, replica = message.kind, self._host.find(shard)
@@ -214,7 +218,8 @@ class RollbackWatch:
             return True
         raft = replica.group.raft
         if kind is MessageKind.HEARTBEAT and message.commit > raft.log.last_index:
-            # The replica would count as damaged and be copied anew. Floors are cheaper, if the leader's node objects.
+            # The replica would be rebuilt as corrupt. Floors are cheaper, so first let the leader's node check for a
+            # rollback.
             return message.sender in self._host.peers.informed or not self._host.gate.allows(SINCE)
         if kind is MessageKind.VOTE and raft.log.is_up_to_date(message.index, message.log_term):
             self._note_vote(shard, (message.log_term, message.index))
@@ -229,7 +234,7 @@ class RollbackWatch:
             self._revise(replace(self._own, ballots=(*self._own.ballots, ballot)))
 
     def _end_ballots(self) -> None:
-        """Drop the ballots once every member has seen them. None can object to this run afterwards."""
+        """Drop the ballots once every member has seen them. After that, no member can object to this run."""
         if self._is_checked or not self._is_published or self._own.is_behind:
             return
         if self._members() <= self._host.peers.informed:
@@ -245,7 +250,7 @@ class RollbackWatch:
             self._wake()
 
     def _judge(self, voter: NodeId, ballot: Ballot) -> None:
-        """Stop the replica here if the voter would have refused that vote, had it still had what this log has."""
+        """Stop the local replica if the voter would have rejected that vote had it still had this log's entries."""
         replica = self._host.find(ballot.shard)
         if replica is not None and _end_of(replica) > ballot.last:
             replica.fail(
@@ -258,7 +263,7 @@ class RollbackWatch:
     # ---- conflicts -------------------------------------------------------------------------------
 
     def _on_change(self, replica: Replica) -> None:
-        """Quarantine the shard of a replica that has met a conflict. Give the replica up once the loss is accepted."""
+        """Quarantine a replica that has found a conflict. Once the loss is accepted, mark it for replacement."""
         if not isinstance(error := replica.failure, ConflictError):
             return
         if all(one.shard != replica.id for one in self._own.conflicts):
@@ -267,7 +272,7 @@ class RollbackWatch:
             self._revise(replace(self._own, conflicts=(*self._own.conflicts, conflict)))
             self._quarantine(replica, f"node {self._node} has commits that the others may lack: {error.message}")
         elif not replica.files.quarantine:
-            replica.group.failure = DamageError(f"its group goes on without its commits: {error.message}")
+            replica.group.failure = DamageError(f"its group continues without its commits: {error.message}")
 
     def _quarantine_keys(self, conflict: Conflict) -> None:
         for replica in self._host.replicas:

@@ -1,4 +1,7 @@
-"""The operator's request for a new cluster key. It stores the first step, and the keyring's job takes the others."""
+"""Handles an operator's request to rotate the cluster key.
+
+It stores the first step of the rotation. The keyring's job performs the rest.
+"""
 
 from __future__ import annotations
 
@@ -29,11 +32,11 @@ class RotationProgress(msgspec.Struct, frozen=True, array_like=True):
 
 
 ROTATE_KEY: Final = Method("key.rotate", int, RotationProgress, since=ClusterVersion.V0_7)
-"""Takes 0 for a new request. The caller repeats it with the goal until it is done, at whichever controller."""
+"""Takes 0 to start a rotation. The caller then polls with the returned goal until it is done, at any controller."""
 
 
 def _check_closed(controller: ClusterController) -> None:
-    """Raises: 55000 if a member takes the old key, or none, for a member's. It would give away the new one."""
+    """Raise 55000 if any member admits nodes without the key, because it would leak the new one."""
     for member in present(controller.members):
         if (report := controller.reports.get(member.id)) is not None and report.admits_anybody:
             raise ConsensusError(
@@ -44,7 +47,7 @@ def _check_closed(controller: ClusterController) -> None:
 
 
 class KeyRotation:
-    """Passes that request on to the controller, or answers it as the controller."""
+    """Forwards a rotation request to the controller, or handles it on the controller."""
 
     def __init__(
         self,
@@ -65,7 +68,7 @@ class KeyRotation:
         keyring, controller, store = self._keyring, self._controller(), self._store()
         if not self._peering.gate.allows(ROTATE_KEY.since):
             raise too_early("rotation of the cluster key", ROTATE_KEY.since)
-        if self._peering.controller_node() != self._node:  # only now, because an older release lacks the method
+        if self._peering.controller_node() != self._node:  # after the gate: an older release lacks the method
             return await self._peering.calls.to_controller(ROTATE_KEY, goal)
         if controller is None or store is None:
             raise ConsensusError("no node leads the cluster at present", hint="Try again in a moment.")
@@ -81,7 +84,7 @@ class KeyRotation:
         try:
             key = await keyring.update(store.coordinator, begin)
         finally:
-            keyring.changed.set()  # a commit that has failed may have happened
+            keyring.changed.set()  # a failed commit may still have been applied
         if goal >= rotation_goal(key) and (nodes := leaving(controller.members)):
             return RotationProgress(goal, obstacle=f"node {nodes[0]} has yet to leave, and would get the new key")
         if nodes := keyring.awaited:

@@ -1,4 +1,4 @@
-"""The members' rows and the cluster's version in the meta shard, read and written by transactions."""
+"""Reads and writes the member rows and the cluster version in the meta shard, using transactions."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ VERSION_ROW: Final = meta_key("cluster", "version")
 
 
 class MemberRows:
-    """Where the members of a cluster are kept."""
+    """The persistent store of a cluster's members."""
 
     def __init__(self, stored: ControllerRows) -> None:
         self._stored = stored
 
     async def load(self) -> tuple[list[Member], ClusterVersion]:
-        """All members, those that have left included, and the cluster's version."""
+        """Load all members, including those that have left, and the cluster version."""
         rows, versions = await self._stored.read(MEMBERS_START, VERSION_ROW)
         members = [decode_member(value) for value in rows]
         stored = unpack(versions[0], int) if versions else OLDEST
-        version = ClusterVersion(max(stored, OLDEST))  # the row of an outdated cluster has an older one
+        version = ClusterVersion(max(stored, OLDEST))  # an outdated cluster has an older version in its row
         return [like_its_machine(member, members) for member in members], version
 
     async def put(self, members: Sequence[Member], version: ClusterVersion | None = None) -> None:
-        """Write members, and a new version of the cluster, all or none. Raises TransactionError."""
+        """Atomically write members and, optionally, a new cluster version. Raises TransactionError."""
         rows = {member_key(member.id): encode_member(member) for member in members}
         await self._stored.write(rows if version is None else rows | {VERSION_ROW: pack(version)})

@@ -1,9 +1,10 @@
-"""Stops a node that has founded a cluster at the address of another cluster's member.
+"""Stops a node that has mistakenly founded a cluster at the address of another cluster's member.
 
-A first node that comes back with an empty disk, while the other members are down, cannot tell that from a first start.
-It learns of its mistake when they dial it. It then stops for good, and keeps its data.
-Where the calls do not prove the mistake, a job fails while they last, so that the status shows them.
-Invariant: a caller that has proved nothing stops no node.
+If a cluster's first node restarts with an empty disk while the other members are down, it cannot distinguish that from
+a first start. It discovers the mistake when they dial it, and then stops permanently and keeps its data. If the calls
+do not prove the mistake, a job fails for as long as they continue, so that they show up in the status.
+
+Invariant: an unauthenticated caller can never stop a node.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ from shardforge.server.peer.endpoint import Endpoint
 from shardforge.server.peer.opening import Standing
 
 QUIET_NS: Final = 20 * 10**9
-"""The calls have ended after this long without one. Members redial much sooner."""
+"""The calls are considered over after this long without one. Members redial much sooner."""
 
 
 class ForeignCalls:
-    """The calls that one node gets from members of other clusters."""
+    """Tracks the calls that one node receives from members of other clusters."""
 
     def __init__(
         self,
@@ -44,7 +45,7 @@ class ForeignCalls:
         self._network = network
         self._peering = peering
         self._clock = clock
-        # A node that was given no key or certificate can check only that the caller would be its superuser anyway.
+        # A node without a configured key or certificate can check only that the caller would be its superuser anyway.
         self._least = Standing.PROVEN if security.cluster_key_file or security.tls_ca else Standing.TRUSTED
         self._founder = claimant.has_founded
         self._has_founded_here = claimant.has_founded and not claimant.has_moved
@@ -53,7 +54,7 @@ class ForeignCalls:
         self._alarm: asyncio.Task[None] | None = None
 
     async def objection(self) -> str:
-        """Return why this node must stop, given the calls since the last time; or else ""."""
+        """Return why this node must stop, based on the calls since the last check, or "" if it need not."""
         network, book = self._network, self._peering.book
         self._raise_alarm()
         callers, network.foreign_callers = network.foreign_callers, {}
@@ -62,7 +63,7 @@ class ForeignCalls:
             return ""
         ask = partial(network.ask, method=WHO.name, body=b"", timeout=WHO.seconds, proves=False)
         answers, _ = await survey(ask, believed)
-        # Only the controller's book counts the former machines.
+        # Only a book from the controller includes former machines in its count.
         is_alone = book.machines_ever == 1 and machine_count(book.members) <= 1
         for address, caller in sorted(answers.items()):
             is_mistake = is_second_cluster(caller, self._has_founded_here, network.claims.born_us, is_alone=is_alone)

@@ -1,10 +1,11 @@
-"""Whether this process may be its node: it goes on where it was, takes over at a new address, or stops for good.
+"""Decides whether this process may act as its node: it resumes, takes over the id, or stops permanently.
 
-    a start at a new address, or on copied files  ->  nobody else answers  ->  the witnesses accept a new claim
-    ->  their accounts give the floors  ->  the replicas start
+    a start at a new address, or on copied files  ->  no other process responds  ->  the witnesses accept a new claim
+    ->  their accounts yield the floors  ->  the replicas start
 
-A process whose disk was rolled back in place needs no claim. It gets its floors once a peer has noticed.
-`cluster.claims` has the rules, and docs/internals/identity.md the reasons.
+A process whose disk was rolled back in place needs no new claim. It gets its floors once a peer has detected the
+rollback. `cluster.claims` defines the terms and the rules, and docs/internals/identity.md explains them.
+
 Invariant: a process that does not hold its id starts no replica, and has no connection as a member.
 """
 
@@ -47,7 +48,7 @@ from shardforge.shard.host.floors import raise_term, renew_promise
 from shardforge.shard.host.host import Host
 
 SILENCE_SECONDS: Final = 4.0
-"""Nobody may have answered at the old address for so long. The original's lease on the roster is shorter."""
+"""How long the old address must be silent before a takeover. It exceeds the original's lease on the roster."""
 PAUSE_SECONDS: Final = 0.25
 
 log = logging.getLogger("shardforge.cluster")
@@ -76,10 +77,10 @@ class Claimant:
         self._seeds = local.seeds
         self._home = record.address or dict(peering.book.nodes).get(host.node, "")
         self._is_at_home = False
-        """Whether this very process answers at the node's last address, which is then only another name of its own."""
+        """Whether this same process responds at the node's last address, which is then just an alias of its own."""
         self._silent_since = inf
         self._places: set[str] = set()
-        """The addresses that witnesses have named."""
+        """The addresses that witnesses have reported."""
         self._told: set[NodeId] = set()
         self._claims = claims = network.claims
         claims.own, claims.known, claims.born_us = record.claim, dict(record.known), self._record.born_us
@@ -87,22 +88,22 @@ class Claimant:
         self._witness = Witness(host, peering, network, self._keep)
         self._rollbacks = RollbackWatch(host, peering, clock, record.histories, self._keep_histories)
         self._testimonies: dict[str, Testimony] = {}
-        """Those that were collected since a peer has noticed a rollback."""
+        """The testimonies collected since a peer detected a rollback."""
 
-    # ---- the start -------------------------------------------------------------------------------
+    # ---- startup ---------------------------------------------------------------------------------
 
     def _resume(self) -> bool:
-        """Hold the id, if that needs no question; whether it does."""
+        """Take the id if that needs no check with other nodes. Returns whether this process holds it."""
         stays = self._record.settled and self._same_files and self._home == self._peering.address()
         if self._claims.holds or stays or len(self._peering.book.nodes) <= 1:
             self._hold()
         return self._claims.holds
 
     async def begin(self) -> bool:
-        """Look whether another process is this node. Return whether this one holds the id, or has to `take_over`."""
+        """Check whether another process is acting as this node. Returns False if this one must `take_over` the id."""
         meta = self._host.find_meta()
         if not self._claims.holds and meta is not None and meta.group.alone and self._home == self._peering.address():
-            await self.check(seeds=False)  # the only voter would serve at once, and nobody could refuse it
+            await self.check(seeds=False)  # a sole voter would serve immediately, before any node could reject it
         if self._resume() or not self._record.settled:
             return self._claims.holds
         if self._home == self._peering.address():
@@ -113,12 +114,12 @@ class Claimant:
             testimonies = await self._look_round()
             if not (self._is_at_home or (self._same_files and self._awaited(testimonies))):
                 return False
-            self._use_addresses(testimonies)  # files that are no copy need not wait for a witness that is down
+            self._use_addresses(testimonies)  # the original files need not wait for a witness that is down
         self._hold()
         return True
 
     async def take_over(self) -> None:
-        """Return when this process holds the id. That may take for ever."""
+        """Take over the id. This may wait indefinitely."""
         claims = [self._claims.own, *(one.claim for one in (await self._await_silence()).values())]
         self._claims.own = claim_above(claims, Random(self._claims.run).getrandbits(LOT_BITS))
         await self._insist(replace(self._record, claim=self._claims.own, settled=False))
@@ -135,7 +136,7 @@ class Claimant:
         log.info("node %d has moved from %s to %s", self._node, self._home, self._peering.address())
 
     async def _set_floors(self, testimonies: dict[str, Testimony]) -> None:
-        """Make the floors durable, and hold the replicas to them."""
+        """Persist the floors, and enforce them on the replicas."""
         floors = floors_of(self._node, accounts_of(self._host, self._node), testimonies.values(), self._has_entry)
         await self._insist(
             replace(self._record, address=self._peering.address(), files=self._files, settled=True, floors=floors)
@@ -149,7 +150,10 @@ class Claimant:
         self._rollbacks.note_floors()
 
     async def _await_silence(self) -> dict[str, Testimony]:
-        """The last testimonies, once all witnesses have found nobody at the old address for long enough."""
+        """Wait until all witnesses have found the old address silent for long enough.
+
+        Returns their last testimonies.
+        """
         while True:
             testimonies = await self._look_round()
             is_over = self._same_files or self._now() - self._silent_since >= SILENCE_SECONDS
@@ -158,13 +162,13 @@ class Claimant:
             await self._clock.sleep(PAUSE_SECONDS)
 
     async def _look_at_home(self) -> None:
-        """Ask who answers at the node's last address."""
+        """Check which process responds at the node's last address."""
         there, claims = await who_answers(self._network, self._home, self._node), self._claims
         await self.stop_if(runs_elsewhere(self._node, self._home) if is_rival(there, claims.run, claims.own) else "")
         self._is_at_home = there is not None and there.run == claims.run
 
     async def _look_round(self) -> dict[str, Testimony]:
-        """Ask the old address and all witnesses, without making a claim."""
+        """Query the old address and all witnesses, without making a claim."""
         self._silent_since = min(self._silent_since, self._now())
         asking = spawn(self._inquire(self._everywhere(), moves=True))
         try:
@@ -172,7 +176,7 @@ class Claimant:
             testimonies = await asking
         finally:
             asking.cancel()
-        if self._awaited(testimonies):  # one of them may be hearing the original
+        if self._awaited(testimonies):  # a missing witness may be in contact with the original
             self._silent_since = inf
         own = accounts_of(self._host, self._node)
         why = objection(self._node, self._claims.own, testimonies.values(), self._peering.address())
@@ -205,7 +209,7 @@ class Claimant:
         return group is not None and (index <= group.commit_index or group.raft.log.matches(index, term))
 
     def _use_addresses(self, testimonies: dict[str, Testimony]) -> None:
-        """Witnesses that do not hold their ids tell their addresses when they take over."""
+        """Adopt the witnesses' addresses. Those that do not hold their ids announce theirs when they take over."""
         members = dict(self._peering.book.nodes)
         for address, one in testimonies.items():
             if one.holds and one.witness in members:
@@ -217,19 +221,19 @@ class Claimant:
     def _now(self) -> float:
         return self._clock.monotonic_ns() / 1e9
 
-    # ---- while it runs ---------------------------------------------------------------------------
+    # ---- while running ---------------------------------------------------------------------------
 
     async def watch_disks(self, owner: Tasks) -> None:
-        """Publish this run, and keep the members' histories from now on. Call it before replicas start."""
+        """Publish this run, and start tracking the members' histories. Call this before the replicas start."""
         self._rollbacks.note_start()
-        with suppress(StorageError):  # the job tries again
+        with suppress(StorageError):  # the job retries
             await self._rollbacks.save()
-            await self._keep()  # a lone node has no histories, but its founding
+            await self._keep()  # a lone node has no histories, but must persist its founding
         job = Job("disk history", Lifetime.PROCESS, self._check_disk, self._rollbacks.until_due, backoff=(0.25, 1.0))
         _ = self._host.jobs.start(job, owner)
 
     async def _check_disk(self) -> None:
-        """Save the histories. After a rollback, ask the missing witnesses, and set floors once all have answered."""
+        """Save the histories. After a rollback, query the missing witnesses, and set floors once all have responded."""
         await self._rollbacks.save()
         if self._rollbacks.is_behind:
             self._testimonies |= await self._inquire(self._everywhere() - self._testimonies.keys(), moves=True)
@@ -238,7 +242,7 @@ class Claimant:
                 await self._set_floors(testimonies)
 
     async def check(self, *, seeds: bool) -> None:
-        """Ask the members without a connection to this process, and perhaps the seeds, whether it is superseded."""
+        """Ask the members that are not connected, and optionally the seeds, whether this process is superseded."""
         network, nodes = self._peering.network, self._peering.book.nodes
         addresses = {address for node, address in nodes if node != self._node and not network.is_clear(node)}
         if addresses:
@@ -246,18 +250,18 @@ class Claimant:
             await self.stop_if(objection(self._node, self._claims.own, testimonies.values()))
 
     async def note_place(self) -> None:
-        """Write down where this node is, for its next start. A lone node has nobody to be confused by a copy."""
+        """Persist this node's address for its next start. A lone node skips this, since a copy can confuse no peer."""
         if len(self._peering.book.nodes) > 1:
             self._record = replace(self._record, address=self._peering.address(), files=self._files)
             try:
                 await self._keep()
-            except StorageError as error:  # the next start only has more to ask
-                log.debug("the node's address is not written down: %s", error)
+            except StorageError as error:  # the next start just has to check more
+                log.debug("the node's address could not be stored: %s", error)
 
     async def _inquire(
         self, addresses: Collection[str], *, moves: bool = False, takes_over: bool = False
     ) -> dict[str, Testimony]:
-        """The testimonies of those that answer, by their addresses."""
+        """Query the witnesses, and return the testimonies of those that respond, by address."""
         claims, cluster = self._claims, self._network.cluster_id
         body = pack(Inquiry(cluster, self._node, claims.run, self._peering.address(), claims.own, moves, takes_over))
         found: dict[str, Testimony] = {}
@@ -275,22 +279,22 @@ class Claimant:
         return found
 
     async def stop_if(self, why: str) -> None:
-        """Stop for good, unless `why` is empty."""
+        """Stop permanently, unless `why` is empty."""
         if not why:
             return
         self._claims.holds, self._record = False, replace(self._record, superseded=why)
         try:
             await self._keep()
-        except StorageError as error:  # the next start meets the same objection, as long as it holds
+        except StorageError as error:  # the next start will stop for the same reason, if it still applies
             log.warning("the data directory could not be marked as superseded: %s", error)
         ending = SupersededError(why)
         log.error("%s. %s", ending.message, ending.hint)
         raise ending
 
-    # ---- the disk --------------------------------------------------------------------------------
+    # ---- persistence -----------------------------------------------------------------------------
 
     async def _keep(self) -> None:
-        """Make the record durable, with the claims that are known now. Raises StorageError."""
+        """Persist the record, with the currently known claims. Raises StorageError."""
         async with self._writing:
             record = replace(self._record, known=dict(self._claims.known))
             if record != self._written:
@@ -302,7 +306,7 @@ class Claimant:
         await self._keep()
 
     async def _insist(self, record: Record) -> None:
-        """Return when a record is durable."""
+        """Persist a record, retrying until that succeeds."""
         self._record = record
         while True:
             try:

@@ -1,4 +1,4 @@
-"""A node's answers to a process that asks about its own id, or takes it over (`cluster.claims`)."""
+"""Responds as a witness to a process that inquires about its own id or takes it over (`cluster.claims`)."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from shardforge.server.peer.endpoint import Endpoint
 from shardforge.shard.host.host import Host
 
 INQUIRE: Final = Method("inquire", Inquiry, Testimony, WHO.seconds + 2)
-"""It is called by address, because neither side need hold its id."""
+"""This is called by address, because neither side may hold its id yet."""
 
 
 async def who_answers(network: Endpoint, address: str, node: NodeId) -> Presence | None:
-    """The process that answers as this node at an address, if there is one."""
+    """The process that responds as `node` at an address, if there is one."""
     if not address:
         return None
     try:
@@ -32,12 +32,12 @@ async def who_answers(network: Endpoint, address: str, node: NodeId) -> Presence
 
 
 def is_rival(there: Presence | None, run: str, claim: int) -> bool:
-    """Whether another process is there, and is not superseded by this claim."""
+    """Whether `there` is a different process that this claim does not supersede."""
     return there is not None and there.run != run and there.claim >= claim
 
 
 def accounts_of(host: Host, about: NodeId) -> list[Account]:
-    """How far each replica of a host has come, and what its leaders count on from a node."""
+    """The progress of each of a host's replicas, and for leaders, the entry that node `about` has acknowledged."""
     accounts = []
     for replica in host.replicas:
         raft, floor = replica.group.raft, host.floors.get(replica.id)
@@ -49,37 +49,40 @@ def accounts_of(host: Host, about: NodeId) -> list[Account]:
 
 
 class Witness:
-    """Answers from the moment when the replicas are open, also while this process takes over its own id."""
+    """Handles inquiries as soon as the replicas are open, even while this process is taking over its own id."""
 
     def __init__(self, host: Host, peering: NodeAgent, network: Endpoint, keep: Callable[[], Awaitable[None]]) -> None:
-        """`keep` makes the known claims durable."""
+        """`keep` persists the known claims."""
         self.askers: dict[NodeId, str] = {}
-        """The address from which each node has last asked. Nodes that have all moved find each other by these."""
+        """The address from which each node last inquired.
+
+        If all nodes have moved, they find each other through these.
+        """
         self._host = host
         self._peering = peering
         self._network = network
         self._keep = keep
         self._taken_to: dict[NodeId, str] = {}
-        """The addresses of claims, which the address book may not have yet."""
+        """The addresses of accepted claims, which the address book may not have yet."""
         network.serve_by_address(INQUIRE.name, self._on_inquiry)
 
     async def _on_inquiry(self, body: bytes) -> bytes:
         inquiry, claims, own = unpack(body, Inquiry), self._network.claims, self._host.node
         node = inquiry.node
         if inquiry.cluster_id != self._network.cluster_id or node == own:
-            raise NetworkError(f"node {own} is no witness for that process", "08P01")
+            raise NetworkError(f"node {own} is not a witness for that process", "08P01")
         self.askers[node], rival = inquiry.address, ""
         if not inquiry.takes_over:
             rival = await self._rival_of(inquiry)
         elif claims.admit(node, inquiry.claim):
             self._taken_to[node] = inquiry.address
-            if node in dict(self._peering.book.nodes):  # else it has left, and learns that when it announces itself
+            if node in dict(self._peering.book.nodes):  # otherwise it has left, and learns so when it announces itself
                 self._peering.network.set_address(node, inquiry.address)
             await self._keep()
         book = dict(self._peering.book.nodes)
         addresses = sorted({at for other, at in (*book.items(), *self.askers.items()) if other != node})
         claim, address = claims.known.get(node, 0), self._taken_to.get(node) or book.get(node, "")
-        # Only now has the former process been heard for the last time.
+        # Read the accounts only now, when no further message from the previous process can be accepted.
         accounts = accounts_of(self._host, node) if inquiry.moves else []
         return pack(Testimony(own, claims.holds, claim, address, rival, list(book), addresses, accounts))
 
